@@ -16,7 +16,7 @@ from random import Random
 
 from flyq.host import accelerator
 from tests.fuzz.checks import feed
-from tests.fuzz.mutate import Damager
+from tests.fuzz.mutate import Mutator
 from tests.fuzz.target import Target
 from tests.fuzz.targets.compiled import SANITIZED
 
@@ -38,7 +38,7 @@ def fuzz(target: Target, seed: int, inputs: int | None, seconds: float) -> None:
     """Feed the seeds, their truncations and random mutations. The current input is on disk in case of a crash."""
     seal = target.seal or bytes
     truncated = (seal(data[:end]) for data in target.seeds for end in range(min(len(data), 300)))
-    mutated = iter(Damager(Random(f"{target.name} {seed}"), target, target.seeds).next, None)
+    mutated = iter(Mutator(Random(f"{target.name} {seed}"), target, target.seeds).next, None)
     current, deadline, count = Path(f"{target.name}.asan-{seed}"), time.monotonic() + seconds, 0
     with current.open("wb") as file:
         for data in chain(target.seeds, truncated, islice(mutated, inputs)):

@@ -11,30 +11,33 @@ from types import FrameType
 from tests.fuzz.target import Target
 
 HANG_SECONDS = 1.0
-"""Processor time that one input may take, and at most a quarter more: a busy machine is no reason."""
+"""CPU time allowed per input, measured to within a quarter. Unlike wall time, it does not depend on load."""
 MEMORY = 64 << 20
 
 
 class Hang(KeyboardInterrupt):
-    """An input took too long. Of a kind that neither parsers nor event loops keep for themselves."""
+    """An input took too long. Parsers and event loops do not swallow a `KeyboardInterrupt`."""
 
 
-class _Turn:
-    """Odd while an input is being fed, and another number for each."""
+class _InputCounter:
+    """A counter that is odd while an input is running, and differs for each input."""
 
     number = 0
 
 
 @contextmanager
-def hangs_found() -> Iterator[None]:
-    """Around all feeding, in the main thread. One timer for all inputs: two system calls for each would cost as much as
-    some parsers."""
+def detect_hangs() -> Iterator[None]:
+    """Raise `Hang` in an input that takes too long.
+
+    Use this in the main thread, around all calls of `feed`. One timer serves all inputs, because two system calls per
+    input would cost as much as some parsers.
+    """
     seen = ticks = 0
 
     def tick(number: int, frame: FrameType | None) -> None:
         nonlocal seen, ticks
-        ticks = ticks + 1 if seen == _Turn.number else 0
-        seen = _Turn.number
+        ticks = ticks + 1 if seen == _InputCounter.number else 0
+        seen = _InputCounter.number
         if ticks >= 4 and seen % 2:
             raise Hang(f"still busy after {HANG_SECONDS:g} s")
 
@@ -49,13 +52,13 @@ def hangs_found() -> Iterator[None]:
 
 def feed(target: Target, data: bytes) -> BaseException | None:
     """Run one input and return the exception it raised, unless the target allows it."""
-    _Turn.number += 1
+    _InputCounter.number += 1
     try:
         target.run(data)
     except (Exception, Hang) as error:
         return None if isinstance(error, target.allowed) else error
     finally:
-        _Turn.number += 1
+        _InputCounter.number += 1
     return None
 
 

@@ -27,9 +27,9 @@ INTERESTING = (
     2**63,
     2**64 - 1,
 )
-MOST = 8192
-"""Longest input; longer ones find nothing that these do not, only slower."""
-_OTHERS: tuple[Any, ...] = (
+MAX_INPUT_BYTES = 8192
+"""The maximum input size. Longer inputs are slower and find nothing more."""
+_REPLACEMENTS: tuple[Any, ...] = (
     None,
     True,
     0,
@@ -52,11 +52,11 @@ _OTHERS: tuple[Any, ...] = (
 )
 
 
-_NONE = object()
-"""What holds no document."""
-_TIMES = (1, 2, 30)
+_NO_DOCUMENT = object()
+"""Marks an input that contains no valid document."""
+_REPEAT_COUNTS = (1, 2, 30)
 _ORDERS: tuple[Literal["big", "little"], ...] = ("big", "little")
-_PIECES = ("", "0", "-1", ".", ",", ":", "/", "*", "ä", "\n", "a" * 300)
+_TEXT_FRAGMENTS = ("", "0", "-1", ".", ",", ":", "/", "*", "ä", "\n", "a" * 300)
 _NUMBERS = [
     (number & (1 << 8 * width) - 1).to_bytes(width, order)
     for width in (1, 2, 4, 8)
@@ -65,9 +65,12 @@ _NUMBERS = [
 ]
 
 
-class Damager:
-    """Makes inputs of the known ones, to which others may be added meanwhile. Parsers are fast, so this must be too:
-    numbers are drawn by `random()` alone, documents are read once, and a change copies only what lies on its way."""
+class Mutator:
+    """Mutates the `known` inputs, to which the caller may add.
+
+    It must be as fast as the parsers, so it draws numbers with `random()` only, decodes each document once, and copies
+    only the containers on the path to a change.
+    """
 
     def __init__(self, random: Random, target: Target, known: Sequence[bytes]) -> None:
         self._random = random
@@ -78,121 +81,121 @@ class Damager:
         self._document = cache(self._read)
 
     def next(self) -> bytes:
-        """One of the known inputs with some damage, mostly with checksums that fit; now and then only noise."""
+        """Return a mutated input, usually with valid checksums, or occasionally random bytes."""
         draw = self._draw
         if draw() < 0.02:
             return self._random.randbytes(int(draw() * 200))
-        data = self._known[int(draw() ** 0.75 * len(self._known))]  # late ones more often: they got the farthest
+        data = self._known[int(draw() ** 0.75 * len(self._known))]  # favour later inputs: they reach more code
         if self._tree is None or draw() >= 0.6:
-            data = self._in_bytes(data)
+            data = self._mutate_bytes(data)
         else:
-            data = self._in_document(data)
+            data = self._mutate_document(data)
             if draw() < 0.2:
-                data = self._in_bytes(data)
+                data = self._mutate_bytes(data)
         return data if self._seal is None or draw() < 0.1 else self._seal(data)
 
-    def _in_bytes(self, data: bytes) -> bytes:
-        """With one change or some, wherever they fall."""
-        changing = bytearray(data)
-        _damage(self._random, changing, self._known)
+    def _mutate_bytes(self, data: bytes) -> bytes:
+        """Apply one or more byte mutations at random positions."""
+        mutated = bytearray(data)
+        _mutate_in_place(self._random, mutated, self._known)
         while self._draw() < 0.6:
-            _damage(self._random, changing, self._known)
-        return bytes(changing[:MOST])
+            _mutate_in_place(self._random, mutated, self._known)
+        return bytes(mutated[:MAX_INPUT_BYTES])
 
-    def _in_document(self, data: bytes) -> bytes:
-        """The same input with another value in it; what is no document stays as it is."""
+    def _mutate_document(self, data: bytes) -> bytes:
+        """Change values in the input's document. An input without a valid document is returned unchanged."""
         tree, value = self._tree, self._document(data)
-        if tree is None or value is _NONE:
+        if tree is None or value is _NO_DOCUMENT:
             return data
         try:
-            value = _changed(self._random, value)
+            value = _mutate_value(self._random, value)
             while self._draw() < 0.37:
-                value = _changed(self._random, value)
-            return (data[: tree.at] + tree.dump(value))[:MOST]
-        except Exception:  # a value that the form does not have
+                value = _mutate_value(self._random, value)
+            return (data[: tree.offset] + tree.dump(value))[:MAX_INPUT_BYTES]
+        except Exception:  # the format cannot encode this value
             return data
 
     def _read(self, data: bytes) -> Any:
-        """The document in it, or `_NONE`."""
+        """Return the input's document, or `_NO_DOCUMENT`."""
         try:
-            return self._tree and self._tree.load(data[self._tree.at :])
-        except Exception:  # damage of before
-            return _NONE
+            return self._tree and self._tree.load(data[self._tree.offset :])
+        except Exception:  # corrupted by an earlier mutation
+            return _NO_DOCUMENT
 
 
-def _damage(random: Random, data: bytearray, known: Sequence[bytes]) -> None:
-    """One change, in place."""
+def _mutate_in_place(random: Random, data: bytearray, known: Sequence[bytes]) -> None:
+    """Apply one mutation in place."""
     draw = random.random
     if not data:
         data += random.randbytes(1 + int(draw() * 19))
         return
-    at = int(draw() * len(data))
+    position = int(draw() * len(data))
     match int(draw() * 9):
         case 0:
-            data[at] ^= 1 << int(draw() * 8)
+            data[position] ^= 1 << int(draw() * 8)
         case 1:
-            data[at] = int(draw() * 256)
+            data[position] = int(draw() * 256)
         case 2:
-            del data[at : at + 1 + int(random.expovariate(0.2))]
+            del data[position : position + 1 + int(random.expovariate(0.2))]
         case 3:
-            data[at:at] = random.randbytes(1 + int(random.expovariate(0.3)))
+            data[position:position] = random.randbytes(1 + int(random.expovariate(0.3)))
         case 4:
-            data[at:at] = data[at : at + 1 + int(draw() * 64)] * _TIMES[int(draw() * 3)]
+            data[position:position] = data[position : position + 1 + int(draw() * 64)] * _REPEAT_COUNTS[int(draw() * 3)]
         case 5:
             number = _NUMBERS[int(draw() * len(_NUMBERS))]
-            data[at : at + len(number)] = number
+            data[position : position + len(number)] = number
         case 6:
-            del data[at:]
+            del data[position:]
         case 7:
             other = known[int(draw() * len(known))]
-            data[at:] = other[int(draw() * (len(other) + 1)) :]
+            data[position:] = other[int(draw() * (len(other) + 1)) :]
         case _:
             other = known[int(draw() * len(known))]
             start = int(draw() * (len(other) + 1))
-            data[at:at] = other[start : start + 1 + int(draw() * 16)]
+            data[position:position] = other[start : start + 1 + int(draw() * 16)]
 
 
-def _changed(random: Random, value: Any) -> Any:
-    """The same value but for one change somewhere below."""
+def _mutate_value(random: Random, value: Any) -> Any:
+    """Return a copy of `value` with one change at any depth."""
     draw = random.random
     if not (isinstance(value, list | dict) and value and draw() < 0.9):
-        return _other(random, value)
-    changing: Any = value.copy()
-    at = int(draw() * len(value))
+        return _different_value(random, value)
+    mutated: Any = value.copy()
+    position = int(draw() * len(value))
     if isinstance(value, dict):
-        _change_map(random, changing, next(islice(value, at, None)))
-        return changing
+        _mutate_map(random, mutated, next(islice(value, position, None)))
+        return mutated
     match int(draw() * 12):
         case 0:
-            del changing[at]
+            del mutated[position]
         case 1:
-            changing.insert(at, value[at])
+            mutated.insert(position, value[position])
         case 2:
-            changing.sort(key=lambda _: draw())
-        case 3 if len(changing) < 200:
-            changing *= (2, 2, 20)[int(draw() * 3)]
+            mutated.sort(key=lambda _: draw())
+        case 3 if len(mutated) < 200:
+            mutated *= (2, 2, 20)[int(draw() * 3)]
         case _:
-            changing[at] = _changed(random, value[at])
-    return changing
+            mutated[position] = _mutate_value(random, value[position])
+    return mutated
 
 
-def _change_map(random: Random, value: dict[Any, Any], key: Any) -> None:
-    """One change at this key or below, in place."""
+def _mutate_map(random: Random, value: dict[Any, Any], key: Any) -> None:
+    """Change this key or its value in place."""
     draw = random.random
     match int(draw() * 12):
         case 0:
             del value[key]
         case 1:
-            value[_other(random, key) if draw() < 0.5 else _OTHERS[int(draw() * 14)]] = value[key]
+            value[_different_value(random, key) if draw() < 0.5 else _REPLACEMENTS[int(draw() * 14)]] = value[key]
         case _:
-            value[key] = _changed(random, value[key])
+            value[key] = _mutate_value(random, value[key])
 
 
-def _other(random: Random, value: Any) -> Any:
-    """Another value, mostly of the same kind."""
+def _different_value(random: Random, value: Any) -> Any:
+    """Return a different value, usually of the same type."""
     draw = random.random
     if draw() < 0.15:
-        return _OTHERS[int(draw() * len(_OTHERS))]
+        return _REPLACEMENTS[int(draw() * len(_REPLACEMENTS))]
     match value:
         case bool():
             return not value
@@ -200,10 +203,14 @@ def _other(random: Random, value: Any) -> Any:
             number = INTERESTING[int(draw() * len(INTERESTING))]
             return (value + 1, value - 1, -value, number, -number, value ^ 1 << int(draw() * 64))[int(draw() * 6)]
         case str():
-            at = int(draw() * (len(value) + 1))
-            return value[:at] + (*_PIECES, value)[int(draw() * (len(_PIECES) + 1))] + value[at + int(draw() * 2) :]
+            position = int(draw() * (len(value) + 1))
+            return (
+                value[:position]
+                + (*_TEXT_FRAGMENTS, value)[int(draw() * (len(_TEXT_FRAGMENTS) + 1))]
+                + value[position + int(draw() * 2) :]
+            )
         case bytes():
-            changing = bytearray(value)
-            _damage(random, changing, (value,))
-            return bytes(changing)
-    return _OTHERS[int(draw() * len(_OTHERS))]
+            mutated = bytearray(value)
+            _mutate_in_place(random, mutated, (value,))
+            return bytes(mutated)
+    return _REPLACEMENTS[int(draw() * len(_REPLACEMENTS))]

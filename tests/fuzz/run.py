@@ -24,8 +24,8 @@ except ImportError:
 
 # Instrumenting takes seconds, so it is done once, before forking.
 with atheris.instrument_imports(include=["flyq"]) if atheris else nullcontext(), redirect_stderr(io.StringIO()):
-    from tests.fuzz.checks import feed, hangs_found, limit_memory
-    from tests.fuzz.mutate import MOST, Damager
+    from tests.fuzz.checks import detect_hangs, feed, limit_memory
+    from tests.fuzz.mutate import MAX_INPUT_BYTES, Mutator
     from tests.fuzz.target import Target
     from tests.fuzz.targets import TARGETS
 
@@ -41,7 +41,7 @@ def fuzz(target: Target, arguments: list[str]) -> None:
     def mutate(data: bytes, max_size: int, seed: int) -> bytes:
         random = Random(seed)
         if target.tree is not None and random.random() < 0.5:
-            return Damager(random, target, [data]).next()[:max_size]
+            return Mutator(random, target, [data]).next()[:max_size]
         data = atheris.Mutate(data, max_size)
         return target.seal(data)[:max_size] if target.seal is not None and random.random() < 0.9 else data
 
@@ -53,7 +53,7 @@ def fuzz(target: Target, arguments: list[str]) -> None:
 
     logging.disable()
     atheris.Setup([sys.argv[0], *arguments], run, custom_mutator=mutate)
-    with hangs_found():
+    with detect_hangs():
         atheris.Fuzz()
 
 
@@ -66,7 +66,10 @@ def _child(target: Target, flags: list[str]) -> None:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
     # The timeout catches hangs in native code, where Python's signal handlers do not run.
-    fuzz(target, [str(corpus), f"-artifact_prefix={FOUND / target.name}.", f"-max_len={MOST}", "-timeout=60", *flags])
+    fuzz(
+        target,
+        [str(corpus), f"-artifact_prefix={FOUND / target.name}.", f"-max_len={MAX_INPUT_BYTES}", "-timeout=60", *flags],
+    )
 
 
 def campaign(targets: list[Target], flags: list[str], jobs: int) -> int:
@@ -93,7 +96,7 @@ def campaign(targets: list[Target], flags: list[str], jobs: int) -> int:
 def replay(path: Path) -> int:
     """Run a saved input, whose file name starts with its target's name. Does not need Atheris."""
     limit_memory()
-    with hangs_found():
+    with detect_hangs():
         error = feed(BY_NAME[path.stem], path.read_bytes())
     if error is not None:
         traceback.print_exception(error)

@@ -14,11 +14,11 @@ from flyq.model.errors import FlyqError
 
 
 class Tree(NamedTuple):
-    """Inputs hold a document behind their first `at` bytes: it can be changed value by value and stay a document."""
+    """A codec for the document that starts at byte `offset` of an input, so that it can be mutated value by value."""
 
     load: Callable[[bytes], Any]
     dump: Callable[[Any], bytes]
-    at: int = 0
+    offset: int = 0
 
 
 CBOR = Tree(decode, encode)
@@ -26,9 +26,11 @@ JSON = Tree(msgspec.json.decode, msgspec.json.encode)
 
 
 class Target(NamedTuple):
-    """`run` is called with bytes that may come from elsewhere: a network, a damaged disk, a user's file. It may raise
-    what `allowed` names and nothing else, and may check more by `assert`. `seeds` are good inputs. `seal` makes a
-    checksum fit again, so that damage gets behind it."""
+    """A parser of untrusted bytes.
+
+    `run` may raise only the `allowed` exceptions, and may assert further properties. `seeds` are valid inputs. `seal`
+    recomputes checksums, so that a mutated input passes them.
+    """
 
     name: str
     run: Callable[[bytes], Any]
@@ -44,10 +46,10 @@ def exact(data: bytes) -> memoryview:
 
 
 def seal_end(data: bytes) -> bytes:
-    """For files whose last four bytes are the checksum of the others."""
+    """Recompute the checksum in the last four bytes."""
     return data[:-4] + crc32c(data[:-4]).to_bytes(4, "big") if len(data) > 4 else data
 
 
 def text(run: Callable[[str], Any]) -> Callable[[bytes], Any]:
-    """A parser of text, fed with bytes as the command line and the environment bring them."""
+    """Adapt a text parser to bytes, which are decoded like command-line arguments and environment variables."""
     return lambda data: run(data.decode("utf-8", "surrogateescape"))

@@ -14,8 +14,8 @@ from random import Random
 import pytest
 
 from tests.fuzz import checks
-from tests.fuzz.checks import Hang, feed, hangs_found
-from tests.fuzz.mutate import Damager
+from tests.fuzz.checks import Hang, detect_hangs, feed
+from tests.fuzz.mutate import Mutator
 from tests.fuzz.target import Target
 from tests.fuzz.targets import TARGETS
 from tests.support.seed import SEED
@@ -39,14 +39,14 @@ def test_every_parser_has_a_target() -> None:
     }
     assert len(parsers) > 50
     missing = parsers - called
-    assert not missing, f"no good input of any target gets to {sorted(missing)}"
+    assert not missing, f"no seed input of any target reaches {sorted(missing)}"
 
 
 @pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
 def test_mutated_inputs_raise_only_allowed_errors(target: Target, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checks, "HANG_SECONDS", 30)
-    mutator = Damager(Random(f"{target.name} {SEED}"), target, target.seeds)
-    with hangs_found():
+    mutator = Mutator(Random(f"{target.name} {SEED}"), target, target.seeds)
+    with detect_hangs():
         for _ in range(INPUTS):
             data = mutator.next()
             assert feed(target, data) is None, data.hex()
@@ -59,7 +59,7 @@ def test_an_input_that_hangs_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
                 int(data)
 
     monkeypatch.setattr(checks, "HANG_SECONDS", 0.01)
-    with hangs_found():
+    with detect_hangs():
         assert isinstance(feed(Target("planted", parse, []), b""), Hang)
 
 

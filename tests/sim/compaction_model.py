@@ -24,28 +24,31 @@ class WrittenBatch(NamedTuple):
 
     @property
     def end(self) -> int:
-        """Offset behind the last record."""
+        """The offset after the last record."""
         return self.base + len(self.records)
 
 
 class CompactedModel(NamedTuple):
-    """All batches that were ever appended and not cut again, from the first of this log on. Readers begin at `start`;
-    what lies below `flushed` survives a power cut; `told`: producers known before the first batch."""
+    """All batches that were appended and not truncated.
+
+    `start` is the log start offset. Data below `flushed` survives a power cut. `initial_producers` is the producer
+    state before the first batch.
+    """
 
     batches: tuple[WrittenBatch, ...] = ()
     first: int = 0
     start: int = 0
     flushed: int = 0
     high_watermark: int = 0
-    told: Producers = {}  # noqa: RUF012 - never changed
+    initial_producers: Producers = {}  # noqa: RUF012 - never changed
 
     @property
     def end(self) -> int:
         """Offset of the next record."""
         return self.batches[-1].end if self.batches else self.first
 
-    def cut(self, end: int) -> CompactedModel:
-        """Without the batches behind `end`."""
+    def truncated(self, end: int) -> CompactedModel:
+        """Return the model without the batches after `end`."""
         kept = tuple(batch for batch in self.batches if batch.end <= end)
         return self._replace(
             batches=kept,
@@ -55,13 +58,16 @@ class CompactedModel(NamedTuple):
         )
 
     def producers(self) -> Producers:
-        """P2 over everything."""
-        return folded(self.told, ((b.base, b.end, *b.producer) for b in self.batches))
+        """Return the producer state after all batches (P2)."""
+        return replay_producers(self.initial_producers, ((b.base, b.end, *b.producer) for b in self.batches))
 
 
-def folded(told: Producers, batches: Iterable[tuple[int, int, int, int, int]]) -> Producers:
-    """P2 over (base, end, producer id, epoch, first sequence): the last five batches of each's last unbroken run."""
-    runs = {pid: (epoch, list(window)) for pid, (epoch, window) in told.items()}
+def replay_producers(initial_producers: Producers, batches: Iterable[tuple[int, int, int, int, int]]) -> Producers:
+    """Return the last five batches of each producer's last contiguous sequence (P2).
+
+    Each batch is (base offset, end offset, producer id, epoch, first sequence).
+    """
+    runs = {pid: (epoch, list(window)) for pid, (epoch, window) in initial_producers.items()}
     for base, end, pid, epoch, first in batches:
         if pid < 0:
             continue
@@ -73,8 +79,8 @@ def folded(told: Producers, batches: Iterable[tuple[int, int, int, int, int]]) -
     return {pid: (epoch, tuple(run[-5:])) for pid, (epoch, run) in runs.items()}
 
 
-class Seen(NamedTuple):
-    """A log as a walk over its batches shows it."""
+class LogContents(NamedTuple):
+    """The batches and records found by reading a whole log."""
 
     batches: tuple[tuple[BatchHeader, tuple[StoredRecord, ...]], ...]
 
@@ -85,17 +91,17 @@ class Seen(NamedTuple):
 
     @property
     def compacted_end(self) -> int:
-        """Behind the last batch that has lost records."""
+        """The end offset of the last batch from which records were removed."""
         return max((h.next_offset for h, _ in self.batches if h.record_count <= h.last_offset_delta), default=0)
 
 
-def seen(pieces: Iterable[tuple[BatchHeader, memoryview]]) -> Seen:
-    """What the batches hold."""
-    return Seen(tuple((header, tuple(decode_records(data, header))) for header, data in pieces))
+def decode_batches(pieces: Iterable[tuple[BatchHeader, memoryview]]) -> LogContents:
+    """Decode the batches."""
+    return LogContents(tuple((header, tuple(decode_records(data, header))) for header, data in pieces))
 
 
-def is_dense(found: Seen, end: int) -> str:
-    """Batches cover the log up to `end` without a gap, and epochs never fall (I3)."""
+def contiguity_problem(found: LogContents, end: int) -> str:
+    """Describe a gap before `end` or a decreasing epoch (I3). Return "" if there is none."""
     offset, epoch = found.batches[0][0].base_offset if found.batches else end, -1
     for header, records in found.batches:
         if header.base_offset != offset:
@@ -103,26 +109,29 @@ def is_dense(found: Seen, end: int) -> str:
         if header.leader_epoch < epoch:
             return f"I3: epoch {header.leader_epoch} follows {epoch} at {offset}"
         if header.is_hole and (records or header.producer_id >= 0):
-            return f"S8: the hole at {offset} is none"
+            return f"S8: the hole batch at {offset} has records or a producer"
         offset, epoch = header.next_offset, header.leader_epoch
     return "" if offset == end else f"I3: the log ends at {end}, its batches at {offset}"
 
 
-def why_not(
-    model: CompactedModel, found: Seen, compacted_to: int, horizon: int, may_be_gone: Mapping[int, bool]
+def compaction_problem(
+    model: CompactedModel, found: LogContents, compacted_to: int, horizon: int, expired_tombstones: Mapping[int, bool]
 ) -> str:
-    """Why `found` is no compaction of `model`, "" = it is one. `compacted_to`: behind it nothing may be gone.
-    `may_be_gone`: tombstones by offset whose time is over."""
-    here = found.records
+    """Explain why `found` is not a valid compaction of `model`, or return "" if it is.
+
+    No record at or above `compacted_to` may be missing. `expired_tombstones` says, by offset, whether a tombstone's
+    retention has ended.
+    """
+    retained = found.records
     written = {r.offset: r for batch in model.batches for r in batch.records}
-    for offset, record in here.items():
+    for offset, record in retained.items():
         if written.get(offset) != record:
-            return f"I14: offset {offset} is {record}, written was {written.get(offset)}"
+            return f"I14: offset {offset} is {record}, expected {written.get(offset)}"
     epochs = {batch.base: batch.epoch for batch in model.batches}
     boundaries = {batch.end for batch in model.batches} | {model.first}
     for header, _ in found.batches:
         if header.next_offset not in boundaries:
-            return f"S8: a batch ends at {header.next_offset}, none that was written does"
+            return f"S8: a batch ends at {header.next_offset}, where no written batch ends"
         if epochs.get(header.base_offset) != header.leader_epoch:
             return f"S8: the batch at {header.base_offset} has epoch {header.leader_epoch}"
     first = found.batches[0][0].base_offset if found.batches else model.end
@@ -130,21 +139,21 @@ def why_not(
     for offset, record in written.items():
         if record.key is not None:
             newest[record.key] = offset
-    gone = [offset for offset in written if first <= offset and offset not in here]
-    for offset in gone:
+    removed = [offset for offset in written if first <= offset and offset not in retained]
+    for offset in removed:
         record = written[offset]
         if offset >= compacted_to:
-            return f"S8: {record} is gone, compacted was up to {compacted_to}"
+            return f"S8: {record} is gone, but compaction only reached {compacted_to}"
         if record.key is None:
             return f"S8: {record} has no key and is gone"
         if newest[record.key] == offset:
             if record.value is not None:
                 return f"S8: {record} is the newest of its key and is gone"
-            if not may_be_gone.get(offset):
-                return f"S8: the tombstone {record} is gone before its time"
+            if not expired_tombstones.get(offset):
+                return f"S8: the tombstone {record} is gone before its retention ended"
             if offset >= horizon:
                 return f"S8: the tombstone {record} is gone, the horizon is {horizon}"
-            older = [o for o, r in here.items() if r.key == record.key and o < offset]
+            older = [o for o, r in retained.items() if r.key == record.key and o < offset]
             if older:
                 return f"S8: the tombstone {record} is gone, the record at {older} is not"
         elif not [o for o, r in written.items() if r.key == record.key and o > offset]:
@@ -152,28 +161,33 @@ def why_not(
     return ""
 
 
-def left_over(found: Seen, below: int) -> str:
-    """After a whole pass up to `below`: a key that stands twice there, "" = none does."""
+def duplicate_key_problem(found: LogContents, below: int) -> str:
+    """Describe a key that occurs twice below `below` after a complete pass. Return "" if there is none."""
     known: dict[bytes, int] = {}
     for offset, record in found.records.items():
         if offset >= below or record.key is None:
             continue
         if record.key in known:
-            return f"S8: key {record.key!r} stands at {known[record.key]} and {offset}, both below {below}"
+            return f"S8: key {record.key!r} occurs at {known[record.key]} and {offset}, both below {below}"
         known[record.key] = offset
     return ""
 
 
-def remembered(model: CompactedModel, found: Seen, facts: Producers) -> str:
-    """P2: without any snapshot, the batches that are left tell the same of the last batches of every producer that the
-    log knows; "" = they do."""
+def producer_recovery_problem(model: CompactedModel, found: LogContents, producer_state: Producers) -> str:
+    """Describe a producer whose last batches cannot be recovered without a snapshot (P2).
+
+    Return "" if there is none.
+    """
     rows: Sequence[tuple[int, int, int, int, int]] = [
         (h.base_offset, h.next_offset, h.producer_id, h.producer_epoch, h.base_sequence) for h, _ in found.batches
     ]
-    told = folded({}, rows)
+    replayed = replay_producers({}, rows)
     first = found.batches[0][0].base_offset if found.batches else model.end
-    for pid, (epoch, window) in facts.items():
-        wanted = tuple(entry for entry in window if entry[2] >= first)
-        if wanted and (told.get(pid, (epoch, ()))[0], told.get(pid, (0, ()))[1][-len(wanted) :]) != (epoch, wanted):
-            return f"P2: producer {pid} is {(epoch, wanted)}, the batches say {told.get(pid)}"
+    for pid, (epoch, window) in producer_state.items():
+        expected = tuple(entry for entry in window if entry[2] >= first)
+        if expected and (replayed.get(pid, (epoch, ()))[0], replayed.get(pid, (0, ()))[1][-len(expected) :]) != (
+            epoch,
+            expected,
+        ):
+            return f"P2: producer {pid} is {(epoch, expected)}, the batches give {replayed.get(pid)}"
     return ""

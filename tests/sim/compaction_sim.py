@@ -38,38 +38,38 @@ from flyq.storage.segment.index_format import OFFSET_ENTRY
 from flyq.storage.segment.sealed_index import IndexDamaged
 from tests.sim.compaction_model import (
     CompactedModel,
-    Seen,
+    LogContents,
     WrittenBatch,
-    is_dense,
-    left_over,
-    remembered,
-    seen,
-    why_not,
+    compaction_problem,
+    contiguity_problem,
+    decode_batches,
+    duplicate_key_problem,
+    producer_recovery_problem,
 )
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 DIRECTORY = "/data/t-0"
-COPY = "/copy/t-0"
+FOLLOWER_DIRECTORY = "/copy/t-0"
 IDENTITY = PartitionIdentity("c1", 5, "t", 0)
 RETENTION_MS = 5_000
 
 
 class Candidate(NamedTuple):
-    """What a crash may leave: `model` up to any batch's end from `least` on."""
+    """A state that a crash may leave: `model`, truncated at any batch end from `min_end` on."""
 
     model: CompactedModel
-    least: int
+    min_end: int
 
 
-def split(piece: Buffer) -> list[tuple[BatchHeader, memoryview]]:
-    """The batches of a piece."""
-    view = memoryview(piece)
-    return [(header, view[at : at + header.size]) for at, header in iter_headers(view)]
+def split(chunk: Buffer) -> list[tuple[BatchHeader, memoryview]]:
+    """Return the header and bytes of each batch in a chunk."""
+    view = memoryview(chunk)
+    return [(header, view[position : position + header.size]) for position, header in iter_headers(view)]
 
 
 class CompactionSim:
-    """One run. `trace` tells the story of a failure."""
+    """One run. `trace` records the operations for the failure report."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -81,20 +81,20 @@ class CompactionSim:
         self.model = CompactedModel()
         self.candidates: list[Candidate] = []
         self.cleaned_at: dict[int, int] = {}
-        """When a tombstone was first part of a whole pass."""
+        """When each tombstone was first covered by a completed pass, by offset."""
         self.last_seen: dict[int, float] = {}
         self.appended_at: dict[int, float] = {}
-        """By base offset."""
+        """When each batch was appended, by base offset."""
         self.number = 0
-        self.at: tuple[CompactionPass, Iterator[PreparedSwap]] | None = None
-        self.config = self.some_config()
-        self.least_retention = self.config.delete_retention_ms
-        """The shortest that it ever was."""
+        self.active_pass: tuple[CompactionPass, Iterator[PreparedSwap]] | None = None
+        self.config = self.random_config()
+        self.min_retention_ms = self.config.delete_retention_ms
+        """The lowest `delete.retention.ms` configured so far."""
         self.fs.make_dirs("/data")
         self.fs.make_dirs("/copy")
         self.log = Log.create(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, cache=self.cache())
 
-    def some_config(self) -> TopicConfig:
+    def random_config(self) -> TopicConfig:
         return TopicConfig(
             segment_bytes=self.rng.choice((4096, 4096, 8192, 20_000)),
             segment_ms=10**12,
@@ -116,7 +116,7 @@ class CompactionSim:
             (10, self.raise_high_watermark),
             (22, self.compact),
             (2, self.compact_on_a_full_disk),
-            (2, self.compact_on_a_bad_disk),
+            (2, self.compact_on_a_failing_disk),
             (3, self.move_start),
             (2, self.delete_segments),
             (2, self.purge),
@@ -128,7 +128,7 @@ class CompactionSim:
             (2, self.reindex),
             (2, self.restart),
             (2, self.damage_derived),
-            (2, self.fill_a_copy),
+            (2, self.replicate_to_follower),
             (6, self.crash),
         ]
         weights = [weight for weight, _ in operations]
@@ -146,10 +146,10 @@ class CompactionSim:
             operation()
         except SimulatedCrash as crash:
             self.trace.append(f"  {crash}")
-            self.die(power=self.rng.random() < 0.6)
+            self.crash_and_recover(power=self.rng.random() < 0.6)
         except StorageFailed as error:
             self.trace.append(f"  {error}")
-            self.die(power=True)
+            self.crash_and_recover(power=True)
         self.fs.heal()
         self.check(self.model)
 
@@ -160,7 +160,7 @@ class CompactionSim:
         if log.leader_epochs.latest < self.epoch:
             log.begin_epoch(self.epoch)
         for _ in range(rng.choice((1, 2, 6, 12))):
-            records, producer = self.some_records(self.model.end), self.some_producer()
+            records, producer = self.random_records(self.model.end), self.random_producer()
             data = encode_batch(
                 [record.timestamp for record in records],
                 [record.key for record in records],
@@ -171,34 +171,34 @@ class CompactionSim:
             )
             header = parse_header(data)
             expected = WrittenBatch(self.model.end, self.epoch, tuple(self.as_stored(data, header)), producer)
-            grown = self.model._replace(batches=(*self.model.batches, expected))
-            self.candidates = [Candidate(grown, self.model.end)]
+            extended = self.model._replace(batches=(*self.model.batches, expected))
+            self.candidates = [Candidate(extended, self.model.end)]
             self.appended_at[expected.base] = self.clock.monotonic()
             now = self.clock.wall_ms()
             if not log.ready_to_append(len(data), now):
                 log.prepare_append(len(data), now)
                 self.flushed(log.flushed_offset)
-                grown = grown._replace(flushed=self.model.flushed)
+                extended = extended._replace(flushed=self.model.flushed)
             log.append(data, [(0, header)], self.epoch, now)
-            self.model = grown
+            self.model = extended
 
     def as_stored(self, data: bytearray, header: BatchHeader) -> list[StoredRecord]:
         placed = header._replace(base_offset=self.model.end)
-        return [*seen([(placed, memoryview(data))]).records.values()]
+        return [*decode_batches([(placed, memoryview(data))]).records.values()]
 
-    def some_records(self, offset: int) -> list[StoredRecord]:
+    def random_records(self, offset: int) -> list[StoredRecord]:
         rng, now, records = self.rng, self.clock.wall_ms(), []
         keyless = rng.random() < 0.05
-        for at in range(rng.choice((1, 1, 2, 5, 12))):
+        for delta in range(rng.choice((1, 1, 2, 5, 12))):
             self.number += 1
             name = rng.choice((b"%d", b"a longer key, number %d")) % rng.randrange(rng.choice((3, 12)))
             key = None if keyless and rng.random() < 0.6 else name
             value = None if rng.random() < 0.2 else b"%d" % self.number + rng.randbytes(rng.choice((0, 20, 300)))
             headers = (("h", b"1"),) if rng.random() < 0.3 else ()
-            records.append(StoredRecord(offset + at, now + rng.choice((0, 0, 5, -9000)), key, value, headers))
+            records.append(StoredRecord(offset + delta, now + rng.choice((0, 0, 5, -9000)), key, value, headers))
         return records
 
-    def some_producer(self) -> tuple[int, int, int]:
+    def random_producer(self) -> tuple[int, int, int]:
         rng, now = self.rng, self.clock.monotonic()
         if rng.random() < 0.4:
             return (-1, -1, -1)
@@ -245,8 +245,8 @@ class CompactionSim:
 
     def reindex(self) -> None:
         if self.rng.random() < 0.5:
-            self.config = self.some_config()
-            self.least_retention = min(self.least_retention, self.config.delete_retention_ms)
+            self.config = self.random_config()
+            self.min_retention_ms = min(self.min_retention_ms, self.config.delete_retention_ms)
             self.log.apply_config(self.config)
         self.log.reindex_step(2)
 
@@ -263,22 +263,22 @@ class CompactionSim:
         self.log.delete_segments(self.log.deletable_segments())
 
     def truncate(self) -> None:
-        """F5: somewhere behind the high watermark."""
-        least = max(self.model.high_watermark, self.model.start)
-        ends = [b.end for b in self.model.batches if least <= b.end < self.model.end]
+        """Truncate at a random batch end at or above the high watermark (F5)."""
+        min_end = max(self.model.high_watermark, self.model.start)
+        ends = [b.end for b in self.model.batches if min_end <= b.end < self.model.end]
         if not ends:
             return
-        cut = self.model.cut(self.rng.choice(ends))
-        self.candidates = [Candidate(cut._replace(flushed=cut.end), cut.end)]
-        self.log.truncate_to(cut.end)
-        self.model = cut._replace(flushed=cut.end)
+        truncated = self.model.truncated(self.rng.choice(ends))
+        self.candidates = [Candidate(truncated._replace(flushed=truncated.end), truncated.end)]
+        self.log.truncate_to(truncated.end)
+        self.model = truncated._replace(flushed=truncated.end)
 
     def reset(self) -> None:
-        """F6: begun anew at some offset."""
+        """Reset the log to a random offset (F6)."""
         offset = self.model.end + self.rng.randint(0, 9)
         rows: Rows = self.log.producer_rows(self.model.end) if self.rng.random() < 0.5 else ()
-        told = self.log.producers.replicated_state() if rows else {}
-        fresh = CompactedModel((), offset, offset, offset, offset, told)
+        initial_producers = self.log.producers.replicated_state() if rows else {}
+        fresh = CompactedModel((), offset, offset, offset, offset, initial_producers)
         self.candidates = [Candidate(fresh, offset)]
         self.log.reset_to(offset, previous_epoch=self.epoch, learned_in=self.epoch, producers=rows)
         self.model = fresh
@@ -286,39 +286,39 @@ class CompactionSim:
     # -- compaction -----------------------------------------------------------------------------------------
 
     def compact(self) -> None:
-        """Begin a pass or go on with one, or several steps at once."""
-        if self.at is not None and (self.at[0].source.directory != self.log.directory):
-            self.at = None
+        """Run one or more steps of a compaction pass, starting one if necessary."""
+        if self.active_pass is not None and (self.active_pass[0].source.directory != self.log.directory):
+            self.active_pass = None
         for _ in range(self.rng.choice((1, 1, 2, 20))):
             try:
-                if not self.compact_on():
+                if not self.compaction_step():
                     return
             except CompactionAborted:
-                self.at = None
+                self.active_pass = None
 
-    def compact_on(self) -> bool:
-        """One step of a pass; False = there is nothing more to do."""
-        if self.at is None:
+    def compaction_step(self) -> bool:
+        """Run one step of a pass. Return False if there is nothing more to do."""
+        if self.active_pass is None:
             return self.begin_pass()
-        done, prepared = self.at[0], next(self.at[1], None)
+        compaction, prepared = self.active_pass[0], next(self.active_pass[1], None)
         if prepared is None:
-            return self.end_pass(done)
+            return self.end_pass(compaction)
         if self.rng.random() < 0.15:
-            self.meanwhile()
+            self.concurrent_operation()
         if self.rng.random() < 0.05:
-            self.at = None  # left where it is
+            self.active_pass = None  # abandon the pass
             return False
         walk = self.log.stream_from_offset(self.model.start) if self.rng.random() < 0.3 else None
-        pieces = [bytes(next(walk, b""))] if walk is not None else []
+        chunks = [bytes(next(walk, b""))] if walk is not None else []
         if not self.log.swap(prepared):
             assert prepared.swapped is False
-            self.at = None
+            self.active_pass = None
             return True
         self.swaps += 1
-        if walk is not None:  # who reads goes on over the swap
-            pieces += [bytes(piece) for piece in walk]
-            offsets = [r.offset for piece in pieces for h, data in split(piece) for r in decode_records(data, h)]
-            assert offsets == sorted(set(offsets)), "a reader met a record twice, or went back"
+        if walk is not None:  # a reader continues across the swap
+            chunks += [bytes(chunk) for chunk in walk]
+            offsets = [r.offset for chunk in chunks for h, data in split(chunk) for r in decode_records(data, h)]
+            assert offsets == sorted(set(offsets)), "a reader saw a record twice, or went back"
         self.check(self.model)
         return True
 
@@ -329,29 +329,29 @@ class CompactionSim:
             return False
         count = self.rng.choice((len(view.segments), self.rng.randint(1, len(view.segments))))
         budget = self.rng.choice((16 * 40, 16 * 40, 10**6))
-        begun = self.log.begin_compaction(
+        compaction = self.log.begin_compaction(
             count, now, budget=budget, salt=self.rng.randbytes(16), pace=self.pace, keep_free=0
         )
-        begun.build_key_map()
-        self.at = (begun, begun.rewrite())
-        self.trace.append(f"  a pass over {count} of {len(view.segments)} segments, up to {begun.below}")
+        compaction.build_key_map()
+        self.active_pass = (compaction, compaction.rewrite())
+        self.trace.append(f"  a pass over {count} of {len(view.segments)} segments, up to {compaction.below}")
         return True
 
-    def end_pass(self, done: CompactionPass) -> bool:
-        self.at = None
+    def end_pass(self, compaction: CompactionPass) -> bool:
+        self.active_pass = None
         for batch in self.model.batches:
             for record in batch.records:
-                if record.value is None and record.offset < done.below:
+                if record.value is None and record.offset < compaction.below:
                     self.cleaned_at.setdefault(record.offset, self.clock.wall_ms())
-        if done.generation != self.log._state.generation:
-            self.log.compacted(done, self.clock.wall_ms())
+        if compaction.generation != self.log._state.generation:
+            self.log.compacted(compaction, self.clock.wall_ms())
             return True
         self.passes += 1
-        problem = left_over(self.walk(self.log), done.below)
+        problem = duplicate_key_problem(self.walk(self.log), compaction.below)
         assert not problem, problem
         if self.rng.random() < 0.5:
             self.clock.advance(self.rng.choice((0, 1)))
-        self.log.compacted(done, self.clock.wall_ms())
+        self.log.compacted(compaction, self.clock.wall_ms())
         assert marks_are_ordered(self.log._state.marks)
         return True
 
@@ -359,71 +359,71 @@ class CompactionSim:
         """Called by the pass while it reads and writes."""
         assert size > 0
         if self.rng.random() < 0.01:
-            self.meanwhile()
+            self.concurrent_operation()
 
-    def meanwhile(self) -> None:
-        """What the owner and other workers do while a pass is under way."""
-        what = self.rng.choice(
+    def concurrent_operation(self) -> None:
+        """Run an operation that the event loop or another worker might run during a pass."""
+        operation = self.rng.choice(
             (self.append, self.append, self.sync, self.roll, self.raise_high_watermark, self.move_start,
              self.delete_segments, self.truncate, self.purge, self.checkpoint, self.reset)
         )  # fmt: skip
-        if what is self.reset and self.rng.random() < 0.7:
+        if operation is self.reset and self.rng.random() < 0.7:
             return
-        self.trace.append(f"  meanwhile {what.__name__}")
-        what()
+        self.trace.append(f"  meanwhile {operation.__name__}")
+        operation()
 
     def compact_on_a_full_disk(self) -> None:
         self.fs.limit_space(self.rng.choice((0, 100, 1000, 5000)))
         with suppress(StorageFull, CompactionAborted):
-            while self.compact_without_company():
+            while self.compaction_step_with_fixed_rng():
                 pass
-        self.at = None
+        self.active_pass = None
 
-    def compact_on_a_bad_disk(self) -> None:
-        """S3."""
+    def compact_on_a_failing_disk(self) -> None:
+        """Compact while a disk operation fails (S3)."""
         kind = self.rng.choice(("append", "sync", "rename", "sync_dir", "create", "unlink"))
         with suppress(ValueError):
             self.fs.fail(kind, nth=self.rng.randint(1, 4))
         with suppress(CompactionAborted):
-            while self.compact_without_company():
+            while self.compaction_step_with_fixed_rng():
                 pass
-        self.at = None
+        self.active_pass = None
 
-    def compact_without_company(self) -> bool:
+    def compaction_step_with_fixed_rng(self) -> bool:
         state = self.rng.getstate()
         self.rng.seed(1)
         try:
-            return self.compact_quietly()
+            return self.uninterrupted_compaction_step()
         finally:
             self.rng.setstate(state)
 
-    def compact_quietly(self) -> bool:
-        if self.at is None:
+    def uninterrupted_compaction_step(self) -> bool:
+        if self.active_pass is None:
             now = self.clock.wall_ms()
             view = self.log.compaction_view(now)
             if not view.dirty_bytes:
                 return False
-            begun = self.log.begin_compaction(
+            compaction = self.log.begin_compaction(
                 len(view.segments), now, budget=10**6, salt=bytes(16), pace=lambda size: None, keep_free=0
             )
-            begun.build_key_map()
-            self.at = (begun, begun.rewrite())
+            compaction.build_key_map()
+            self.active_pass = (compaction, compaction.rewrite())
             return True
-        prepared = next(self.at[1], None)
+        prepared = next(self.active_pass[1], None)
         if prepared is None:
-            self.end_pass(self.at[0])
+            self.end_pass(self.active_pass[0])
             return False
         return self.log.swap(prepared)
 
     # -- crashes --------------------------------------------------------------------------------------------
 
     def crash(self) -> None:
-        self.die(power=self.rng.random() < 0.7)
+        self.crash_and_recover(power=self.rng.random() < 0.7)
 
-    def die(self, power: bool) -> None:
+    def crash_and_recover(self, power: bool) -> None:
         candidates = [*self.candidates, Candidate(self.model, self.model.flushed)]
         survived = True
-        self.at = None
+        self.active_pass = None
         self.candidates = []
         while True:
             self.crashes += 1
@@ -449,17 +449,17 @@ class CompactionSim:
         self.trace.append(f"  opened: {log.log_start_offset} to {log.log_end_offset}, {log.report}")
         problems = []
         end = log.log_end_offset
-        for model, least in candidates:
-            if end < least or end > model.end or (survived and end not in (model.end, self.model.end)):
-                problems.append(f"I16: it ends at {end}, not from {least} to {model.end}")
+        for model, min_end in candidates:
+            if end < min_end or end > model.end or (survived and end not in (model.end, self.model.end)):
+                problems.append(f"I16: it ends at {end}, not from {min_end} to {model.end}")
                 continue
             if log.log_start_offset != model.start:
                 problems.append(f"it starts at {log.log_start_offset}, not at {model.start}")
                 continue
-            cut = model.cut(end)._replace(flushed=end, high_watermark=log.high_watermark)
-            problem = self.problem(cut) if cut.end == end else "it does not end with a batch"
+            truncated = model.truncated(end)._replace(flushed=end, high_watermark=log.high_watermark)
+            problem = self.problem(truncated) if truncated.end == end else "it does not end with a batch"
             if not problem:
-                self.model = cut
+                self.model = truncated
                 self.epoch = max(self.epoch, log.leader_epochs.latest)
                 return
             problems.append(problem)
@@ -468,13 +468,13 @@ class CompactionSim:
     def restart(self) -> None:
         clean = self.rng.random() < 0.6
         self.log.close(clean)
-        self.at = None
+        self.active_pass = None
         self.reopen([Candidate(self.model, self.model.end)], survived=True)
 
     def damage_derived(self) -> None:
-        """Indexes, snapshots and leftovers: whatever happens to them while the broker is down, records stay."""
+        """Corrupt indexes and leave a swap file while the log is closed. No record may be lost."""
         self.log.close(self.rng.random() < 0.5)
-        self.at = None
+        self.active_pass = None
         paths = [p for p in self.fs.all_files() if p.startswith(DIRECTORY) and p.endswith("index")]
         for path in self.rng.sample(paths, min(len(paths), 2)):
             if self.rng.random() < 0.5 or not self.fs.file_size(path):
@@ -485,36 +485,36 @@ class CompactionSim:
         self.reopen([Candidate(self.model, self.model.end)], survived=True)
         assert not [path for path in self.fs.all_files() if path.endswith(".swap")]
 
-    def fill_a_copy(self) -> None:
-        """F6: a follower that begins at the log's start, with what it is told of producers, comes to the same."""
-        self.fs.remove_tree(COPY)
-        copy = Log.create(self.fs, COPY, IDENTITY, TopicConfig(), self.clock)
+    def replicate_to_follower(self) -> None:
+        """F6: a follower that starts at the log start with the leader's producer snapshot reaches the same state."""
+        self.fs.remove_tree(FOLLOWER_DIRECTORY)
+        follower = Log.create(self.fs, FOLLOWER_DIRECTORY, IDENTITY, TopicConfig(), self.clock)
         found = self.log.read(self.model.start, 1, self.model.end)
         assert found is not None
         start = found.start_offset
-        copy.reset_to(start, producers=self.log.producer_rows(start))
-        for piece in self.log.stream_from_offset(self.model.start):
-            batches = list(iter_headers(piece))
-            for epoch, offset in copy.epochs_to_begin(batches):
-                copy.begin_epoch(epoch, offset)
-            if not copy.ready_to_append(len(piece), 1):
-                copy.prepare_append(len(piece), 1)
-            copy.append_stamped(bytes(piece), batches, 1)
-        assert copy.log_end_offset == self.model.end
-        mine, theirs = self.log.producers.replicated_state(), copy.producers.replicated_state()
-        for pid, replicated_state in mine.items():
+        follower.reset_to(start, producers=self.log.producer_rows(start))
+        for chunk in self.log.stream_from_offset(self.model.start):
+            batches = list(iter_headers(chunk))
+            for epoch, offset in follower.epochs_to_begin(batches):
+                follower.begin_epoch(epoch, offset)
+            if not follower.ready_to_append(len(chunk), 1):
+                follower.prepare_append(len(chunk), 1)
+            follower.append_stamped(bytes(chunk), batches, 1)
+        assert follower.log_end_offset == self.model.end
+        leader_state, follower_state = self.log.producers.replicated_state(), follower.producers.replicated_state()
+        for pid, replicated_state in leader_state.items():
             if not self.is_live(self.model, pid):
                 continue
-            assert theirs.get(pid) == replicated_state, (
-                f"I13: a copy says {theirs.get(pid)} of producer {pid}, the log {replicated_state}"
+            assert follower_state.get(pid) == replicated_state, (
+                f"I13: the follower has {follower_state.get(pid)} for producer {pid}, the leader {replicated_state}"
             )
-        copy.delete()
+        follower.delete()
 
     # -- checks -----------------------------------------------------------------------------------------------
 
-    def walk(self, log: Log) -> Seen:
-        pieces = list(log.stream_from_offset(log.log_start_offset, chunk_bytes=self.rng.choice((1, 3000, 10**6))))
-        return seen(pair for piece in pieces for pair in split(piece))
+    def walk(self, log: Log) -> LogContents:
+        chunks = list(log.stream_from_offset(log.log_start_offset, chunk_bytes=self.rng.choice((1, 3000, 10**6))))
+        return decode_batches(pair for chunk in chunks for pair in split(chunk))
 
     def check(self, model: CompactedModel) -> None:
         problem = self.problem(model)
@@ -526,37 +526,40 @@ class CompactionSim:
         if ends != (model.start, model.end, model.high_watermark):
             return f"I7, I16: {ends} is not {(model.start, model.end, model.high_watermark)}"
         found = self.walk(log)
-        now, wait = self.clock.wall_ms(), self.least_retention
-        expired = {offset: at + wait <= now for offset, at in self.cleaned_at.items()}
-        # a pass that was left in the middle has compacted a part that the log's state does not tell of yet
-        compacted_to = max(log.compacted_to, self.at[0].below if self.at else 0, found.compacted_end)
+        now, retention_ms = self.clock.wall_ms(), self.min_retention_ms
+        expired = {offset: cleaned_ms + retention_ms <= now for offset, cleaned_ms in self.cleaned_at.items()}
+        # an unfinished pass may have compacted a range that the log's state does not record yet
+        compacted_to = max(log.compacted_to, self.active_pass[0].below if self.active_pass else 0, found.compacted_end)
         if found.compacted_end > log.high_watermark:
-            return f"S4: the high watermark is {log.high_watermark}, compacted is up to {found.compacted_end}"
+            return f"S4: the high watermark is {log.high_watermark}, but compaction reached {found.compacted_end}"
         return (
-            is_dense(found, log.log_end_offset)
-            or why_not(model, found, compacted_to, log.tombstone_horizon, expired)
+            contiguity_problem(found, log.log_end_offset)
+            or compaction_problem(model, found, compacted_to, log.tombstone_horizon, expired)
             or self.producer_problem(model, found)
             or self.index_problem()
         )
 
-    def producer_problem(self, model: CompactedModel, found: Seen) -> str:
+    def producer_problem(self, model: CompactedModel, found: LogContents) -> str:
         replicated_state, known = self.log.producers.replicated_state(), model.producers()
         for pid, state in replicated_state.items():
             if known.get(pid) != state:
-                return f"I13: producer {pid} is {state}, all batches say {known.get(pid)}"
+                return f"I13: producer {pid} is {state}, replaying all batches gives {known.get(pid)}"
         for pid in known:
             if pid not in replicated_state and self.is_live(model, pid):
                 return f"I13: producer {pid} is forgotten"
-        return remembered(
+        return producer_recovery_problem(
             model, found, {pid: replicated_state[pid] for pid in replicated_state if self.is_live(model, pid)}
         )
 
     def is_live(self, model: CompactedModel, pid: int) -> bool:
-        """One whose time was over may be known again after a restart, from a snapshot; its batches may be gone (P4)."""
-        return self.clock.monotonic() - self.newest_at(model, pid) < 24 * 3600
+        """Whether the producer has not expired.
 
-    def newest_at(self, model: CompactedModel, pid: int) -> float:
-        """When the newest batch of a producer was appended; long ago, if there is none (P4)."""
+        An expired one may be restored from a snapshot without its batches (P4).
+        """
+        return self.clock.monotonic() - self.last_append_time(model, pid) < 24 * 3600
+
+    def last_append_time(self, model: CompactedModel, pid: int) -> float:
+        """Return when the producer's newest batch was appended, or a time long ago if it has none (P4)."""
         found = (self.appended_at[b.base] for b in reversed(model.batches) if b.producer[0] == pid)
         return next(found, -1e9)
 
@@ -567,11 +570,11 @@ class CompactionSim:
             except IndexDamaged:
                 segment.rebuild_index(instead_of=segment.index)
                 offsets, _ = segment.index.raw()
-            places = {
+            positions = {
                 fields[0] - segment.base_offset: position
                 for position, fields, _ in segment.scan(segment.locate(segment.base_offset))
             }
             for relative, position in OFFSET_ENTRY.iter_unpack(offsets):
-                if places.get(relative) != position:
+                if positions.get(relative) != position:
                     return f"index entry {relative} -> {position} of segment {segment.base_offset} is wrong"
         return ""

@@ -13,7 +13,7 @@ from tests.sim.log_model import LogModel, ModelBatch
 
 
 def check_log(log: Log, model: LogModel) -> None:
-    """Every byte is as it was written (I16, I14), offsets are dense and epochs do not fall (I3)."""
+    """Check that every byte is unchanged (I16, I14), offsets are contiguous and epochs never decrease (I3)."""
     found = b"".join(bytes(piece) for piece in log.stream_from_offset(log.log_start_offset))
     expected = b"".join(batch.data for batch in model.batches)
     assert found == expected, f"{len(found)} bytes differ from the {len(expected)} written"
@@ -59,35 +59,35 @@ def _check_read(log: Log, model: LogModel, rng: random.Random) -> None:
 
 
 def fitting(batches: Sequence[ModelBatch], limit: int) -> list[ModelBatch]:
-    """As many as fit into `limit` bytes, but at least one."""
-    taken: list[ModelBatch] = []
+    """Return as many batches as fit into `limit` bytes, but at least one."""
+    selected: list[ModelBatch] = []
     size = 0
     for batch in batches:
         size += len(batch.data)
-        if taken and size > limit:
+        if selected and size > limit:
             break
-        taken.append(batch)
-    return taken
+        selected.append(batch)
+    return selected
 
 
 def check_indexes(log: Log, model: LogModel) -> None:
-    """Every entry points at the batch that it names; every time entry is true."""
+    """Check that every offset entry points at its batch, and that every time entry is an upper bound."""
     for segment in log._segments.all:
         if segment.base_offset < model.first:
-            continue  # the log starts within this segment: what is below its start is not in the model
-        held = [batch for batch in model.batches if segment.base_offset <= batch.base < segment.next_offset]
+            continue  # the model lacks this segment's batches below the log start
+        segment_batches = [batch for batch in model.batches if segment.base_offset <= batch.base < segment.next_offset]
         try:
             offsets, times = segment.index.raw()
         except IndexDamaged:
             segment.rebuild_index(instead_of=segment.index)
             offsets, times = segment.index.raw()
-        positions, at = {}, 0
-        for batch in held:
-            positions[batch.base - segment.base_offset] = at
-            at += len(batch.data)
-        assert at == segment.size
+        positions, batch_position = {}, 0
+        for batch in segment_batches:
+            positions[batch.base - segment.base_offset] = batch_position
+            batch_position += len(batch.data)
+        assert batch_position == segment.size
         for relative, position in OFFSET_ENTRY.iter_unpack(offsets):
             assert positions.get(relative) == position, f"index entry {relative} -> {position} of {segment.base_offset}"
         for timestamp, relative in TIME_ENTRY.iter_unpack(times):
-            before = [t for b in held if b.base - segment.base_offset < relative for t in b.timestamps]
+            before = [t for b in segment_batches if b.base - segment.base_offset < relative for t in b.timestamps]
             assert max(before, default=-1) <= timestamp, f"time entry {timestamp} -> {relative}"

@@ -20,7 +20,7 @@ class ModelBatch(NamedTuple):
 
     @property
     def end(self) -> int:
-        """Offset behind the last record."""
+        """The offset after the last record."""
         return self.base + len(self.timestamps)
 
 
@@ -36,9 +36,9 @@ Producers = dict[int, tuple[int, tuple[tuple[int, int, int], ...]]]
 """Producer id -> epoch and the last batches as (first sequence, last sequence, base offset)."""
 
 
-def fold(told: Producers, batches: Sequence[ModelBatch]) -> Producers:
-    """P2, said as simply as possible: for each producer the last five batches of the last unbroken run of its epoch."""
-    runs = {pid: (epoch, list(window)) for pid, (epoch, window) in told.items()}
+def replay_producers(initial_producers: Producers, batches: Sequence[ModelBatch]) -> Producers:
+    """Return the last five batches of each producer's last contiguous sequence within an epoch (P2)."""
+    runs = {pid: (epoch, list(window)) for pid, (epoch, window) in initial_producers.items()}
     for batch in batches:
         pid, epoch, first = batch.producer
         if pid < 0:
@@ -52,16 +52,19 @@ def fold(told: Producers, batches: Sequence[ModelBatch]) -> Producers:
 
 
 class LogModel(NamedTuple):
-    """A log's content. `batches` are dense from the one that holds `start` on; an empty log ends at `start`. What lies
-    below `flushed` survives a power cut. `before`: batches that are deleted, of which the producers' state still
-    tells (I13); `told`: what the log was told of its producers when it was begun anew."""
+    """A log's content.
+
+    `batches` are contiguous, beginning with the one that holds `start`; an empty log ends at `start`. Data below
+    `flushed` survives a power cut. `before` has the deleted batches, which still count for producer state (I13).
+    `initial_producers` is the producer state given at the last reset.
+    """
 
     batches: tuple[ModelBatch, ...] = ()
     start: int = 0
     flushed: int = 0
     high_watermark: int = 0
     before: tuple[ModelBatch, ...] = ()
-    told: Producers = {}  # noqa: RUF012 - never changed
+    initial_producers: Producers = {}  # noqa: RUF012 - never changed
 
     @property
     def end(self) -> int:
@@ -69,12 +72,14 @@ class LogModel(NamedTuple):
         return self.batches[-1].end if self.batches else self.start
 
     def appended(self, new: Sequence[ModelBatch]) -> LogModel:
-        """More batches at the end."""
+        """Return the model with the batches appended."""
         return self._replace(batches=(*self.batches, *new))
 
     def truncated(self, offset: int) -> LogModel:
-        """Without the batch that holds `offset` and all behind it; what is left is on the disk (F5). The start goes
-        back only if it lies within that batch (L10)."""
+        """Remove the batch that holds `offset` and all later ones.
+
+        The rest is flushed (F5). The log start moves back only if it lies within that batch (L10).
+        """
         kept = tuple(batch for batch in self.batches if batch.end <= offset)
         end = kept[-1].end if kept else self.first
         return self._replace(
@@ -86,17 +91,17 @@ class LogModel(NamedTuple):
         if start <= self.start:
             return self
         kept = tuple(batch for batch in self.batches if batch.end > start)
-        gone = self.batches[: len(self.batches) - len(kept)]
+        deleted = self.batches[: len(self.batches) - len(kept)]
         high_watermark = max(self.high_watermark, start)
-        return self._replace(batches=kept, start=start, high_watermark=high_watermark, before=self.before + gone)
+        return self._replace(batches=kept, start=start, high_watermark=high_watermark, before=self.before + deleted)
 
     def producers(self) -> Producers:
         """I13: the state after all batches, also the deleted ones."""
-        return fold(self.told, (*self.before, *self.batches))
+        return replay_producers(self.initial_producers, (*self.before, *self.batches))
 
-    def forgetful(self, since: int) -> LogModel:
-        """Without what only a snapshot could tell: batches before offset `since`."""
-        return self._replace(told={}, before=tuple(batch for batch in self.before if batch.base >= since))
+    def without_snapshot_state(self, since: int) -> LogModel:
+        """Drop the producer state that only a snapshot preserves: that of batches before offset `since`."""
+        return self._replace(initial_producers={}, before=tuple(batch for batch in self.before if batch.base >= since))
 
     @property
     def first(self) -> int:
@@ -120,8 +125,8 @@ class LogModel(NamedTuple):
         return None
 
 
-def verdict(known: Producers, pid: int, epoch: int, first: int, count: int) -> int | str:
-    """P3 for one batch: -1 = append it, the offset of its copy, or the name of the refusal."""
+def expected_validation(known: Producers, pid: int, epoch: int, first: int, count: int) -> int | str:
+    """Validate one batch by P3. Return -1 to append it, the original's offset for a duplicate, or the error's name."""
     last = (first + count - 1) % 2**31
     if pid not in known:
         return -1 if first == 0 else "UnknownProducer"
@@ -135,23 +140,25 @@ def verdict(known: Producers, pid: int, epoch: int, first: int, count: int) -> i
     for seen_first, seen_last, base in window:
         if (seen_first, seen_last) == (first, last):
             return base
-    remembered = (window[-1][1] - window[0][0]) % 2**31 + 1
-    back = (window[-1][1] - last) % 2**31  # how far its end lies behind the newest sequence
-    whole = back + count <= 2**30
-    return "DuplicateSequence" if whole and back >= remembered else "OutOfOrderSequence"
+    window_size = (window[-1][1] - window[0][0]) % 2**31 + 1
+    distance = (window[-1][1] - last) % 2**31  # distance from its last sequence to the newest one
+    is_in_the_past = distance + count <= 2**30
+    return "DuplicateSequence" if is_in_the_past and distance >= window_size else "OutOfOrderSequence"
 
 
 class Outcome(NamedTuple):
-    """What may be found after a crash: `log` cut at any batch end from `least` on, or from `killed` on when the page
-    cache survived."""
+    """A state that a crash may leave: `log`, truncated at a batch end.
+
+    That end is at least `min_end`, or `min_end_after_kill` if the page cache survived.
+    """
 
     log: LogModel
-    least: int
-    killed: int
+    min_end: int
+    min_end_after_kill: int
     name: str
 
     def admits(self, start: int, end: int, cache_survived: bool) -> bool:
-        """Could a log with these ends be it?"""
+        """Whether a log with these start and end offsets matches this outcome."""
         ends = {batch.end for batch in self.log.batches} | {self.log.first}
-        least = self.killed if cache_survived else self.least
-        return start == self.log.start and end in ends and max(least, start) <= end
+        min_end = self.min_end_after_kill if cache_survived else self.min_end
+        return start == self.log.start and end in ends and max(min_end, start) <= end

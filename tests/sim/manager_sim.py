@@ -1,7 +1,7 @@
 """Seeded crash simulation of `LogManager`: partitions are created and removed while the machine crashes.
 
 Checked after every start:
-- every created partition exists, no removed one is served, and none is missing, damaged or foreign (B1);
+- every created partition exists, no removed one is served, and none is missing, damaged or from another cluster (B1);
 - a log that lost data that counted as stored (flushed data under `group`, appended data under the other policies) is
   in the lossy set until that set is cleared (B3); a clean stop or a kill adds nothing to the set;
 - incarnations increase (B1).
@@ -28,8 +28,8 @@ from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 TOPICS = ("a", "b", "c")
 
 
-class Owned(msgspec.Struct):
-    """What the model knows of a partition. `created`: `create` has returned."""
+class PartitionModel(msgspec.Struct):
+    """The model of a partition. `created` is set once `LogManager.create` has returned."""
 
     topic: str
     policy: str
@@ -38,8 +38,8 @@ class Owned(msgspec.Struct):
     flushed: int = 0
 
     @property
-    def counted(self) -> int:
-        """What the cluster relies on (L5)."""
+    def stored_end(self) -> int:
+        """The end offset that the cluster counts as stored (L5)."""
         return self.flushed if self.policy == "group" else self.end
 
     @property
@@ -48,14 +48,14 @@ class Owned(msgspec.Struct):
 
 
 class ManagerSim:
-    """One run. `trace` tells the story of a failure."""
+    """One run. `trace` records the operations for the failure report."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
         self.fs = SimFileSystem(seed)
         self.trace: list[str] = []
         self.crashes = 0
-        self.owned: dict[PartitionId, Owned] = {}
+        self.owned: dict[PartitionId, PartitionModel] = {}
         self.lossy: set[PartitionId] = set()
         self.clearing = False
         self.next_id = 1
@@ -85,22 +85,22 @@ class ManagerSim:
                 operation()
             except SimulatedCrash as crash:
                 self.trace.append(f"  {crash}")
-                self.die(power=self.rng.random() < 0.6)
+                self.crash_and_recover(power=self.rng.random() < 0.6)
             self.fs.heal()
 
     # -- operations -----------------------------------------------------------------------------------------
 
     def create(self) -> None:
-        """Metadata knows a partition first, then the broker makes its log."""
+        """Add a partition to the metadata, then create its log."""
         free = [topic for topic in TOPICS if topic not in {owned.topic for owned in self.owned.values()}]
         if not free:
             return
         partition = PartitionId(self.next_id, 0)
         self.next_id += 1
-        self.owned[partition] = Owned(self.rng.choice(free), self.rng.choice(("group", "os", "interval")))
-        self.make(partition)
+        self.owned[partition] = PartitionModel(self.rng.choice(free), self.rng.choice(("group", "os", "interval")))
+        self.create_log(partition)
 
-    def make(self, partition: PartitionId) -> None:
+    def create_log(self, partition: PartitionId) -> None:
         owned = self.owned[partition]
         self.trace.append(f"  {partition} {owned.topic} {owned.policy}")
         self.manager.create(PartitionIdentity("c1", partition.topic_id, owned.topic, 0), owned.config)
@@ -109,8 +109,8 @@ class ManagerSim:
             self.manager.mark_unflushed([partition])
 
     def append(self) -> None:
-        """Under a policy that leaves appends unflushed the marker comes first (B3)."""
-        for partition in self.some():
+        """Append to a few partitions. Those that are not flushed on append are already marked (B3)."""
+        for partition in self.pick_partitions():
             owned, log = self.owned[partition], self.manager.logs[partition]
             data = build_batch([Message(bytes(self.rng.choice((10, 1000))), timestamp=1)], now_ms=1)
             log.begin_epoch(1)
@@ -121,19 +121,19 @@ class ManagerSim:
             owned.flushed = max(owned.flushed, log.flushed_offset)
 
     def sync(self) -> None:
-        for partition in self.some():
+        for partition in self.pick_partitions():
             log, owned = self.manager.logs[partition], self.owned[partition]
             log.mark_flushed(log.sync())
             owned.flushed = owned.end
 
     def remove(self) -> None:
-        for partition in self.some(1):
+        for partition in self.pick_partitions(1):
             del self.owned[partition]
             self.lossy.discard(partition)
             self.manager.remove(partition)
 
     def change_policy(self) -> None:
-        for partition in self.some(1):
+        for partition in self.pick_partitions(1):
             owned, log = self.owned[partition], self.manager.logs[partition]
             policy = self.rng.choice(("group", "os"))
             if policy == "group":
@@ -149,7 +149,7 @@ class ManagerSim:
         self.manager.checkpoint()
 
     def clear_lossy(self) -> None:
-        """The cluster has been told."""
+        """Clear the lossy set, as the broker does after reporting it to the cluster."""
         self.clearing = True
         self.manager.clear_lossy()
         self.lossy.clear()
@@ -164,12 +164,12 @@ class ManagerSim:
         assert self.manager.incarnation_tracker.was_clean
 
     def crash(self) -> None:
-        self.die(power=self.rng.random() < 0.7)
+        self.crash_and_recover(power=self.rng.random() < 0.7)
 
     # -- crash and start --------------------------------------------------------------------------------------
 
-    def die(self, power: bool) -> None:
-        """The machine or the process stops, and starts again, perhaps with more crashes on the way."""
+    def crash_and_recover(self, power: bool) -> None:
+        """Crash the machine or the process and restart it. Startup may crash again."""
         lost: frozenset[PartitionId] = frozenset()
         while True:
             self.crashes += 1
@@ -189,11 +189,14 @@ class ManagerSim:
                 power = self.rng.random() < 0.6
 
     def start(self, may_be_lossy: frozenset[PartitionId]) -> None:
-        """Start and check; `may_be_lossy`: a power cut has come since the last start."""
+        """Start and check the manager.
+
+        `may_be_lossy` has the partitions exposed to a power cut since the last start.
+        """
         incarnation_tracker = self.manager.lock()
         assert incarnation_tracker.incarnation > self.incarnation
-        wanted = {partition: (owned.topic, owned.config) for partition, owned in self.owned.items()}
-        report = self.manager.open_logs(wanted, threads=1)
+        assigned = {partition: (owned.topic, owned.config) for partition, owned in self.owned.items()}
+        report = self.manager.open_logs(assigned, threads=1)
         assert not report.damaged and not report.set_aside, report
         assert not [partition for partition in report.missing if partition in self.owned], f"B1: {report.missing}"
         for identity in report.unwanted:
@@ -206,37 +209,37 @@ class ManagerSim:
         self.incarnation = incarnation_tracker.incarnation
         for partition in report.absent:
             assert not self.owned[partition].created, f"B1: {partition} was created and is gone"
-            self.make(partition)
+            self.create_log(partition)
         marked = [p for p, owned in self.owned.items() if owned.policy != "group"]
         self.manager.mark_unflushed(marked)  # a crash may have come before the marker
         assert set(self.manager.owned) == set(self.owned) == set(self.manager.logs)
 
     def check_losses(self, may_be_lossy: frozenset[PartitionId]) -> None:
         lossy = self.manager.incarnation_tracker.lossy.partitions
-        settled = {}
+        recovered_ends = {}
         for partition, log in self.manager.logs.items():
             owned, end = self.owned[partition], log.log_end_offset
             assert end <= owned.end + 1
             assert end >= owned.flushed, f"I16: {partition} ends at {end}, {owned.flushed} were flushed"
-            if end < owned.counted:
-                assert partition in lossy, f"B3: {partition} lost {end} to {owned.counted} and nobody is told"
+            if end < owned.stored_end:
+                assert partition in lossy, f"B3: {partition} lost {end} to {owned.stored_end} but is not marked lossy"
             if partition not in may_be_lossy:
                 assert end >= owned.end
-            settled[partition] = end
-        assert lossy <= self.owned.keys(), "the marker lists what is gone"
+            recovered_ends[partition] = end
+        assert lossy <= self.owned.keys(), "the marker lists a removed partition"
         assert lossy <= self.lossy | may_be_lossy, f"B3: {lossy} lossy without a power cut"
-        washed = self.lossy & self.owned.keys() - lossy
-        assert self.clearing or not washed, f"B3: a second crash washed the first one clean: {washed}"
+        cleared = self.lossy & self.owned.keys() - lossy
+        assert self.clearing or not cleared, f"B3: a second crash cleared the lossy marker: {cleared}"
         self.lossy, self.clearing = set(lossy), False
-        for partition, end in settled.items():
+        for partition, end in recovered_ends.items():
             self.owned[partition].created = True
             self.owned[partition].end = self.owned[partition].flushed = end
 
     # -- helpers ----------------------------------------------------------------------------------------------
 
-    def some(self, most: int = 3) -> list[PartitionId]:
-        """A few partitions."""
-        return self.rng.sample(sorted(self.owned), min(len(self.owned), self.rng.randint(1, most)))
+    def pick_partitions(self, limit: int = 3) -> list[PartitionId]:
+        """Pick up to `limit` partitions."""
+        return self.rng.sample(sorted(self.owned), min(len(self.owned), self.rng.randint(1, limit)))
 
     def new_manager(self) -> LogManager:
         return LogManager(self.fs, "/data", "c1", ManualClock(), FileCache(self.rng.choice((2, 512))))

@@ -25,32 +25,32 @@ SIMULATIONS: dict[str, Callable[[int], StorageSim | ManagerSim | CompactionSim]]
 }
 
 
-def run_seed(seed: int, steps: int = STEPS, what: str = "log") -> int:
-    """One run; returns the crashes that it survived. Raises `AssertionError` that tells how to replay it."""
-    sim = SIMULATIONS[what](seed)
+def run_seed(seed: int, steps: int = STEPS, simulation: str = "log") -> int:
+    """Run one seed and return the number of crashes. Raises `AssertionError` with the command that replays the seed."""
+    sim = SIMULATIONS[simulation](seed)
     try:
         sim.run(steps)
     except BaseException as error:
-        story = "\n".join(sim.trace[-60:])
+        events = "\n".join(sim.trace[-60:])
         raise AssertionError(
-            f"seed {seed} failed: {type(error).__name__}: {error}\n{story}\n"
-            f"replay: python -m tests.sim.run_storage --seeds 1 --first {seed} --steps {steps} --what {what}"
+            f"seed {seed} failed: {type(error).__name__}: {error}\n{events}\n"
+            f"replay: python -m tests.sim.run_storage --seeds 1 --first {seed} --steps {steps} --what {simulation}"
         ) from error
     return sim.crashes
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Seeded crash simulation of the log")
-    parser.add_argument("--seeds", type=int, default=1000, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first one")
-    parser.add_argument("--steps", type=int, default=STEPS, help="operations a run")
-    parser.add_argument("--what", choices=tuple(SIMULATIONS), default="log", help="which simulation")
+    parser.add_argument("--seeds", type=int, default=1000, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--steps", type=int, default=STEPS, help="operations per run")
+    parser.add_argument("--what", dest="simulation", choices=tuple(SIMULATIONS), default="log", help="which simulation")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     options = parser.parse_args()
     began, crashes, failed = time.monotonic(), 0, 0
     for seed in range(options.first, options.first + options.seeds):
         try:
-            crashes += run_seed(seed, options.steps, options.what)
+            crashes += run_seed(seed, options.steps, options.simulation)
         except AssertionError as error:
             failed += 1
             if not options.keep_going:

@@ -30,7 +30,7 @@ SUBSETS = ("key,header:h,json:n,json:s", "key,json:n", "header:h", "json:s,key")
 
 
 def no_pace(_: int) -> None:
-    """Full speed."""
+    """A pacing callback that never waits."""
 
 
 class SecondarySim(CompactionSim):
@@ -40,13 +40,13 @@ class SecondarySim(CompactionSim):
         self.index: PartitionIndex | None = None
         self.busy = False
         self.fields = FIELDS
-        self.lookups = self.hits = self.damages = self.written = 0
+        self.lookups = self.hits = self.corruptions = self.written = 0
         super().__init__(seed)
         self.budget = self.rng.choice((0, 2_000, 10**9))
 
-    def some_records(self, offset: int) -> list[StoredRecord]:
+    def random_records(self, offset: int) -> list[StoredRecord]:
         found = []
-        for record in super().some_records(offset):
+        for record in super().random_records(offset):
             kind = self.rng.random()
             if kind < 0.5:
                 number, name = self.rng.randrange(9), self.rng.choice(("a", "ab", "abc", "x" * 300, "x" * 301))
@@ -58,9 +58,9 @@ class SecondarySim(CompactionSim):
             found.append(record)
         return found
 
-    def die(self, power: bool) -> None:
-        super().die(power)
-        self.new_epoch()  # a leader that comes back, or another one, begins a new epoch before it appends
+    def crash_and_recover(self, power: bool) -> None:
+        super().crash_and_recover(power)
+        self.new_epoch()  # any leader begins a new epoch before it appends
 
     def restart(self) -> None:
         super().restart()
@@ -72,8 +72,8 @@ class SecondarySim(CompactionSim):
 
     # -- the index ------------------------------------------------------------------------------------------
 
-    def present(self) -> PartitionIndex:
-        """The index of the log as it is open now."""
+    def current_index(self) -> PartitionIndex:
+        """Return the index of the currently open log, opening it if necessary."""
         if self.index is None or self.index.log is not self.log:
             self.index = PartitionIndex(self.fs, self.log, FileCache(self.rng.choice((2, 64))), self.clock)
             self.index.configure(self.fields)
@@ -85,14 +85,14 @@ class SecondarySim(CompactionSim):
             return
         self.busy = True
         try:
-            self.index_turn()
+            self.advance_index()
             if self.rng.random() < 0.1:
                 self.verify()
-            self.look_up()
+            self.check_lookup()
         finally:
             self.busy = False
 
-    def index_turn(self) -> None:
+    def advance_index(self) -> None:
         rng = self.rng
         kind = rng.random()
         if kind < 0.05:
@@ -100,7 +100,7 @@ class SecondarySim(CompactionSim):
         elif kind < 0.1:
             self.fields = index_fields(rng.choice(SUBSETS))
         elif kind < 0.12:
-            self.present().rebuild([field.text for field in self.fields[:2]])
+            self.current_index().rebuild([field.text for field in self.fields[:2]])
         if rng.random() < 0.1:
             self.fs.crash_at(rng.randint(1, 12))
         elif rng.random() < 0.1:
@@ -112,13 +112,13 @@ class SecondarySim(CompactionSim):
         except SimulatedCrash as crash:
             self.trace.append(f"  {crash} while indexing")
             self.candidates = []
-            self.die(power=rng.random() < 0.6)
+            self.crash_and_recover(power=rng.random() < 0.6)
         except OSError as error:
             self.trace.append(f"  indexing: {error}")
         self.fs.heal()
 
     def build(self) -> None:
-        index = self.present()
+        index = self.current_index()
         index.configure(self.fields)
         for _ in range(self.rng.choice((0, 1, 2, 50))):
             if not index.step(no_pace):
@@ -132,32 +132,32 @@ class SecondarySim(CompactionSim):
     def damage_index(self) -> None:
         paths = [path for path in self.fs.all_files() if path.startswith(f"{DIRECTORY}/{LOOKUP}/")]
         for path in self.rng.sample(paths, min(len(paths), 2)):
-            self.damages += 1
+            self.corruptions += 1
             if self.rng.random() < 0.3:
                 self.fs.unlink(path)
             else:
                 self.fs.flip_bit(path)
             if self.index is not None and self.rng.random() < 0.5:
-                self.index = None  # found at the next start; else by a look-up
+                self.index = None  # reopening finds the damage; otherwise a lookup does
 
     def verify(self) -> None:
-        """An index without damage has everything; damage is told, dropped, and gone."""
-        index = self.present()
+        """Check that only damaged indexes report faults, and that a second verification finds none."""
+        index = self.current_index()
         for field in index_fields(",".join(index.fields)):
-            for fault in self.checked(index, field):
-                assert self.damages, fault
-            assert not list(self.checked(index, field))
+            for fault in self.faults_in(index, field):
+                assert self.corruptions, fault
+            assert not list(self.faults_in(index, field))
 
-    def checked(self, index: PartitionIndex, field: IndexField) -> Iterator[IndexGap]:
-        at = 0
-        while at >= 0:
-            faults, at = check_field(index, field, at, no_pace, lambda: self.rng.random() < 0.3)
+    def faults_in(self, index: PartitionIndex, field: IndexField) -> Iterator[IndexGap]:
+        offset = 0
+        while offset >= 0:
+            faults, offset = check_field(index, field, offset, no_pace, lambda: self.rng.random() < 0.3)
             yield from faults
 
-    # -- look-ups -------------------------------------------------------------------------------------------
+    # -- lookups --------------------------------------------------------------------------------------------
 
-    def look_up(self) -> None:
-        rng, index = self.rng, self.present()
+    def check_lookup(self) -> None:
+        rng, index = self.rng, self.current_index()
         field = rng.choice(index_fields(",".join(index.fields)))
         records = list(self.all_records())
         values = {term for record in records for term in terms_of(field.text, record)}
@@ -184,41 +184,41 @@ class SecondarySim(CompactionSim):
     def pages(self, index: PartitionIndex, query: Query) -> Iterator[StoredRecord]:
         rng, start = self.rng, DEFAULT_START
         for _ in range(10_000):
-            asked = msgspec.structs.replace(
+            page_query = msgspec.structs.replace(
                 query,
                 start=start,
                 limit=rng.choice((1, 2, 7, 1000)),
                 max_bytes=rng.choice((1, 2_000, 10**6)),
                 max_scan_bytes=rng.choice((1, 3_000, 10**6)),
             )
-            late = rng.random() < 0.1
-            answer = search(index, asked, no_pace, lambda late=late: late)  # type: ignore[misc]
-            assert answer.high_watermark == self.log.high_watermark
-            assert len(answer.offsets) <= asked.limit
-            assert len(answer.batches) <= 1 or sum(map(len, answer.batches)) <= asked.max_bytes
-            held = {record.offset: record for batch in answer.batches for record in read_records(batch)}
-            yield from [held[offset] for offset in answer.offsets]
-            if answer.next == DEFAULT_START:
+            timed_out = rng.random() < 0.1
+            result = search(index, page_query, no_pace, lambda timed_out=timed_out: timed_out)  # type: ignore[misc]
+            assert result.high_watermark == self.log.high_watermark
+            assert len(result.offsets) <= page_query.limit
+            assert len(result.batches) <= 1 or sum(map(len, result.batches)) <= page_query.max_bytes
+            by_offset = {record.offset: record for batch in result.batches for record in read_records(batch)}
+            yield from [by_offset[offset] for offset in result.offsets]
+            if result.next == DEFAULT_START:
                 return
-            assert answer.next != start, "a page makes progress"
-            start = answer.next
-        raise AssertionError("a look-up never ends")
+            assert result.next != start, "a page made no progress"
+            start = result.next
+        raise AssertionError("a lookup never ends")
 
     def all_records(self) -> Iterator[StoredRecord]:
         log: Log = self.log
-        at, end = log.log_start_offset, log.high_watermark
-        while at < end:
-            read = log.read(at, 10**6, end)
+        offset, end = log.log_start_offset, log.high_watermark
+        while offset < end:
+            read = log.read(offset, 10**6, end)
             if read is None or not read.data:
                 return
             for record in read_records(read.data):
                 if log.log_start_offset <= record.offset < end:
                     yield record
-            at = read.next_offset
+            offset = read.next_offset
 
 
 def terms_of(field: str, record: StoredRecord) -> list[bytes]:
-    """What a field means, said as simply as possible, for the records of this simulation."""
+    """Extract a field's terms. This is a minimal reference implementation for the records of this simulation."""
     if field == "key":
         return [] if record.key is None else [record.key]
     if field == "header:h":

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 
-class Ran(Protocol):
-    """What is left of a run."""
+class RunStats(Protocol):
+    """The statistics of a finished run."""
 
     steps: int
     counts: Counter[str]
@@ -19,15 +19,15 @@ class Ran(Protocol):
 def seed_options(description: str, steps: int) -> argparse.ArgumentParser:
     """The options that every simulation has."""
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--seeds", type=int, default=100, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first one")
-    parser.add_argument("--steps", type=int, default=steps, help="steps a run, before it is healed")
+    parser.add_argument("--seeds", type=int, default=100, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--steps", type=int, default=steps, help="steps per run, before the faults end")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     return parser
 
 
-def run_seeds(options: argparse.Namespace, run: Callable[[int], Ran]) -> int:
-    """Run and print; the exit code. `run` raises `AssertionError` that says how to replay the seed."""
+def run_seeds(options: argparse.Namespace, run: Callable[[int], RunStats]) -> int:
+    """Run the seeds, print statistics and return the exit code. `run` raises `AssertionError` for a failing seed."""
     began, steps, failed = time.monotonic(), 0, 0
     counts: Counter[str] = Counter()
     for seed in range(options.first, options.first + options.seeds):

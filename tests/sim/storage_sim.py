@@ -23,7 +23,7 @@ from flyq.storage.producers import state as producer_state
 from flyq.storage.segment.retention import segments_to_delete
 from tests.sim.crashing_log import DIRECTORY, IDENTITY, CrashingLog
 from tests.sim.log_checks import check_reads
-from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, fold, verdict
+from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, expected_validation, replay_producers
 from tests.support.sim_filesystem import SimulatedCrash
 
 
@@ -31,7 +31,7 @@ class StorageSim(CrashingLog):
     """One run."""
 
     def run(self, steps: int) -> None:
-        """So many operations, then a last crash and a damaged byte."""
+        """Run `steps` operations, then a final crash, then corrupt one byte."""
         operations: list[tuple[int, Callable[[], None]]] = [
             (30, self.append),
             (12, self.sync),
@@ -49,13 +49,13 @@ class StorageSim(CrashingLog):
             (3, self.checkpoint),
             (5, self.raise_high_watermark),
             (6, self.read),
-            (2, self.read_badly),
+            (2, self.read_with_disk_error),
             (3, self.pass_time),
             (3, self.fill_disk),
             (2, self.break_disk),
             (2, self.restart),
             (2, self.damage_index),
-            (3, self.judge),
+            (3, self.validate_sequence),
             (7, self.crash),
         ]
         weights = [weight for weight, _ in operations]
@@ -69,21 +69,21 @@ class StorageSim(CrashingLog):
         self.damage_log()
 
     def step(self, operation: Callable[[], None]) -> None:
-        """One operation, and what a crash or a failing disk in it leads to."""
+        """Run one operation, and recover if it crashes or the disk fails."""
         self.outcomes = []
         self.trace.append(operation.__name__)
         try:
             operation()
         except SimulatedCrash as crash:
             self.trace.append(f"  {crash}")
-            self.die(power=self.rng.random() < 0.6)
+            self.crash_and_recover(power=self.rng.random() < 0.6)
         except StorageFailed as error:
             # S3: the process ends. Unsynced bytes may be gone from the disk although the cache shows them, so only
             # what was flushed counts, as after a power cut.
             self.trace.append(f"  {error}")
-            self.die(power=True)
+            self.crash_and_recover(power=True)
         self.fs.heal()
-        self.model = self.with_producers([self.model])
+        self.model = self.matching_model([self.model])
 
     # -- operations -----------------------------------------------------------------------------------------
 
@@ -91,28 +91,28 @@ class StorageSim(CrashingLog):
         if self.log.leader_epochs.latest < max(self.epoch, 1) and not self.begin(max(self.epoch, 1)):
             return
         known = self.model.producers()
-        produced = self.material.produce(self.rng.randint(1, 4), self.model.end, self.epoch, known)
+        produced = self.generator.produce(self.rng.randint(1, 4), self.model.end, self.epoch, known)
         expected = self.model.appended(produced.expected)
         self.outcomes = [Outcome(expected, self.model.flushed, self.model.end, "append")]
         now = self.clock.wall_ms()
         try:
             if not self.log.ready_to_append(len(produced.data), now):
                 self.log.prepare_append(len(produced.data), now)
-                self.roll_flushes()
+                self.record_roll_flush()
             if self.rng.random() < 0.7:
                 result = self.log.append(produced.data, produced.batches, self.epoch, now)
             else:
-                data, batches = self.material.as_follower(produced)
+                data, batches = self.generator.as_follower(produced)
                 result = self.log.append_stamped(data, batches, now)
         except StorageFull:
-            # what was cut off again may come back in a power cut until the cut is on the disk
-            self.ghosts.append(Outcome(expected, 0, expected.end, "append that failed"))
-            self.same_ends()
+            # the rolled-back bytes may reappear after a power cut, until the truncation is durable
+            self.failed_appends.append(Outcome(expected, 0, expected.end, "append that failed"))
+            self.check_offsets()
             return
         assert (result.base_offset, result.next_offset) == (self.model.end, expected.end)
         assert result.size == len(produced.data)
         self.model = expected
-        self.same_ends()
+        self.check_offsets()
 
     def sync(self) -> None:
         end = self.log.sync()
@@ -122,26 +122,28 @@ class StorageSim(CrashingLog):
         self.flushed(end)
 
     def write_back(self) -> None:
-        """As the flusher does it when many logs are dirty; an append may come between."""
+        """Write back and then sync, as the flusher does when many logs are dirty. An append may come in between."""
         self.fs.write_back("/data")
         if self.rng.random() < 0.3:
             self.append()
         self.sync()
 
     def flushed(self, end: int) -> None:
-        """Everything below `end` survives from now on, and what was cut off does not come back. What an earlier process
-        had cut off may, until there is something new to sync: the broker syncs the whole disk after such a process."""
+        """Record that data below `end` is durable, and that failed appends can no longer reappear.
+
+        Those of an earlier process still can until new data is synced; a real broker syncs the whole disk at startup.
+        """
         if end == self.model.end:
-            self.ghosts = []
+            self.failed_appends = []
             if end > self.model.flushed:
-                self.old_ghosts = []
+                self.earlier_failed_appends = []
         self.model = self.model._replace(flushed=end)
 
     def new_epoch(self) -> None:
         self.begin(self.epoch + self.rng.randint(1, 3))
 
     def begin(self, epoch: int) -> bool:
-        """False when the disk is full. A truncation may have taken the newest epoch from the log: it begins again."""
+        """Begin an epoch, possibly one that a truncation removed. Return False if the disk is full."""
         try:
             self.log.begin_epoch(epoch)
         except StorageFull:
@@ -151,9 +153,9 @@ class StorageSim(CrashingLog):
 
     def roll(self) -> None:
         self.tolerate_full(self.log.roll)
-        self.roll_flushes()
+        self.record_roll_flush()
 
-    def roll_flushes(self) -> None:
+    def record_roll_flush(self) -> None:
         """A roll makes the old segment durable."""
         assert self.log.flushed_offset >= self.model.flushed
         if self.log.flushed_offset > self.model.flushed:
@@ -167,7 +169,7 @@ class StorageSim(CrashingLog):
             try:
                 self.log.truncate_to(offset)
             except OffsetOutOfRange:
-                self.same_ends()
+                self.check_offsets()
                 return
             raise AssertionError(f"I8: truncated to {offset} below the high watermark")
         self.trace.append(f"  to {offset}, leaving {expected.end} of {self.model.end}")
@@ -191,7 +193,7 @@ class StorageSim(CrashingLog):
         self.change(expected, lambda: self.log.delete_segments(count))
 
     def retention(self) -> None:
-        """As the housekeeping does it; nothing at or beyond the high watermark goes."""
+        """Apply retention as housekeeping does. Nothing at or above the high watermark may be deleted."""
         self.outcomes = [
             Outcome(self.model.started(segment.base_offset), self.model.flushed, self.model.end, "retention")
             for segment in self.log.segments
@@ -202,7 +204,7 @@ class StorageSim(CrashingLog):
         start = self.log.log_start_offset
         assert start <= max(before, self.model.start)
         self.model = self.model.started(start)
-        self.same_ends()
+        self.check_offsets()
 
     def purge(self) -> None:
         self.log.purge_deleted(self.clock.wall_ms())
@@ -211,29 +213,36 @@ class StorageSim(CrashingLog):
         first, end = self.log.segments[0].base_offset, self.model.end
         offset = self.rng.choice((first, end, end + 1000, self.rng.randint(first, end)))
         rows = self.log.producer_rows(offset)
-        told = self.stood_at(offset, rows)
+        initial_producers = self.check_producers_at(offset, rows)
         if self.rng.random() < 0.3:
-            told, rows = {}, ()
-        expected = LogModel((), offset, offset, offset, (), told)
+            initial_producers, rows = {}, ()
+        expected = LogModel((), offset, offset, offset, (), initial_producers)
         self.outcomes = [Outcome(expected, offset, offset, "reset")]
         previous = self.rng.choice((-1, self.epoch))
         self.change(expected, lambda: self.log.reset_to(offset, previous_epoch=previous, producers=rows))
 
-    def stood_at(self, offset: int, rows: snapshot.Rows) -> Producers:
-        """F6: a new copy is told what stood at its start, whatever came behind; who is forgotten by now (P4) is not
-        in it."""
+    def check_producers_at(self, offset: int, rows: snapshot.Rows) -> Producers:
+        """Check and return the producer state that a new replica gets for its start offset (F6).
+
+        Later batches do not affect it, and expired producers are omitted (P4).
+        """
         table = producer_state.ProducerTable()
         table.load(rows, 0)
-        told, first = table.replicated_state(), self.log.segments[0].base_offset
-        model = self.with_producers([self.model])
-        allowed = [model] if self.strict else [model, model.forgetful(first)]
-        folds = [fold(m.told, [b for b in (*m.before, *m.batches) if b.base < offset]) for m in allowed]
-        kept = [{pid: state for pid, state in found.items() if pid in self.log.producers} for found in folds]
-        assert told in kept, f"F6: a copy from {offset} on is told {told}, there stood {kept[0]}"
-        return told
+        initial_producers, first = table.replicated_state(), self.log.segments[0].base_offset
+        model = self.matching_model([self.model])
+        allowed = [model] if self.strict else [model, model.without_snapshot_state(first)]
+        replayed = [
+            replay_producers(m.initial_producers, [b for b in (*m.before, *m.batches) if b.base < offset])
+            for m in allowed
+        ]
+        kept = [{pid: state for pid, state in found.items() if pid in self.log.producers} for found in replayed]
+        assert initial_producers in kept, (
+            f"F6: a replica starting at {offset} gets {initial_producers}, expected {kept[0]}"
+        )
+        return initial_producers
 
     def change_config(self) -> None:
-        self.config = self.material.config()
+        self.config = self.generator.config()
         self.log.apply_config(self.config)
 
     def reindex(self) -> None:
@@ -242,9 +251,9 @@ class StorageSim(CrashingLog):
         assert more == (self.log.describe().stale_segments > 0) or self.log.describe().stale_segments <= stale
 
     def checkpoint(self) -> None:
-        """The log's own and, later, the broker's file: any point that was true when it was taken may come back."""
+        """Write a checkpoint. A restart may use any recovery point that was valid when it was recorded."""
         self.tolerate_full(self.log.checkpoint)
-        self.points.append(self.log.recovery_point)
+        self.recovery_points.append(self.log.recovery_point)
 
     def raise_high_watermark(self) -> None:
         value = self.rng.randint(self.model.high_watermark, self.model.end)
@@ -254,30 +263,34 @@ class StorageSim(CrashingLog):
     def read(self) -> None:
         check_reads(self.log, self.model, self.rng, self.clock.wall_ms())
 
-    def read_badly(self) -> None:
-        """A read that the disk fails is told; the log goes on."""
+    def read_with_disk_error(self) -> None:
+        """A read error is reported, and the log remains usable."""
         self.fs.fail("read", path=".log")
         with suppress(CorruptLog):
             self.read()
         self.fs.heal()
 
-    def judge(self) -> None:
-        """P3: a random batch of a known or unknown producer, against the spec."""
+    def validate_sequence(self) -> None:
+        """Compare the validation of a random batch, from a known or unknown producer, with rule P3."""
         self.log.expire_producers()
         known = self.log.producers.replicated_state()
         pid = self.rng.choice([*known, 10**7])
         epoch, window = known.get(pid, (0, ((0, 0, 0),)))
-        about = self.rng.choice(window)
-        first = (self.rng.choice((about[0], about[1] + 1, 0)) + self.rng.choice((0, 0, 0, -1, 1, -40, 40))) % 2**31
-        count = self.rng.choice(((about[1] - about[0]) % 2**31 + 1, 1, 3))
+        reference = self.rng.choice(window)
+        first = (
+            self.rng.choice((reference[0], reference[1] + 1, 0)) + self.rng.choice((0, 0, 0, -1, 1, -40, 40))
+        ) % 2**31
+        count = self.rng.choice(((reference[1] - reference[0]) % 2**31 + 1, 1, 3))
         epoch = max(0, epoch + self.rng.choice((0, 0, 0, 0, 1, -1)))
         header = BatchHeader(0, 61, 0, 3, 0, 0, count - 1, 0, 0, pid, epoch, first, count)
         try:
-            judged = self.log.check_sequences([(0, header)])
-            found: int | str = -1 if judged is None else judged[0]
+            duplicates = self.log.check_sequences([(0, header)])
+            found: int | str = -1 if duplicates is None else duplicates[0]
         except EngineError as error:
             found = type(error).__name__
-        assert found == verdict(known, pid, epoch, first, count), f"P3: {header} with {known.get(pid)}: {found}"
+        assert found == expected_validation(known, pid, epoch, first, count), (
+            f"P3: {header} with {known.get(pid)}: {found}"
+        )
 
     def pass_time(self) -> None:
         self.clock.advance(self.rng.choice((0.01, 1, 60, 3600, 40_000)))
@@ -285,7 +298,7 @@ class StorageSim(CrashingLog):
             self.log.expire_producers()
 
     def fill_disk(self) -> None:
-        """A few operations with little room (the room is back at the end of the step)."""
+        """Run a few operations on a nearly full disk. The limit ends with the step."""
         for operation in self.rng.choices((self.append, self.roll, self.truncate, self.move_start, self.sync), k=4):
             self.fs.limit_space(self.rng.choice((0, 10, 100, 1000)))
             self.trace.append(f"  full disk: {operation.__name__}")
@@ -293,7 +306,7 @@ class StorageSim(CrashingLog):
             operation()
 
     def break_disk(self) -> None:
-        """An error of the disk ends the process (S3), or is not met."""
+        """Inject a disk error, which ends the process if an operation hits it (S3)."""
         kind = self.rng.choice(("append", "sync", "rename", "sync_dir", "create", "truncate"))
         self.fs.fail(kind, nth=self.rng.randint(1, 3))
         self.trace.append(f"  failing {kind}")
@@ -302,32 +315,32 @@ class StorageSim(CrashingLog):
             operation()
 
     def restart(self) -> None:
-        """Stop and start, in order or not."""
+        """Close the log, cleanly or not, and reopen it."""
         clean = self.rng.random() < 0.6
         self.log.close(clean)
-        least = self.model.end
+        min_end = self.model.end
         if clean:
-            self.points.append(self.log.recovery_point)
+            self.recovery_points.append(self.log.recovery_point)
             self.model = self.model._replace(flushed=self.model.end)
-        self.reopen([Outcome(self.model, least, least, "restart")], cache_survived=True)
+        self.reopen([Outcome(self.model, min_end, min_end, "restart")], cache_survived=True)
 
     def damage_index(self) -> None:
-        """Indexes are derived: whatever happens to them while the broker is down, nothing is lost."""
+        """Corrupt derived files while the log is closed. No record may be lost."""
         self.log.close(self.rng.random() < 0.5)
         derived = ("index",) if self.strict else ("index", ".psnap")
         paths = [path for path in self.fs.all_files() if path.endswith(derived)]
         for path in self.rng.sample(paths, min(len(paths), self.rng.randint(1, 3))):
-            self.spoil(path)
+            self.corrupt_file(path)
         end = self.model.end
         self.reopen([Outcome(self.model, end, end, "damaged index")], cache_survived=True)
 
-    def spoil(self, path: str) -> None:
-        """Remove, cut, lengthen, replace or flip a bit of a file that is derived from the log."""
+    def corrupt_file(self, path: str) -> None:
+        """Remove, truncate, extend, replace or flip a bit of a file that is derived from the log."""
         data = self.fs.read_bytes(path)
-        how = self.rng.choice(("missing", "short", "long", "garbage", "zeros", "flip", "other"))
-        self.trace.append(f"  {path}: {how}")
+        damage = self.rng.choice(("missing", "short", "long", "garbage", "zeros", "flip", "other"))
+        self.trace.append(f"  {path}: {damage}")
         self.fs.unlink(path)
-        if how == "missing":
+        if damage == "missing":
             return
         others = [other for name, other in self.fs.all_files().items() if name.endswith("index")]
         data = {
@@ -337,27 +350,27 @@ class StorageSim(CrashingLog):
             "zeros": bytes(len(data)),
             "flip": data,
             "other": self.rng.choice(others) if others else data,
-        }[how]
+        }[damage]
         self.fs.open_append(path).append([data])
-        if how == "flip" and data:
+        if damage == "flip" and data:
             self.fs.flip_bit(path)
 
     def crash(self) -> None:
-        self.die(power=self.rng.random() < 0.7)
+        self.crash_and_recover(power=self.rng.random() < 0.7)
 
     def damage_log(self) -> None:
-        """S4, S5: a flipped bit below the recovery point is found, when opening or when reading, and cuts nothing."""
+        """S4, S5: a flipped bit below the recovery point is detected on opening or reading, and truncates nothing."""
         self.log.close(clean=True)
         point = self.log.recovery_point
         paths = [path for path, data in self.fs.all_files().items() if path.endswith(".log") and data]
         if not paths or not self.model.batches:
             return
-        at = self.rng.randrange(sum(len(batch.data) for batch in self.model.batches))
-        damaged = next(b for b in self.model.batches if (at := at - len(b.data)) < 0)
-        within = at + len(damaged.data)
+        position = self.rng.randrange(sum(len(batch.data) for batch in self.model.batches))
+        damaged = next(b for b in self.model.batches if (position := position - len(b.data)) < 0)
+        within = position + len(damaged.data)
         if within == 16:
-            return  # the format number stands outside the checksum; other formats than 3 are only reserved
-        self.hit(damaged, within, paths)
+            return  # the checksum does not cover the magic byte
+        self.flip_bit_in(damaged, within, paths)
         try:
             log = Log.open(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
         except CorruptLog:
@@ -369,8 +382,8 @@ class StorageSim(CrashingLog):
             return
         raise AssertionError(f"S5: a flipped bit in byte {within} of the batch at {damaged.base} was served")
 
-    def hit(self, batch: ModelBatch, within: int, paths: list[str]) -> None:
-        """Flip a bit of the batch where it lies."""
+    def flip_bit_in(self, batch: ModelBatch, within: int, paths: list[str]) -> None:
+        """Flip a bit of the batch in its segment file."""
         for path in sorted(paths):
             found = self.fs.read_bytes(path).find(batch.data)
             if found >= 0:

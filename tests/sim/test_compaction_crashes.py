@@ -1,4 +1,4 @@
-"""A compacted log survives crashes: some seeds of `run_storage --what compaction`, regression seeds and mutants.
+"""A compacted log survives crashes: some seeds of `run_storage --simulation compaction`, regression seeds and mutants.
 
 Set `FLYQ_SIM_SEEDS` and `FLYQ_SIM_STEPS` to run more seeds and steps.
 """
@@ -23,32 +23,32 @@ from tests.support.seed import SEED
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "40"))
 FIRST = SEED * SEEDS
 RUN_STEPS = int(os.environ.get("FLYQ_SIM_STEPS", str(STEPS)))
-PIECES = 2
+SHARDS = 2
 
 
-def crashes(piece: int) -> int:
-    return sum(run_seed(seed, RUN_STEPS, "compaction") for seed in range(FIRST + piece, FIRST + SEEDS, PIECES))
+def crashes(shard: int) -> int:
+    return sum(run_seed(seed, RUN_STEPS, "compaction") for seed in range(FIRST + shard, FIRST + SEEDS, SHARDS))
 
 
-@pytest.mark.parametrize("piece", range(PIECES))
-def test_compaction_removes_only_eligible_records(piece: int) -> None:
+@pytest.mark.parametrize("shard", range(SHARDS))
+def test_compaction_removes_only_eligible_records(shard: int) -> None:
     """S8, S4, P2, I3, I14 over many seeds; a failure prints how to replay it."""
-    assert crashes(piece) >= SEEDS // PIECES
+    assert crashes(shard) >= SEEDS // SHARDS
 
 
 @pytest.mark.parametrize(
-    ("seed", "what"),
+    ("seed", "bug"),
     [
-        (1657, "the state that promises a swap was renamed, its folder not synced: the new files were dropped"),
-        (1422, "deleted segments were still read after the log was begun anew"),
+        (1657, "the directory was not synced after a swap was committed, so the new files were lost"),
+        (1422, "deleted segments were still read after the log was reset"),
     ],
 )
-def test_regression_seeds(seed: int, what: str) -> None:
-    assert run_seed(seed, what="compaction") > 0, what
+def test_regression_seeds(seed: int, bug: str) -> None:
+    assert run_seed(seed, simulation="compaction") > 0, bug
 
 
 def test_the_simulation_compacts() -> None:
-    """Passes end, segments are swapped, over crashes too."""
+    """The simulation completes passes and swaps segments, despite crashes."""
     swaps = passes = 0
     for seed in range(8):
         sim = CompactionSim(seed)
@@ -59,48 +59,48 @@ def test_the_simulation_compacts() -> None:
     assert passes > 4
 
 
-def nothing(*_: object, **__: object) -> None:
-    """What a rule does that is switched off."""
+def no_op(*_: object, **__: object) -> None:
+    """Replaces a function that a mutant disables."""
 
 
 def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
     feed = CompactionFilter.feed
 
-    def without(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
+    def feed_without_horizon(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
         result = feed(self, header, batch)
         self.horizon = 0
         return result
 
-    monkeypatch.setattr(CompactionFilter, "feed", without)
+    monkeypatch.setattr(CompactionFilter, "feed", feed_without_horizon)
 
 
-def _tombstones_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def _tombstones_expire_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "expired_below", lambda marks, config, now_ms: 2**40)
 
 
-def _no_batches_of_producers(monkeypatch: pytest.MonkeyPatch) -> None:
+def _producer_batches_are_not_protected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "window_base_offsets", lambda rows: frozenset())
 
 
-def _no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Log, "_commit_swap", nothing)
+def _swap_is_not_committed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Log, "_commit_swap", no_op)
 
 
-def _nothing_behind_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+def _replaced_segments_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(swap, "_offset_of", lambda name: -1)
 
 
-def _readers_are_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Segment, "retire", nothing)
+def _segments_are_not_retired(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Segment, "retire", no_op)
 
 
 def _holes_across_epochs(monkeypatch: pytest.MonkeyPatch) -> None:
-    dig = CompactionFilter._extend_hole
+    extend_hole = CompactionFilter._extend_hole
 
-    def one(self: CompactionFilter, header: Any, found: bytes | None = None) -> Any:
-        return dig(self, header._replace(leader_epoch=self._hole[2]) if self._hole else header, found)
+    def ignore_epoch(self: CompactionFilter, header: Any, found: bytes | None = None) -> Any:
+        return extend_hole(self, header._replace(leader_epoch=self._hole[2]) if self._hole else header, found)
 
-    monkeypatch.setattr(CompactionFilter, "_extend_hole", one)
+    monkeypatch.setattr(CompactionFilter, "_extend_hole", ignore_epoch)
 
 
 def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,11 +111,11 @@ def _oldest_instead_of_newest(monkeypatch: pytest.MonkeyPatch) -> None:
 
 MUTANTS = {
     _no_horizon: 1,
-    _tombstones_at_once: 1,
-    _no_batches_of_producers: 1,
-    _no_promise: 1,
-    _nothing_behind_is_removed: 1,
-    _readers_are_not_told: 7,
+    _tombstones_expire_immediately: 1,
+    _producer_batches_are_not_protected: 1,
+    _swap_is_not_committed: 1,
+    _replaced_segments_are_kept: 1,
+    _segments_are_not_retired: 7,
     _holes_across_epochs: 28,
     _oldest_instead_of_newest: 1,
 }
@@ -127,12 +127,12 @@ def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPa
         apply_mutant(monkeypatch)  # raises AttributeError if the patched name no longer exists
 
 
-@pytest.mark.parametrize(("switch_off", "likely"), MUTANTS.items())
+@pytest.mark.parametrize(("apply_mutant", "known_seed"), MUTANTS.items())
 def test_a_mutant_is_detected(
-    monkeypatch: pytest.MonkeyPatch, switch_off: Callable[[pytest.MonkeyPatch], None], likely: int
+    monkeypatch: pytest.MonkeyPatch, apply_mutant: Callable[[pytest.MonkeyPatch], None], known_seed: int
 ) -> None:
-    """`likely`: a seed that noticed it once, so it is asked first."""
-    switch_off(monkeypatch)
+    """`known_seed` has detected the mutant before, so it is tried first."""
+    apply_mutant(monkeypatch)
     with pytest.raises(AssertionError, match="replay: python -m tests"):
-        for seed in (likely, *range(150)):
-            run_seed(seed, what="compaction")
+        for seed in (known_seed, *range(150)):
+            run_seed(seed, simulation="compaction")

@@ -24,35 +24,37 @@ def run(seed: int, steps: int = STEPS) -> SecondarySim:
     try:
         sim.run(steps)
     except BaseException as error:
-        story = "\n".join(sim.trace[-40:])
-        raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}\n{story}") from error
+        events = "\n".join(sim.trace[-40:])
+        raise AssertionError(f"seed {seed}: {type(error).__name__}: {error}\n{events}") from error
     return sim
 
 
 def run_all(small: bool) -> tuple[int, int]:
-    """How many look-ups had hits, and how often an index was damaged. `small`: parts of a few KiB, so that a short log
-    has many, where usually one step reads all of it."""
+    """Return the numbers of lookup hits and of corrupted index files.
+
+    With `small`, parts hold a few KiB, so that even a short log has many.
+    """
     with pytest.MonkeyPatch.context() as patch:
         if small:
             patch.setattr(partition_index, "READ_BYTES", 1_500)
             patch.setattr(partition_index, "MIN_FILE_PART_BYTES", 300)
         runs = [run(seed) for seed in range(FIRST, FIRST + SEEDS)]
-    return sum(sim.hits for sim in runs), sum(sim.damages for sim in runs)
+    return sum(sim.hits for sim in runs), sum(sim.corruptions for sim in runs)
 
 
 @pytest.mark.parametrize("small", [False, True])
 def test_lookups_equal_a_full_scan(small: bool) -> None:
-    hits, damages = run_all(small)
+    hits, corruptions = run_all(small)
     assert hits > 100 * SEEDS
-    assert damages > SEEDS
+    assert corruptions > SEEDS
 
 
 def _skip_the_epoch_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    def holds_any(log: object, part: field_index.AnyPart) -> bool:
+    def always_matches(log: object, part: field_index.AnyPart) -> bool:
         return True
 
-    monkeypatch.setattr(field_index, "matches_log", holds_any)
-    monkeypatch.setattr(partition_index, "matches_log", holds_any)
+    monkeypatch.setattr(field_index, "matches_log", always_matches)
+    monkeypatch.setattr(partition_index, "matches_log", always_matches)
     monkeypatch.setattr(partition_index, "READ_BYTES", 1_500)
 
 
@@ -79,17 +81,17 @@ def test_a_part_that_indexes_replaced_records_is_detected(monkeypatch: pytest.Mo
             run(seed)
         except AssertionError:
             return
-    raise AssertionError("no run noticed it")
+    raise AssertionError("no seed detected the mutant")
 
 
 def test_a_value_that_an_index_lacks_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Checks compare with the log: an index that is whole in itself, but lost a value, does not pass."""
+    """Verification compares with the log, so it rejects a well-formed index that lacks a value."""
     _drop_the_first_term(monkeypatch)
-    monkeypatch.setattr(SecondarySim, "look_up", lambda sim: None)
+    monkeypatch.setattr(SecondarySim, "check_lookup", lambda sim: None)
     for seed in range(20):
         try:
             run(seed)
         except AssertionError as error:
             assert "values are missing from the index" in str(error)
             return
-    raise AssertionError("no run noticed it")
+    raise AssertionError("no seed detected the mutant")

@@ -13,7 +13,7 @@ from tests.support.seed import FIRST
 
 SIMULATIONS = {
     "storage": (run_storage, 200),
-    "compaction": (partial(run_storage, what="compaction"), 60),
+    "compaction": (partial(run_storage, simulation="compaction"), 60),
     "raft": (run_raft, 100),
     "replication": (run_replication, 120),
 }

@@ -16,62 +16,62 @@ from tests.support.seed import SEED
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "300"))
 FIRST = SEED * SEEDS
 RUN_STEPS = int(os.environ.get("FLYQ_SIM_STEPS", str(STEPS)))
-PIECES = 6
+SHARDS = 6
 
 
-def crashes(what: str, piece: int) -> int:
-    return sum(run_seed(seed, RUN_STEPS, what) for seed in range(FIRST + piece, FIRST + SEEDS, PIECES))
+def crashes(simulation: str, shard: int) -> int:
+    return sum(run_seed(seed, RUN_STEPS, simulation) for seed in range(FIRST + shard, FIRST + SEEDS, SHARDS))
 
 
-@pytest.mark.parametrize("piece", range(PIECES))
-def test_a_recovered_log_matches_the_written_records(piece: int) -> None:
+@pytest.mark.parametrize("shard", range(SHARDS))
+def test_a_recovered_log_matches_the_written_records(shard: int) -> None:
     """I3, I14, I16 over many seeds; a failure prints how to replay it."""
-    assert crashes("log", piece) >= SEEDS // PIECES  # the faults took effect
+    assert crashes("log", shard) >= SEEDS // SHARDS  # the faults took effect
 
 
 @pytest.mark.parametrize(
-    ("seed", "what"),
+    ("seed", "bug"),
     [
-        (4, "a truncation at an indexed batch left its entry behind the end of the segment"),
-        (27, "a crash between the two index files: offsets were believed without their times"),
+        (4, "a truncation at an indexed batch left its entry beyond the end of the segment"),
+        (27, "a crash between the two index files: the offset index was trusted without the time index"),
         (76, "a flipped delta made a batch reach beyond the log's end, and the reader waited for ever"),
         (33, "the same, in another byte"),
-        (4630, "a high watermark beyond a lost tail came back once other records stood there"),
+        (4630, "a high watermark beyond a lost tail came back after other records reused the offsets"),
         (584, "an append that failed came back after the log's start had moved"),
         (1974, "one of two failed appends came back"),
-        (1797968792668, "a refused append came back after a kill without the sync that a broker does then (the model)"),
-        (1795594442906, "a batch that was lost counted as the producer's last use, which had expired (the model)"),
+        (1797968792668, "model bug: a refused append came back after a kill, without the broker's startup sync"),
+        (1795594442906, "model bug: a lost batch counted as the last use of an expired producer"),
     ],
 )
-def test_regression_seeds(seed: int, what: str) -> None:
-    assert run_seed(seed) > 0, what
+def test_regression_seeds(seed: int, bug: str) -> None:
+    assert run_seed(seed) > 0, bug
 
 
-@pytest.mark.parametrize("piece", range(PIECES))
-def test_a_broker_finds_its_partitions_and_reports_its_losses(piece: int) -> None:
+@pytest.mark.parametrize("shard", range(SHARDS))
+def test_a_broker_finds_its_partitions_and_reports_its_losses(shard: int) -> None:
     """B1, B3, B4 over many seeds."""
-    assert crashes("manager", piece) >= SEEDS // PIECES
+    assert crashes("manager", shard) >= SEEDS // SHARDS
 
 
 def test_a_run_is_repeatable() -> None:
-    stories = []
+    runs = []
     for _ in range(2):
         sim = StorageSim(11)
         sim.run(40)
-        stories.append((sim.trace, sim.fs.all_files()))
-    assert stories[0] == stories[1]
+        runs.append((sim.trace, sim.fs.all_files()))
+    assert runs[0] == runs[1]
 
 
-RARE = {"flyq.storage.log.recovery.drop_snapshots": 300}
-"""Noticed by few seeds: where to begin."""
+FIRST_SEEDS = {"flyq.storage.log.recovery.drop_snapshots": 300}
+"""The first seed to try for mutants that few seeds detect."""
 
 
-def nothing(*_: object, **__: object) -> None:
-    """What a broken step does."""
+def no_op(*_: object, **__: object) -> None:
+    """Replaces a function that a mutant disables."""
 
 
 MUTANTS = [
-    ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that lies
+    ("tests.support.sim_disk.FileNode.sync", "log"),  # a disk that ignores fsync
     ("flyq.storage.segment.segment.Segment.sync", "log"),
     ("flyq.storage.segment.segment.Segment._undo_write", "log"),
     ("flyq.storage.segment.active_index.ActiveIndex.drop_from", "log"),
@@ -88,14 +88,14 @@ MUTANTS = [
 
 def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPatch) -> None:
     for function, _ in MUTANTS:
-        monkeypatch.setattr(function, nothing)  # raises AttributeError if the function no longer exists
+        monkeypatch.setattr(function, no_op)  # raises AttributeError if the function no longer exists
 
 
-@pytest.mark.parametrize(("broken", "what"), MUTANTS)
-def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, broken: str, what: str) -> None:
-    """The checks can fail."""
-    monkeypatch.setattr(broken, nothing)
-    first = RARE.get(broken, 0)
+@pytest.mark.parametrize(("function", "simulation"), MUTANTS)
+def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, function: str, simulation: str) -> None:
+    """The simulation detects each disabled function."""
+    monkeypatch.setattr(function, no_op)
+    first = FIRST_SEEDS.get(function, 0)
     with pytest.raises(AssertionError, match="replay: python -m tests"):
         for seed in range(first, first + 60):
-            run_seed(seed, what=what)
+            run_seed(seed, simulation=simulation)

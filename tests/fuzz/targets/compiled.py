@@ -75,7 +75,7 @@ def assemble(data: bytes, max_metadata: int = 2000, max_payload: int = 5000) -> 
     budget = ByteBudget()
     assembler = FrameAssembler(exact(data), budget, max_metadata=max_metadata, max_payload=max_payload)
     frames = assembler.received(len(data))
-    return [(each.header, bytes(each.metadata), bytes(each.payload), each.cost) for each in frames], budget.used
+    return [(frame.header, bytes(frame.metadata), bytes(frame.payload), frame.cost) for frame in frames], budget.used
 
 
 def compare_request_parsers(data: bytes) -> None:
@@ -96,7 +96,7 @@ _FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
 
 TARGETS = (
-    Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(at=HEADER_SIZE)),
+    Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(offset=HEADER_SIZE)),
     Target("request_parts", compare_request_parsers, [_MESSAGE, _FRAME * 2, _RUN], tree=CBOR),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),

@@ -54,8 +54,8 @@ def _produced(data: bytes) -> None:
         batch = checked_records(data[: found[0][1].size])
         header = check_batch(batch, 0, len(batch))
         assert header.max_timestamp >= 0
-        thin = filter_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
-        assert list(read_records(thin)) == decode_records(batch, header)[::2]
+        filtered = filter_batch(batch, header, decode_columns(batch, header), range(0, header.record_count, 2))
+        assert list(read_records(filtered)) == decode_records(batch, header)[::2]
 
 
 def transcoded(data: bytes) -> None:

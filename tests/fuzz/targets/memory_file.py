@@ -9,7 +9,7 @@ from flyq.host.filesystem import Buffer
 
 
 class MemoryFile:
-    """The filesystem, the file and its map at once, whatever the name; `data` None = there is none."""
+    """Acts as the filesystem, the file and its memory map, for any path. `data` is None if the file does not exist."""
 
     path = "memory"
 
@@ -34,7 +34,7 @@ class MemoryFile:
 
     def map_read(self, path: str) -> MemoryFile:
         if not self.data:
-            raise ValueError("no map of an empty file")
+            raise ValueError("cannot map an empty file")
         return self
 
     def view(self) -> memoryview:
@@ -43,14 +43,14 @@ class MemoryFile:
     def boot_identity(self, path: str) -> str:
         return "boot"
 
-    def _nothing(self, *_: object) -> None:
-        """Names and durability mean nothing here."""
+    def _no_op(self, *_: object) -> None:
+        """File names and durability are ignored."""
 
-    unlink = rename = sync = sync_dir = close = _nothing
+    unlink = rename = sync = sync_dir = close = _no_op
 
 
 def written(write: Callable[[Any], Any]) -> bytes:
-    """What `write` leaves in a file."""
+    """Return the bytes that `write` stores in a file."""
     file = MemoryFile()
     write(file)
     assert file.data

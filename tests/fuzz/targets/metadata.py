@@ -53,22 +53,22 @@ def _group_commands() -> list[Any]:
 
 def _security_commands() -> list[Any]:
     scram = security.Scram(bytes(8), 4096, bytes(32), bytes(32))
-    rule = security.AclEntry("User:ann", Operation.READ, ResourceKind.GROUP, "a\\xff", True)
+    acl = security.AclEntry("User:ann", Operation.READ, ResourceKind.GROUP, "a\\xff", True)
     return [
         security.SwitchSecurity(True, bytes(32), 9, "admin", scram, True),
         security.CreateUser("ann", 9, scram),
         security.AlterUser("ann", None),
         security.CreateToken("0123456789abcdef", "ann", bytes(32), 9, 99, [Operation.READ], "note"),
         security.AlterToken("0123456789abcdef", 0, [], "other"),
-        security.AlterAcls([rule], [rule]),
+        security.AlterAcls([acl], [acl]),
         security.AlterQuota("User:ann", {"groups": 1}, ["connections"]),
         security.DeleteToken("0123456789abcdef"),
         security.DeleteUser("ann"),
     ]
 
 
-def _secured() -> MetadataMachine:
-    """With one of each."""
+def _with_security() -> MetadataMachine:
+    """Return a state machine with a user, a token and a quota."""
     machine = MetadataMachine(_CLUSTER)
     machine.image = _READY
     for index, command in enumerate(_security_commands()[:7], 60):
@@ -89,7 +89,7 @@ def _offset_record(data: bytes) -> None:
 
 
 def _commands() -> list[bytes]:
-    made = [
+    samples = [
         commands.RegisterBroker(1, 1, bytes(8), {"client": commands.BrokerEndpoint("h", 1)}, None, [(1, bytes(8))]),
         commands.CreateTopic("a", 3, 1, {"retention.ms": "1000"}, 10),
         commands.AddPartitions(2, 6, 3),
@@ -97,7 +97,7 @@ def _commands() -> list[bytes]:
         *_group_commands(),
         commands.DeleteTopic(2, 9),
     ]
-    return [commands.encode_command(cast(Any, command)) for command in made]
+    return [commands.encode_command(cast(Any, command)) for command in samples]
 
 
 _FULL = _machine()
@@ -106,7 +106,7 @@ _READY = _FULL.image.with_feature_level(50, SECURITY_LEVEL)
 
 def _kafka_commands(previous: int) -> list[bytes]:
     member = groups.StoredMember(b"m", b"i", "c", "h", 9, 9, ((b"range", b"metadata"),), b"assignment")
-    made = [
+    samples = [
         groups.SetClassicGroup(1, b"c", previous, Generation(1, "stable", b"t", b"range", b"m"), [b"x"], [member], 9),
         groups.JoinGroup(1, b"g", b"k", ["a"], 9, 9, subscription=Subscription(("a",), b"b.*")),
         groups.CommitKafkaOffsets(
@@ -114,7 +114,7 @@ def _kafka_commands(previous: int) -> list[bytes]:
         ),
         groups.DeleteOffsets(b"c", [(2, 0)], 2 * previous, 9),
     ]
-    return list(map(commands.encode_command, made))
+    return list(map(commands.encode_command, samples))
 
 
 def _with_kafka_groups() -> MetadataMachine:
@@ -129,7 +129,7 @@ _KAFKA = _with_kafka_groups()
 
 
 def _command(data: bytes, image: MetadataImage = _READY) -> None:
-    """Apply is total, and no reply speaks of a defect."""
+    """Applying any bytes must neither raise nor report an internal error."""
     machine = MetadataMachine(_CLUSTER)
     machine.image = image
     outcome = machine.apply(99, data)
@@ -145,10 +145,10 @@ def _image(data: bytes) -> None:
 
 
 def _topic_config(data: bytes) -> None:
-    """What a client asks for is refused, or can be read for ever."""
-    wanted = decode(data)
-    if type(wanted) is dict and all(type(part) is str for pair in wanted.items() for part in pair):
-        canonical = canonical_config(wanted)
+    """A topic configuration is either rejected or stored in a form that can always be parsed."""
+    requested = decode(data)
+    if type(requested) is dict and all(type(part) is str for pair in requested.items() for part in pair):
+        canonical = canonical_config(requested)
         assert canonical_config(canonical) == canonical
         parse_topic_config(canonical)
         describe_config(topic=canonical)
@@ -183,7 +183,7 @@ def _every_command() -> list[bytes]:
 
 TARGETS = (
     Target("command", _command, _every_command(), (), tree=CBOR),
-    Target("image", _image, [_FULL.snapshot(), _secured().snapshot(), _KAFKA.snapshot()], tree=CBOR),
+    Target("image", _image, [_FULL.snapshot(), _with_security().snapshot(), _KAFKA.snapshot()], tree=CBOR),
     Target("kafka-group-command", lambda data: _command(data, _KAFKA.image), _kafka_commands(60), (), tree=CBOR),
     Target("consumer-subscription", consumer.decode_subscription, [consumer.encode_subscription(["a", "b"])], ()),
     Target("consumer-assignment", consumer.decode_assignment, [consumer.encode_assignment({"a": [0, 1]})], ()),

@@ -18,8 +18,8 @@ from tests.fuzz.target import CBOR, Target, Tree
 
 def _link(data: bytes) -> None:
     reader = transport_frame.FrameReader(1000)
-    for at in range(0, len(data), 50):
-        reader.add(data[at : at + 50])
+    for position in range(0, len(data), 50):
+        reader.add(data[position : position + 50])
         while reader.next() is not None:
             pass
         assert reader.held <= 1100
@@ -27,16 +27,16 @@ def _link(data: bytes) -> None:
 
 def _link_in_place(data: bytes) -> None:
     reader = transport_frame.FrameReader(100_000, 64)
-    at = 0
-    while at < len(data):
+    position = 0
+    while position < len(data):
         buffer = reader.get_buffer()
-        size = min(len(buffer), 50, len(data) - at)
-        buffer[:size] = data[at : at + size]
+        size = min(len(buffer), 50, len(data) - position)
+        buffer[:size] = data[position : position + size]
         reader.received(size)
-        at += size
+        position += size
         while reader.next() is not None:
             pass
-        assert reader.held <= at
+        assert reader.held <= position
 
 
 def _message(data: bytes) -> None:
@@ -57,11 +57,11 @@ def _replication_frames() -> list[bytes]:
     fields = (1, 0, 0, 0, -1, -1, 0, 0, 0, 0, 0)
     pushes = (replica.PartitionPush(*fields, batch, b"snapshot"), replica.PartitionPush(*fields))
     acks = (replica.PartitionAck(1, 0, 0, 0, replica.OK, 5, 4, 0, 3),)
-    made = []
+    samples = []
     for frame in (replica.PeerFrame(1, 2, 3, 4, pushes, acks), replica.PeerFrame(1, 2, 3, 4)):
         head, payload = replica.encode_frame(frame)
-        made.append(len(head).to_bytes(2, "big") + head + b"".join(payload))
-    return made
+        samples.append(len(head).to_bytes(2, "big") + head + b"".join(payload))
+    return samples
 
 
 def _raft(data: bytes) -> None:
@@ -70,7 +70,7 @@ def _raft(data: bytes) -> None:
 
 
 def _load_raft(data: bytes) -> list[Any]:
-    """Head and payload; the head's size stands in front and is made to fit again."""
+    """Split a message into its decoded head and its payload. `_dump_raft` recomputes the size prefix."""
     end = 2 + int.from_bytes(data[:2], "big")
     return [decode(data[2:end]), data[end:]]
 

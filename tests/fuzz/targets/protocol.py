@@ -36,7 +36,7 @@ def _seal_frame(data: bytes) -> bytes:
 
 
 def _assemble(data: bytes) -> None:
-    """Frames do not depend on how the bytes come, and nothing is left in the budget."""
+    """Frames must not depend on how the input is chunked, and the whole budget must be released."""
     whole, error = _feed(data, [len(data)])
     pieces, other = _feed(data, [1, 7, 30, 300, 3])
     assert (pieces, type(other)) == (whole, type(error))
@@ -47,13 +47,13 @@ def _feed(data: bytes, sizes: list[int]) -> tuple[list[tuple[Any, bytes, bytes]]
     assembler = FrameAssembler(bytearray(4096), budget, max_metadata=2000, max_payload=5000)
     found: list[tuple[Any, bytes, bytes]] = []
     error: FlyqError | None = None
-    at = turn = 0
+    position = turn = 0
     try:
-        while at < len(data):
+        while position < len(data):
             view = assembler.get_buffer()
-            count = min(len(view), len(data) - at, max(1, sizes[turn % len(sizes)]))
-            view[:count] = data[at : at + count]
-            at, turn = at + count, turn + 1
+            count = min(len(view), len(data) - position, max(1, sizes[turn % len(sizes)]))
+            view[:count] = data[position : position + count]
+            position, turn = position + count, turn + 1
             for frame in assembler.received(count):
                 found.append((frame.header, bytes(frame.metadata), bytes(frame.payload)))
                 budget.release(frame.cost)
@@ -70,7 +70,7 @@ _KINDS = [kind for api in apis.APIS.values() for kind in (api.request, api.respo
 
 
 def _message(data: bytes) -> None:
-    """The first byte chooses which one."""
+    """The first byte selects the message type."""
     kind = _KINDS[(data[0] if data else 0) % len(_KINDS)]
     encoded = encode_message(decode_message(kind, data[1:]))
     assert encode_message(decode_response(kind, encoded)[0]) == encoded  # details may hold a NaN, which equals nothing
@@ -78,26 +78,26 @@ def _message(data: bytes) -> None:
 
 def _forwarded(data: bytes) -> None:
     found = decode_forwarded(data)
-    asked = Request(found.api, found.version, 0, found.message, memoryview(b""), found.peer)
-    again = decode_forwarded(
+    request = Request(found.api, found.version, 0, found.message, memoryview(b""), found.peer)
+    round_tripped = decode_forwarded(
         encode_forwarded(
-            asked,
+            request,
             found.message,
             fetch_id=found.fetch_id,
             cancel_fetch_id=found.cancel_fetch_id,
             wait_only=found.wait_only,
         )
     )
-    assert encode_message(again.message) == encode_message(found.message)
+    assert encode_message(round_tripped.message) == encode_message(found.message)
 
 
 def _requests() -> list[bytes]:
-    """What they hold is read as `messages` are."""
+    """Return forwarded requests. Two suffice, because the `messages` target covers every message type."""
     peer = Peer(remote="h:1", principal="User:ann", client_id="c")
-    asked = [(api, example(api.request)) for api in (apis.METADATA, apis.CREATE_TOPICS)]
+    request = [(api, example(api.request)) for api in (apis.METADATA, apis.CREATE_TOPICS)]
     return [
         encode_forwarded(Request(api, api.max_version, 0, message, memoryview(b""), peer), message)
-        for api, message in asked
+        for api, message in request
     ]
 
 
@@ -108,7 +108,7 @@ TARGETS = (
         "messages",
         _message,
         [bytes([n]) + encode_message(example(k)) for n, k in enumerate(_KINDS)],
-        tree=CBOR._replace(at=1),
+        tree=CBOR._replace(offset=1),
     ),
     Target("errors", decode_error, [encode_error(FlyqError("text", {"a": 1}))], tree=CBOR),
     Target("forwarded", _forwarded, _requests(), tree=CBOR),

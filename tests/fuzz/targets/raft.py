@@ -17,30 +17,33 @@ _SALT = b"12345678"
 def _journals() -> list[bytes]:
     head = journal_format.encode_header(journal_format.JournalHeader(_CLUSTER, 4, 1, _SALT))
     entries = [journal_format.Entry(5 + i, 1, 0, b"command" * i) for i in range(4)]
-    one = journal_format.encode_group(_SALT, len(head), 4, entries)
-    return [head, head + one, head + one + journal_format.encode_group(_SALT, len(head) + len(one), 8)]
+    group = journal_format.encode_group(_SALT, len(head), 4, entries)
+    return [head, head + group, head + group + journal_format.encode_group(_SALT, len(head) + len(group), 8)]
 
 
 _PARTS = re.compile(b"\xf1GRP|\xf1REC")
 
 
 def _seal_journal(data: bytes) -> bytes:
-    """Checksums of the header and of whatever begins like a group or a record."""
+    """Recompute the checksums of the header and of everything that starts like a group or a record."""
     sealed, salt = bytearray(data), data[28:36]
 
-    def seal(at: int, crc: int) -> None:
-        if at + 4 <= len(sealed):
-            sealed[at : at + 4] = crc.to_bytes(4, "big")
+    def seal(position: int, crc: int) -> None:
+        if position + 4 <= len(sealed):
+            sealed[position : position + 4] = crc.to_bytes(4, "big")
 
     end = 36 + int.from_bytes(data[10:12], "big")
     seal(end, crc32c(data[:end]))
     for part in _PARTS.finditer(data):
-        at = part.start()
+        position = part.start()
         if part[0] == b"\xf1GRP":
-            seal(at + 12, crc32c(salt + at.to_bytes(8, "big") + data[at : at + 12]))
+            seal(position + 12, crc32c(salt + position.to_bytes(8, "big") + data[position : position + 12]))
         else:
-            size = int.from_bytes(data[at + 5 : at + 9], "big")
-            seal(at + 25, crc32c(data[at + 29 : at + 29 + size], crc32c(salt + data[at : at + 25])))
+            size = int.from_bytes(data[position + 5 : position + 9], "big")
+            seal(
+                position + 25,
+                crc32c(data[position + 29 : position + 29 + size], crc32c(salt + data[position : position + 25])),
+            )
     return bytes(sealed)
 
 

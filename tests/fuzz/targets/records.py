@@ -22,19 +22,19 @@ from tests.fuzz.target import CBOR, Target
 from tests.support.kafka_batches import checked_records
 
 
-def _of_a_client(keys: list[Any]) -> list[bytes]:
+def _client_batches(keys: list[Any]) -> list[bytes]:
     """One batch for every codec."""
     headers: list[Any] = [None, (("h", b"v"), ("n", None)), None]
     return [bytes(encode_batch([5, 6, 7], keys, [b"x" * 30, None, b""], headers, codec=codec)) for codec in range(5)]
 
 
 def batches() -> list[bytes]:
-    """Of every form."""
-    made = _of_a_client([b"a", None, b"c"])
-    made.append(encode_batch([1], None, [b"v"]) + encode_batch([1] * 50, None, [b"v"] * 50, codec=2))
-    made.append(encode_batch([1, 2], None, [b"1", b"2"], offset_deltas=[3, 9], last_offset_delta=20))
-    made.append(hole_batch(5, 9, 1))
-    return [bytes(batch) for batch in made]
+    """Return batches of every kind: compressed, concatenated, compacted and empty."""
+    samples = _client_batches([b"a", None, b"c"])
+    samples.append(encode_batch([1], None, [b"v"]) + encode_batch([1] * 50, None, [b"v"] * 50, codec=2))
+    samples.append(encode_batch([1, 2], None, [b"1", b"2"], offset_deltas=[3, 9], last_offset_delta=20))
+    samples.append(hole_batch(5, 9, 1))
+    return [bytes(batch) for batch in samples]
 
 
 def seal_batches(data: bytes) -> bytes:
@@ -57,7 +57,7 @@ def _batch(data: bytes) -> None:
 def _produced(data: bytes) -> None:
     found = check_produced(data)
     assert sum(header.size for _, header in found) == len(data)
-    if all(plain_size(h.codec, data[at + HEADER_SIZE : at + h.size]) < 1 << 20 for at, h in found):
+    if all(plain_size(h.codec, data[position + HEADER_SIZE : position + h.size]) < 1 << 20 for position, h in found):
         checked_records(data)
         checked_records(data, keyed=True)
 
@@ -86,27 +86,27 @@ def _inflate(data: bytes) -> None:
     decompress(codec, stored)
 
 
-def _thinned(data: bytes) -> None:
-    """Compaction makes a batch of a batch, and a look at lag finds a time in either."""
+def _filtered(data: bytes) -> None:
+    """Filter a batch as compaction does, then read its first timestamp as the lag calculation does."""
     header = check_batch(data, 0, len(data))
     if not header.record_count or plain_size(header.codec, data[HEADER_SIZE : header.size]) >= 1 << 20:
         return
     columns = decode_columns(memoryview(data)[: header.size], header)
     kept = range(0, header.record_count, 2)
-    thin = filter_batch(data, header, columns, kept)
-    assert len(decode_records(thin, check_batch(thin, 0, len(thin)))) == len(kept)
-    first_timestamp(thin, header.base_offset)
+    filtered = filter_batch(data, header, columns, kept)
+    assert len(decode_records(filtered, check_batch(filtered, 0, len(filtered)))) == len(kept)
+    first_timestamp(filtered, header.base_offset)
 
 
 _BODY = encode_body([0, 1], [b"k", None], [b"a", None], [(("h", b"v"),), None], [0, 4])
-_BODIES = CBOR._replace(at=HEADER_SIZE)
+_BODIES = CBOR._replace(offset=HEADER_SIZE)
 
 TARGETS = (
     Target("batch", _batch, batches(), seal=seal_batches, tree=_BODIES),
-    Target("produced", _produced, _of_a_client([b"a", b"b", b"c"]), seal=seal_batches, tree=_BODIES),
-    Target("thinned", _thinned, batches(), seal=seal_batches, tree=_BODIES),
+    Target("produced", _produced, _client_batches([b"a", b"b", b"c"]), seal=seal_batches, tree=_BODIES),
+    Target("filtered", _filtered, batches(), seal=seal_batches, tree=_BODIES),
     Target("headers", _headers, batches(), seal=seal_batches),
-    Target("body", _body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(at=4)),
-    Target("large-body", _large_body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(at=4)),
+    Target("body", _body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(offset=4)),
+    Target("large-body", _large_body, [b"\0\0\0\2" + _BODY], tree=CBOR._replace(offset=4)),
     Target("inflate", _inflate, [bytes([codec]) + compress(codec, b"abc" * 100) for codec in range(5)]),
 )

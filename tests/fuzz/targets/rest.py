@@ -39,10 +39,10 @@ from tests.fuzz.target import Target
 _BATCH = bytes(encode_batch([1, 2, 3], [b"k", None, b"k"], [b"a", b"b", None], [None, (("h", b"v"),), None]))
 
 
-def _answer(request: Request) -> Reply:
-    """A topic with two partitions of three records, whatever its name; for the rest, any answer that fits."""
+def _respond(request: Request) -> Reply:
+    """Respond as if every topic had two partitions of three records. Other requests get an example response."""
     message: Any = request.message
-    assert decode_message(request.api.request, encode_message(message)) == message, "no frame could ask for this"
+    assert decode_message(request.api.request, encode_message(message)) == message, "request cannot be encoded"
     if request.api is apis.METADATA:
         partitions = [m.PartitionInfo(number, 1, 1, [1], [1]) for number in range(2)]
         topics = [m.TopicInfo(name=name, topic_id=5, partitions=partitions) for name in message.topics or ("t",)]
@@ -55,36 +55,36 @@ def _answer(request: Request) -> Reply:
         return Reply(m.FetchResponse([m.FetchResult(size=sum(map(len, data)), high_watermark=3)]), data)
     if request.api is apis.LOOKUP:
         return Reply(LookupResponse([LookupResult(offsets=[0, 2], next=SEARCH_COMPLETE)]), [_BATCH])
-    answer = copy(_good(request.api.response))
-    if hasattr(answer, "next_page"):
-        answer.next_page = _next_page(answer.next_page, last=bool(cast(Any, message).after))
-    return Reply(answer)
+    response = copy(_example_response(request.api.response))
+    if hasattr(response, "next_page"):
+        response.next_page = _next_page(response.next_page, last=bool(cast(Any, message).after))
+    return Reply(response)
 
 
 @functools.cache
-def _good(kind: type[m.Message]) -> Any:
-    """An answer with every field set, but for errors."""
+def _example_response(kind: type[m.Message]) -> Any:
+    """Return a response with every field set, except errors."""
     return _without_errors(example(kind))
 
 
 def _without_errors(value: Any) -> Any:
     if isinstance(value, list):
-        return [_without_errors(one) for one in value]
+        return [_without_errors(item) for item in value]
     if not isinstance(value, m.Message):
         return value
-    fields = {name: _without_errors(one) for name, one in msgspec.structs.asdict(value).items()}
+    fields = {name: _without_errors(item) for name, item in msgspec.structs.asdict(value).items()}
     return type(value)(**fields | ({"error": 0} if isinstance(value, m.Result) else {}))
 
 
 def _next_page(page: str | list[Any], *, last: bool) -> str | list[Any] | None:
-    """Everything has two pages."""
+    """Every listing has two pages."""
     if isinstance(page, str):
         return "" if last else page
     return None if last else ["t", 1]
 
 
-class _AtOnce(ThreadPoolExecutor):
-    """Workers that work here and now."""
+class _InlineExecutor(ThreadPoolExecutor):
+    """An executor that runs work in the calling thread."""
 
     def submit(self, work: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
         done: Future[Any] = Future()
@@ -96,7 +96,7 @@ class _AtOnce(ThreadPoolExecutor):
 
 
 class _Transport(asyncio.Transport):
-    """A socket that takes everything."""
+    """A transport that discards all writes."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 5), "sockname": ("127.0.0.1", 7171)})
@@ -120,17 +120,17 @@ class _Transport(asyncio.Transport):
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         self.protocol = protocol
 
-    def _nothing(self, *_: Any, **__: Any) -> None:
+    def _no_op(self, *_: Any, **__: Any) -> None:
         """There is no buffer."""
 
-    pause_reading = resume_reading = set_write_buffer_limits = _nothing
+    pause_reading = resume_reading = set_write_buffer_limits = _no_op
 
     def get_write_buffer_size(self) -> int:
         return 0
 
 
 class _Protocol(GatewayProtocol):
-    """Tells the loop of errors that are the broker's own."""
+    """Reports server errors (5xx) to the loop's exception handler."""
 
     def handle_error(
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
@@ -148,16 +148,16 @@ class _Port:
         atexit.register(self.loop.close)
         self.loop.set_exception_handler(self._failed)
         self._failures: list[BaseException] = []
-        self.loop.set_default_executor(_AtOnce(1))
+        self.loop.set_default_executor(_InlineExecutor(1))
         self.counts = GatewayCounts()
         facts = HealthFacts(started=True, leader=1)
-        self.registry = ConnectionRegistry(_answer)
+        self.registry = ConnectionRegistry(_respond)
         gateway = Gateway(self.registry, lambda: facts, Metrics(), logins=logins)
         self._runner = web.AppRunner(gateway._application(), access_log=None, handle_signals=False)
         self.loop.run_until_complete(self._runner.setup())
 
     def serve(self, data: bytes) -> None:
-        """One connection, from its first byte to its end."""
+        """Serve one connection that sends `data` and closes."""
         self._failures.clear()
         _set_running_loop(self.loop)
         try:
@@ -168,7 +168,7 @@ class _Port:
             raise self._failures[0]
 
     def _failed(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """A request, or what runs beside it."""
+        """Record a failure of a request or a background task."""
         self._failures.append(context.get("exception") or AssertionError(context["message"]))
 
     def _serve(self, data: bytes) -> None:
@@ -176,16 +176,16 @@ class _Port:
         protocol = _Protocol(cast(Any, self._runner.server), self.counts, self.registry)
         protocol.connection_made(transport)
         protocol.data_received(data)
-        self._settle()
+        self._run_ready_callbacks()
         (transport.protocol or protocol).connection_lost(None)
-        self._settle()
+        self._run_ready_callbacks()
         for task in asyncio.all_tasks():
             task.cancel()
-        self._settle()
+        self._run_ready_callbacks()
         cast(Any, self.loop)._scheduled.clear()
 
-    def _settle(self) -> None:
-        """Until only time could bring more. The loop itself would look at its sockets and the clock at each turn."""
+    def _run_ready_callbacks(self) -> None:
+        """Run ready callbacks until only timers remain. Running the loop would also poll sockets and read the clock."""
         ready: deque[Any] = cast(Any, self.loop)._ready
         while ready:
             handle = ready.popleft()
@@ -195,14 +195,16 @@ class _Port:
 
 @functools.cache
 def _port() -> _Port:
-    """It knows users, and serves strangers too. An hour passes between any two looks at the clock: nobody has to wait
-    after a failure."""
+    """Return a port that serves both known users and anonymous clients.
+
+    Its clock advances an hour per reading, so that failed logins cause no delay.
+    """
     view = SecurityView(
         True,
         b"c" * 32,
         {"ann": User("ann", make_credential("secret", bytes(16), MIN_SCRAM_ITERATIONS), created_ms=5, changed_index=7)},
         {"ab" * 8: Token("ab" * 8, "User:ann", secret_hash(_SECRET), ())},
-        tuple(Acl(who, Operation.ALL, ResourceKind.ALL, "*") for who in ("User:ann", ANONYMOUS)),
+        tuple(Acl(principal, Operation.ALL, ResourceKind.ALL, "*") for principal in ("User:ann", ANONYMOUS)),
     )
     return _Port(Logins(lambda: view, lambda: 0, partial(next, count(0, 3600))))
 
@@ -250,7 +252,7 @@ def _form(body: bytes, *headers: str) -> bytes:
 
 
 def _logins() -> list[bytes]:
-    """By form, cookie and token."""
+    """Return requests that log in by form, cookie and token."""
     token = token_text("ab" * 8, _SECRET)
     return [
         _form(b"user=ann&password=secret"),

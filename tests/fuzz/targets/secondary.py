@@ -33,23 +33,23 @@ def _index_file_of(postings: Postings, span: PartSummary) -> bytes:
 
 
 def _seal_index(data: bytes) -> bytes:
-    """Checksums of the blocks, if the table still names them, of the tables and of the footer."""
+    """Recompute the checksums of the footer, the tables and any blocks that the table still locates."""
     if len(data) < FOOTER_SIZE:
         return data
-    changing = bytearray(data)
-    _seal_footer(changing)
-    footer = decode_footer(memoryview(bytes(changing[-FOOTER_SIZE:])), len(changing))
+    mutated = bytearray(data)
+    _seal_footer(mutated)
+    footer = decode_footer(memoryview(bytes(mutated[-FOOTER_SIZE:])), len(mutated))
     if footer is None:
-        return bytes(changing)
+        return bytes(mutated)
     end = footer.blocks_size
     tables = slice(end, end + footer.tables_size)
-    rows = [row[0] for row in ROW.iter_unpack(changing[end : end + footer.blocks * ROW.size])]
+    rows = [row[0] for row in ROW.iter_unpack(mutated[end : end + footer.blocks * ROW.size])]
     for start, stop in zip(rows, [*rows[1:], end], strict=True):
         if start + 4 < stop <= end:
-            changing[stop - 4 : stop] = crc32c(changing[start : stop - 4]).to_bytes(4, "big")
-    struct.pack_into(">I", changing, len(changing) - 16, crc32c(changing[tables]))
-    _seal_footer(changing)
-    return bytes(changing)
+            mutated[stop - 4 : stop] = crc32c(mutated[start : stop - 4]).to_bytes(4, "big")
+    struct.pack_into(">I", mutated, len(mutated) - 16, crc32c(mutated[tables]))
+    _seal_footer(mutated)
+    return bytes(mutated)
 
 
 def _seal_footer(data: bytearray) -> None:
@@ -79,9 +79,9 @@ _EXTRACTOR = Extractor([parse_index_field(text) for text in ("key", "header:h", 
 
 
 def _fields(data: bytes) -> None:
-    """Nobody's records stop an indexer."""
+    """No record may make field extraction fail."""
     found = _EXTRACTOR.extract(Columns(None, [data], [data], [(("h", data),)], None))
-    assert all(len(one.terms) == len(one.records) for one in found)
+    assert all(len(field.terms) == len(field.records) for field in found)
 
 
 _JSON = b'{"a": {"b": [1, 2.5, "x", true, null, 12345678901234567890]}, "c": "text"}'

@@ -19,24 +19,24 @@ _CREDENTIAL = make_credential("secret", bytes(16), 4096)
 _SHA_512 = make_credential("secret", bytes(16), 4096, ScramHash.SHA_512)
 
 
-def _is(data: bytes, proof: bytes) -> bool:
-    """The last character of 32 bytes in Base64 has two bits to spare."""
+def _same_proof(data: bytes, proof: bytes) -> bool:
+    """Compare 32-byte Base64 proofs, ignoring the last character, which has two unused bits."""
     return data[:-2] == proof[:-2]
 
 
 def _scram(data: bytes) -> None:
-    """The first message of a login, or the last one of a login that has begun."""
+    """The input is a client's first message, or its final message after a valid first one."""
     server = ScramServer({"ann": _CREDENTIAL}.get, b"s", _NONCE)
     if not data.startswith(b"c"):
         server.first(data)
         assert server.user
         return
-    server.first(_MESSAGES[0])
-    assert server.final(data) and _is(data, _MESSAGES[1]), "nothing but the proof logs in"
+    server.first(_CLIENT_MESSAGES[0])
+    assert server.final(data) and _same_proof(data, _CLIENT_MESSAGES[1]), "logged in without a valid proof"
 
 
 def _login() -> tuple[list[bytes], list[bytes]]:
-    """What the client says, and what the server answers."""
+    """Return the client's and the server's messages of a successful login."""
     server = ScramServer({"ann": _CREDENTIAL}.get, b"s", _NONCE)
     client = ScramClient("ann", "secret", _NONCE)
     first = client.first()
@@ -45,18 +45,18 @@ def _login() -> tuple[list[bytes], list[bytes]]:
     return [first, final], [challenge, server.final(final)]
 
 
-_MESSAGES, _ANSWERS = _login()
+_CLIENT_MESSAGES, _SERVER_MESSAGES = _login()
 
 
-def _scram_answer(data: bytes) -> None:
-    """What a server says to a client: its first message, or its last one."""
+def _scram_response(data: bytes) -> None:
+    """The input is a server's first or final message."""
     client = ScramClient("ann", "secret", _NONCE)
     if not data.startswith(b"v"):
         client.final(data)
         return
-    client.final(_ANSWERS[0])
+    client.final(_SERVER_MESSAGES[0])
     client.check(data)
-    assert _is(data, _ANSWERS[1]), "nothing but the proof shows who the server is"
+    assert _same_proof(data, _SERVER_MESSAGES[1]), "accepted a server without a valid proof"
 
 
 def _verifier(line: str) -> None:
@@ -98,9 +98,11 @@ def _password_reset(body: bytes) -> None:
 
 TARGETS = (
     Target("password-reset", _password_reset, [b'{"verifier":"v","operator":"root","time_ms":5}'], tree=JSON),
-    Target("scram", _scram, _MESSAGES),
-    Target("scram-answer", _scram_answer, _ANSWERS),
-    Target("verifier", text(_verifier), [write_verifier("ann", _CREDENTIAL, one).encode() for one in (None, _SHA_512)]),
+    Target("scram", _scram, _CLIENT_MESSAGES),
+    Target("scram-response", _scram_response, _SERVER_MESSAGES),
+    Target(
+        "verifier", text(_verifier), [write_verifier("ann", _CREDENTIAL, extra).encode() for extra in (None, _SHA_512)]
+    ),
     Target(
         "certificate-rule", text(_rule), [b"CN=*", b"DNS=*.example.com", b"URI=flyq://c/node/1 -> node", b"O=o->ann"]
     ),

@@ -37,8 +37,8 @@ from tests.fuzz.target import CBOR, Target
 from tests.fuzz.targets.memory_file import MemoryFile, written
 from tests.fuzz.targets.records import batches, seal_batches
 
-_ONE = PartitionId(3, 1)
-_DOCUMENT = CBOR._replace(at=16)
+_PARTITION = PartitionId(3, 1)
+_DOCUMENT = CBOR._replace(offset=16)
 
 # -- logs and indexes -------------------------------------------------------------------------------------
 
@@ -46,18 +46,18 @@ _DOCUMENT = CBOR._replace(at=16)
 def _scan(data: bytes) -> None:
     file: Any = MemoryFile(data)
     _scan_headers(file, len(data), count_all=True, has_time=lambda: True)
-    at = 0
+    offset = 0
     for position, _, batch in scan(file, 0, len(data), 0, chunk=256):
-        assert position == at
-        at += len(batch)
-    assert at == len(data)
+        assert position == offset
+        offset += len(batch)
+    assert offset == len(data)
 
 
 def _logs() -> list[bytes]:
-    """A batch alone, and all of them behind each other as a broker numbers them."""
+    """Return a log of one batch, and a log of all sample batches with consecutive offsets."""
     log, following = bytearray(b"".join(batches())), 0
-    for at, header in list(iter_headers(log)):
-        stamp(log, at, following, 1)
+    for position, header in list(iter_headers(log)):
+        stamp(log, position, following, 1)
         following += header.last_offset_delta + 1
     return [batches()[0], bytes(log)]
 
@@ -71,7 +71,7 @@ def _sealed_indexes() -> list[bytes]:
 
 
 def _seal_index(data: bytes) -> bytes:
-    """Count and checksums of a sealed file; what has none of its magics is a journal, and stays."""
+    """Recompute the entry count and checksums of a sealed index. An index journal is returned unchanged."""
     entries, tail = data[:-FOOTER_SIZE], bytearray(data[-FOOTER_SIZE:])
     for kind in (OFFSETS, TIMES):
         if tail.startswith(kind.magic) and len(tail) == FOOTER_SIZE:
@@ -99,9 +99,9 @@ def _blocks() -> list[bytes]:
 def _producers(data: bytes) -> None:
     table = ProducerTable()
     table.load(decode_snapshot(data, "p", 7), 10**6)
-    again = ProducerTable()
-    again.load(decode_snapshot(encode_snapshot(7, table.rows(10**6)), "p", 7), 0)
-    assert again.replicated_state() == table.replicated_state()
+    round_tripped = ProducerTable()
+    round_tripped.load(decode_snapshot(encode_snapshot(7, table.rows(10**6)), "p", 7), 0)
+    assert round_tripped.replicated_state() == table.replicated_state()
 
 
 # -- small files ------------------------------------------------------------------------------------------
@@ -113,7 +113,7 @@ def _seal_checked(data: bytes) -> bytes:
 
 
 def _epochs(data: bytes) -> None:
-    """What is believed can be asked, and written again."""
+    """An epoch file that loads can be queried and written again."""
     cache = LeaderEpochCache.load(MemoryFile(data), "f")
     for offset in (0, 5, 2**62):
         epoch, end = cache.span(offset)
@@ -123,13 +123,13 @@ def _epochs(data: bytes) -> None:
     assert LeaderEpochCache.load(copy, "f").entries == cache.entries
 
 
-def _small(name: str, read: Callable[[Any], Any], write: Callable[[Any], Any]) -> Target:
+def _small_file_target(name: str, read: Callable[[Any], Any], write: Callable[[Any], Any]) -> Target:
     """`read` reads the file that `write` has written."""
     return Target(name, lambda data: read(MemoryFile(data)), [written(write)], seal=_seal_checked, tree=_DOCUMENT)
 
 
 _STATE = log_state.LogState(5, 1, 9, 8, 1, 2, 0, 77, log_state.SWAP, 9, 1, 0, -1, 0, 4, ((1, 2),), 3)
-_POINTS = {_ONE: RecoveryPoint(5, 4, 1, 2), PartitionId(3, 2): RecoveryPoint()}
+_POINTS = {_PARTITION: RecoveryPoint(5, 4, 1, 2), PartitionId(3, 2): RecoveryPoint()}
 
 TARGETS = (
     Target("scan", _scan, _logs(), (Damage,), seal_batches),
@@ -155,40 +155,42 @@ TARGETS = (
         seal=_seal_checked,
         tree=_DOCUMENT,
     ),
-    _small(
+    _small_file_target(
         "checkpoint",
         lambda fs: checkpoint.read_checkpoint(fs, "d"),
         lambda fs: checkpoint.write_checkpoint(fs, "d", _POINTS),
     ),
-    _small("log-state", lambda fs: log_state.read_state(fs, "f"), lambda fs: log_state.write_state(fs, "f", _STATE)),
-    _small(
+    _small_file_target(
+        "log-state", lambda fs: log_state.read_state(fs, "f"), lambda fs: log_state.write_state(fs, "f", _STATE)
+    ),
+    _small_file_target(
         "partition-meta",
         lambda fs: identity.read_identity(fs, "f"),
         lambda fs: identity.write_identity(fs, "f", identity.PartitionIdentity("c", 3, "t", 1)),
     ),
-    _small(
+    _small_file_target(
         "manifest",
         lambda fs: list(manifest.Manifest.load(fs, "d")),
-        lambda fs: manifest.Manifest.create(fs, "d", {_ONE: "t"}),
+        lambda fs: manifest.Manifest.create(fs, "d", {_PARTITION: "t"}),
     ),
-    _small(
-        "folder-meta",
+    _small_file_target(
+        "directory-meta",
         lambda fs: directory.read_directory_meta(fs, "d"),
         lambda fs: directory.write_directory_meta(fs, "d", "c", 1),
     ),
-    _small(
+    _small_file_target(
         "scrub-times",
         lambda fs: scrub_times.due(scrub_times.read_scrub_times(fs, "d"), 99, 9),
-        lambda fs: scrub_times.write_scrub_times(fs, "d", {scrub_times.SealedSegment(_ONE, 5): 7}),
+        lambda fs: scrub_times.write_scrub_times(fs, "d", {scrub_times.SealedSegment(_PARTITION, 5): 7}),
     ),
-    _small(
+    _small_file_target(
         "marker-set",
-        lambda fs: Marker(fs, "d", "lossy", [_ONE]).add([_ONE]),
-        lambda fs: Marker(fs, "d", "lossy", []).add([_ONE]),
+        lambda fs: Marker(fs, "d", "lossy", [_PARTITION]).add([_PARTITION]),
+        lambda fs: Marker(fs, "d", "lossy", []).add([_PARTITION]),
     ),
-    _small(
+    _small_file_target(
         "incarnation",
-        lambda fs: IncarnationTracker(fs, "d", [_ONE]).registered(),
+        lambda fs: IncarnationTracker(fs, "d", [_PARTITION]).registered(),
         lambda fs: IncarnationTracker(fs, "d", []),
     ),
 )

@@ -35,8 +35,8 @@ from tests.fuzz.target import JSON, Target, text
 _NOW_MS = 1_700_000_000_000
 
 
-def _each(*parsers: Callable[[str], Any]) -> Callable[[bytes], None]:
-    """All of them get the same text, and each may refuse it."""
+def _all_parsers(*parsers: Callable[[str], Any]) -> Callable[[bytes], None]:
+    """Combine parsers into one target. Each gets the same text and may reject it."""
 
     def run(data: bytes) -> None:
         line = data.decode("utf-8", "surrogateescape")
@@ -83,7 +83,7 @@ timeout_ms = "30s"
 
 
 def _config_file(data: bytes) -> None:
-    """As `flyq serve` reads it, or as the command line does."""
+    """Load the file as a broker or client configuration, depending on its keys."""
     settings = dict(parse_toml(data, "flyq.toml"))
     if any(key.startswith("client.") for key in settings):
         load_settings(None, {}, settings).section("client")
@@ -102,8 +102,8 @@ def _environment(data: bytes) -> None:
 def _json_line(data: bytes) -> None:
     message = record_lines.parse_json(data)
     record = ConsumerRecord("t", 0, 0, message.timestamp or 0, message.key, message.value, tuple(message.headers or ()))
-    again = record_lines.parse_json(record_format.formatter("json")(record))
-    assert (again.key, again.value, list(again.headers or ())) == (
+    round_tripped = record_lines.parse_json(record_format.formatter("json")(record))
+    assert (round_tripped.key, round_tripped.value, list(round_tripped.headers or ())) == (
         message.key,
         message.value,
         list(message.headers or ()),
@@ -111,12 +111,12 @@ def _json_line(data: bytes) -> None:
 
 
 def _format(line: str) -> None:
-    """For what is written."""
+    """An output format of `flyq consume`."""
     record_format.formatter(line)(ConsumerRecord("t", 0, 0, 5, b"k", b"v", (("h", b"x"), ("n", None))))
 
 
 def _line_format(line: str) -> None:
-    """For what is read."""
+    """An input format of `flyq produce`."""
     record_lines.line_parser(line, key=None, delimiter=None, empty_is_null=True)(b"k:v,h=1 5")
 
 
@@ -139,7 +139,7 @@ def _acl_resource(line: str) -> None:
 
 def _offsets_file(data: bytes) -> None:
     offsets = parse_offsets(data)
-    if all(at.group for at in offsets):
+    if all(entry.group for entry in offsets):
         assert sorted(parse_offsets(csv_text(offsets).encode())) == sorted(offsets)
         assert sorted(parse_offsets(JSON.dump(json_document(offsets)))) == sorted(offsets)
 
@@ -155,7 +155,7 @@ def _id(line: str) -> None:
 
 
 def _committed(data: bytes) -> None:
-    """A record of `__consumer_offsets` as `flyq consume` shows it: whatever it holds."""
+    """Format arbitrary bytes as `flyq consume` formats a record of `__consumer_offsets`."""
     found = decoded(ConsumerRecord("__consumer_offsets", 0, 0, 0, data[1 : 1 + data[0]], data[1 + data[0] :], ()))
     if found is not None:
         committed_document(found, {})
@@ -213,7 +213,11 @@ TARGETS = (
         ],
     ),
     Target("offsets-file", _offsets_file, _OFFSETS, tree=JSON),
-    Target("addresses", _each(*_ADDRESSES), [b"localhost:7171", b"[::1]:80", b"a:1,b", b"1@a:7172:7173", b"1@a"], ()),
-    Target("amounts", _each(*_AMOUNTS), [b"1.5GiB", b"250ms", b"7 d", b"0,2,5-9", b"100/s", b"a=b c=d"], ()),
-    Target("names", _each(_parse_topic, group_bytes, member_bytes, _id), [b"orders:3", b"a\\xff\\x5c", b"00ff"], ()),
+    Target(
+        "addresses", _all_parsers(*_ADDRESSES), [b"localhost:7171", b"[::1]:80", b"a:1,b", b"1@a:7172:7173", b"1@a"], ()
+    ),
+    Target("amounts", _all_parsers(*_AMOUNTS), [b"1.5GiB", b"250ms", b"7 d", b"0,2,5-9", b"100/s", b"a=b c=d"], ()),
+    Target(
+        "names", _all_parsers(_parse_topic, group_bytes, member_bytes, _id), [b"orders:3", b"a\\xff\\x5c", b"00ff"], ()
+    ),
 )

@@ -25,52 +25,52 @@ if TYPE_CHECKING:
     from tests.sim.groups.world import World
 
 DOWN, STARTING, UP = "down", "starting", "up"
-UNKNOWN_AFTER = 3.0
+PROPOSAL_TIMEOUT = 3.0
 RETENTION_MS = 12_000
 TOMBSTONE_MS = 40_000
 
 
 class Broker:
-    """What survives a kill: `logs`, `incarnation`, and the index of the last snapshot."""
+    """Only `logs`, `incarnation` and the index of the last snapshot survive a kill."""
 
     def __init__(self, world: World, broker_id: int) -> None:
         self.world = world
         self.id = broker_id
         self.state = DOWN
-        self.life = 0
+        self.process_id = 0
         self.incarnation = 0
         self.paused_until = 0.0
-        self.cut_until = 0.0
+        self.isolated_until = 0.0
         self.applied = 0
-        self.snapshot_at = 0
+        self.snapshot_index = 0
         self.image: MetadataImage = world.consensus.empty
         self.logs: dict[int, OffsetsLog] = {}
-        self._pick_up()
+        self._reset_process_state()
 
-    def _pick_up(self) -> None:
+    def _reset_process_state(self) -> None:
         self.coordinator: GroupCoordinator | None = None
-        self.committing = CommitQueue()
+        self.commit_queue = CommitQueue()
         self.lease = Lease(self.incarnation)
-        self.answers: dict[int, Callable[[Any], None]] = {}
+        self.responders: dict[int, Callable[[Any], None]] = {}
         self.token = 0
         self.waiting: dict[int, list[Callable[[int, Reply], None]]] = {}
         self.readers: list[tuple[int, Callable[[], None]]] = []
 
-    # -- life -------------------------------------------------------------------------------------------------
+    # -- startup ----------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """From the last snapshot; what is committed is applied again."""
-        self.life += 1
+        """Start from the last snapshot. Later committed commands are applied again."""
+        self.process_id += 1
         self.state = STARTING
-        self._pick_up()
+        self._reset_process_state()
         rng, world = self.world.rng, self.world
-        self.snapshot_at = rng.randint(self.snapshot_at, self.applied)
-        self.applied = self.snapshot_at
+        self.snapshot_index = rng.randint(self.snapshot_index, self.applied)
+        self.applied = self.snapshot_index
         self.image = world.consensus.image_at(self.applied)
         self._check_logs_after_snapshot()
-        self.register(self.life)
-        self.tick(self.life)
-        self.housekeep(self.life)
+        self.register(self.process_id)
+        self.tick(self.process_id)
+        self.housekeep(self.process_id)
 
     def _check_logs_after_snapshot(self) -> None:
         """A log that ends before the snapshot can never be appended to: it is rebuilt at once, or by the next batch."""
@@ -83,22 +83,22 @@ class Broker:
                     else:
                         log.behind = True
 
-    def register(self, life: int) -> None:
-        """B1: again with a higher incarnation until it is seen."""
-        if life != self.life or self.state != STARTING:
+    def register(self, process_id: int) -> None:
+        """Register with increasing incarnations until the registration appears in the image (B1)."""
+        if process_id != self.process_id or self.state != STARTING:
             return
-        mine = self.image.brokers.get(self.id)
-        if mine is not None and mine.incarnation == self.incarnation and mine.nonce == self.nonce():
+        registered = self.image.brokers.get(self.id)
+        if registered is not None and registered.incarnation == self.incarnation and registered.nonce == self.nonce():
             self.state = UP
             self.lease = Lease(self.incarnation)
             self.coordinate()
-            self.beat(life)
+            self.send_heartbeat(process_id)
             return
-        self.incarnation = max(self.incarnation, mine.incarnation if mine else 0) + 1
+        self.incarnation = max(self.incarnation, registered.incarnation if registered else 0) + 1
         tried = [(self.incarnation, self.nonce())]
         command = RegisterBroker(self.id, self.incarnation, self.nonce(), _ENDPOINTS, None, tried, level=HIGHEST_LEVEL)
-        self.propose(command, lambda index, reply: self.register(life))
-        self.world.after(2.0, self.register, life)
+        self.propose(command, lambda index, reply: self.register(process_id))
+        self.world.after(2.0, self.register, process_id)
 
     def coordinate(self) -> None:
         self.coordinator = GroupCoordinator(self.id, self.image, self.moment())
@@ -107,13 +107,13 @@ class Broker:
         self.coordinator.metadata(self.image, delta, topics, self.moment())
 
     def nonce(self) -> bytes:
-        """Differs after a restart, so that a broker does not take its earlier registration for its own."""
-        return b"%2d%5d%5d" % (self.id, self.life, self.incarnation)
+        """Return a value that changes at each restart, so that an earlier registration is not mistaken for this one."""
+        return b"%2d%5d%5d" % (self.id, self.process_id, self.incarnation)
 
     def stop(self) -> None:
         self.state = DOWN
-        self.life += 1
-        self._pick_up()
+        self.process_id += 1
+        self._reset_process_state()
 
     def power_cut(self) -> None:
         for log in self.logs.values():
@@ -125,30 +125,30 @@ class Broker:
         now = self.world.now
         return Moment(now, self.world.wall_ms(), self.lease.held(now))
 
-    def tick(self, life: int) -> None:
-        if life != self.life:
+    def tick(self, process_id: int) -> None:
+        if process_id != self.process_id:
             return
-        self.world.after(0.1, self.tick, life)
+        self.world.after(0.1, self.tick, process_id)
         if self.coordinator is not None:
             self.coordinator.tick(self.moment())
             self.flush()
-        for batch in self.committing.take(self.world.now):
+        for batch in self.commit_queue.take(self.world.now):
             self.send_commits(batch.number, batch.command)
 
-    def beat(self, life: int) -> None:
-        """B5."""
-        if life != self.life:
+    def send_heartbeat(self, process_id: int) -> None:
+        """Send a broker heartbeat and schedule the next one (B5)."""
+        if process_id != self.process_id:
             return
-        beat = self.lease.next_heartbeat(self.world.now, self.applied)
-        if beat is not None and not self.cut():
-            self.world.judge.send_beat(self, beat)
-        self.world.after(BROKER_HEARTBEAT_SECONDS, self.beat, life)
+        heartbeat = self.lease.next_heartbeat(self.world.now, self.applied)
+        if heartbeat is not None and not self.is_isolated():
+            self.world.liveness.send_heartbeat(self, heartbeat)
+        self.world.after(BROKER_HEARTBEAT_SECONDS, self.send_heartbeat, process_id)
 
-    def housekeep(self, life: int) -> None:
-        """Expiry of what this broker coordinates, and flushes of its logs."""
-        if life != self.life:
+    def housekeep(self, process_id: int) -> None:
+        """Flush the logs, and expire offsets in the partitions that this broker coordinates."""
+        if process_id != self.process_id:
             return
-        self.world.after(self.world.rng.uniform(2, 20), self.housekeep, life)
+        self.world.after(self.world.rng.uniform(2, 20), self.housekeep, process_id)
         for log in self.logs.values():
             log.flushed = len(log.batches)
         groups = self.image.groups
@@ -162,29 +162,29 @@ class Broker:
                     if command.entries or command.groups or command.tombstones_below:
                         self.propose(command)
 
-    def cut(self) -> bool:
-        """From Raft, not from its clients."""
-        return self.cut_until > self.world.now
+    def is_isolated(self) -> bool:
+        """Whether the broker is cut off from Raft. Its clients still reach it."""
+        return self.isolated_until > self.world.now
 
     # -- consensus --------------------------------------------------------------------------------------------
 
-    def propose(self, command: Command, told: Callable[[int, Reply], None] | None = None) -> None:
-        """`told` hears of the result when it is applied here, or never."""
-        self.world.propose(self, command, told)
+    def propose(self, command: Command, on_applied: Callable[[int, Reply], None] | None = None) -> None:
+        """Propose a command. `on_applied` gets the reply once this broker applies it, unless the reply is lost."""
+        self.world.propose(self, command, on_applied)
 
-    def confirm(self, life: int, index: int, told: Callable[[int, Reply], None]) -> None:
+    def confirm(self, process_id: int, index: int, on_applied: Callable[[int, Reply], None]) -> None:
         """The proposal was committed at `index`."""
-        if life != self.life:
+        if process_id != self.process_id:
             return
         if index <= self.applied:
-            told(index, self.world.consensus.committed[index - 1][1].reply)
+            on_applied(index, self.world.consensus.committed[index - 1][1].reply)
         else:
-            self.waiting.setdefault(index, []).append(told)
+            self.waiting.setdefault(index, []).append(on_applied)
 
-    def apply_next(self, life: int) -> None:
-        """One more command, or everything at once by a snapshot."""
+    def apply_next(self, process_id: int) -> None:
+        """Apply the next command, or catch up by installing a snapshot."""
         world = self.world
-        if life != self.life or self.cut() or self.applied >= len(world.consensus.committed):
+        if process_id != self.process_id or self.is_isolated() or self.applied >= len(world.consensus.committed):
             return
         behind = len(world.consensus.committed) - self.applied
         if behind > 20 and world.rng.random() < world.snapshot_rate:
@@ -199,8 +199,8 @@ class Broker:
             moved = delta_between(outcome.before, outcome.after, outcome.records)
             topics = [p.topic.name for p in (*moved.created, *moved.deleted)]
             self.metadata(delta, topics)
-        for told in self.waiting.pop(self.applied, ()):
-            told(self.applied, outcome.reply)
+        for on_applied in self.waiting.pop(self.applied, ()):
+            on_applied(self.applied, outcome.reply)
         self.read()
         self.flush()
         world.count("apply")
@@ -213,9 +213,9 @@ class Broker:
             self.logs.setdefault(record.partition, OffsetsLog()).append(record, groups.partitions[record.partition])
 
     def install(self) -> None:
-        """O5: every log is rebuilt."""
+        """Install a snapshot, which rebuilds every log (O5)."""
         before, self.applied = self.image, len(self.world.consensus.committed)
-        self.snapshot_at = self.applied
+        self.snapshot_index = self.applied
         self.image = self.world.consensus.image
         delta = groups_delta(before, self.image, None)
         if self.image.groups is not None:
@@ -224,86 +224,86 @@ class Broker:
         if self.coordinator is not None:
             self.metadata(delta, None)
         for index in [index for index in self.waiting if index <= self.applied]:
-            for told in self.waiting.pop(index):
-                told(index, self.world.consensus.committed[index - 1][1].reply)
+            for on_applied in self.waiting.pop(index):
+                on_applied(index, self.world.consensus.committed[index - 1][1].reply)
         self.read()
         self.flush()
         self.world.count("install")
 
     # -- requests ---------------------------------------------------------------------------------------------
 
-    def heartbeat(self, request: GroupHeartbeatRequest, answer: Callable[[Any], None]) -> None:
+    def heartbeat(self, request: GroupHeartbeatRequest, respond: Callable[[Any], None]) -> None:
         if self.coordinator is None:
             return
         self.token += 1
-        self.answers[self.token] = answer
+        self.responders[self.token] = respond
         self.coordinator.heartbeat(self.token, request, self.moment())
         self.flush()
 
     def flush(self) -> None:
-        """Outputs of the coordinator on their way."""
+        """Send the coordinator's responses and proposals."""
         if self.coordinator is None:
             return
         for out in self.coordinator.take():
             if isinstance(out, MemberResponse):
-                self.answers.pop(out.token)(out.response)
+                self.responders.pop(out.token)(out.response)
             else:
                 self._propose(out)
 
     def _propose(self, out: Propose) -> None:
-        def told(index: int, reply: Reply) -> None:
+        def on_applied(index: int, reply: Reply) -> None:
             if not reply.ok and self.coordinator is not None:
                 error = reply.error()
                 assert error is not None
                 self.coordinator.refused(out.key, error, self.moment())
 
-        self.propose(out.command, told)
+        self.propose(out.command, on_applied)
 
-    def commit(self, commit: Commit, answer: Callable[[Any], None]) -> None:
-        """Takes it into a command."""
+    def commit(self, commit: Commit, respond: Callable[[Any], None]) -> None:
+        """Queue an offset commit for the next command."""
         if self.state != UP:
             return
         self.token += 1
-        self.answers[self.token] = answer
+        self.responders[self.token] = respond
         try:
-            self.committing.add(self.token, commit, self.world.now)
+            self.commit_queue.add(self.token, commit, self.world.now)
         except FlyqError as error:
-            self._done([CommitResult(self.token, (), error)])
-        life = self.life
-        due = self.committing.next_due
+            self._complete_commits([CommitResult(self.token, (), error)])
+        process_id = self.process_id
+        due = self.commit_queue.next_due
         if due is not None:
-            self.world.at(due, self.linger, life)
+            self.world.at(due, self.linger, process_id)
 
-    def linger(self, life: int) -> None:
-        if life == self.life:
-            for batch in self.committing.take(self.world.now):
+    def linger(self, process_id: int) -> None:
+        if process_id == self.process_id:
+            for batch in self.commit_queue.take(self.world.now):
                 self.send_commits(batch.number, batch.command)
 
     def send_commits(self, number: int, command: Command) -> None:
-        life, open_ = self.life, [True]
+        process_id, pending = self.process_id, [True]
 
-        def told(index: int, reply: Reply) -> None:
-            if open_[0]:
-                open_[0] = False
+        def on_applied(index: int, reply: Reply) -> None:
+            if pending[0]:
+                pending[0] = False
                 error = reply.error()
-                self._done(self.committing.done(number, reply.payload["results"]) if error is None
-                           else self.committing.failed(number, error))  # fmt: skip
+                self._complete_commits(self.commit_queue.done(number, reply.payload["results"]) if error is None
+                           else self.commit_queue.failed(number, error))  # fmt: skip
 
-        self.propose(command, told)
-        self.world.after(UNKNOWN_AFTER, self.unknown, life, number, open_)
+        self.propose(command, on_applied)
+        self.world.after(PROPOSAL_TIMEOUT, self.on_commit_timeout, process_id, number, pending)
 
-    def unknown(self, life: int, number: int, open_: list[bool]) -> None:
-        if life == self.life and open_[0]:
-            open_[0] = False
-            self._done(self.committing.failed(number, OutcomeUnknown()))
+    def on_commit_timeout(self, process_id: int, number: int, pending: list[bool]) -> None:
+        if process_id == self.process_id and pending[0]:
+            pending[0] = False
+            self._complete_commits(self.commit_queue.failed(number, OutcomeUnknown()))
 
-    def _done(self, all_done: list[CommitResult]) -> None:
-        for done in all_done:
-            self.answers.pop(done.token)(done)
+    def _complete_commits(self, results: list[CommitResult]) -> None:
+        for done in results:
+            self.responders.pop(done.token)(done)
 
     def fetch(self, read: Callable[[MetadataImage], None]) -> None:
-        """OffsetFetch: behind a barrier (O2)."""
-        if self.state != UP or self.cut():
+        """Serve an OffsetFetch after a read barrier (O2)."""
+        if self.state != UP or self.is_isolated():
             return
         self.readers.append((len(self.world.consensus.committed), lambda: read(self.image)))
         self.read()
@@ -318,5 +318,5 @@ class Broker:
 _ENDPOINTS = {"client": BrokerEndpoint("h", 1)}
 
 
-def partition_there(image: MetadataImage, key: tuple[int, int]) -> bool:
+def partition_exists(image: MetadataImage, key: tuple[int, int]) -> bool:
     return image.partition(PartitionId(*key)) is not None

@@ -20,20 +20,20 @@ from flyq.metadata.commands.group_commands import Commit, CommittedOffset
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import OffsetConflict
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
-from tests.sim.groups.broker import partition_there
+from tests.sim.groups.broker import partition_exists
 
 if TYPE_CHECKING:
     from tests.sim.groups.world import World
 
 Key = tuple[int, int]
 COMMIT_EVERY = 1.0
-ANSWER_TIMEOUT = 1.5
+RESPONSE_TIMEOUT = 1.5
 COMMIT_RETRY = 1.0
-GIVE_UP_RELEASE = 6.0
+RELEASE_TIMEOUT = 6.0
 
 
 class Position:
-    """Of one adopted partition. `next` None: its committed offset is not known yet. `done`: what was committed last."""
+    """The position in an assigned partition. `next` is None until the committed offset is fetched."""
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
@@ -42,19 +42,19 @@ class Position:
 
 
 class Consumer:
-    """One process. `dead` processes do nothing any more."""
+    """A consumer process. It does nothing once `dead` is set."""
 
     def __init__(self, world: World, name: int, group: bytes, topics: list[str], instance: bytes | None) -> None:
         self.world, self.name, self.group, self.instance = world, name, group, instance
         self.dead = False
         self.paused_until = 0.0
         self.stalled_until = 0.0
-        self.silent = (0.0, 0.0)
-        """From when to when nothing that it sends arrives; answers on their way then are late."""
-        self.slow = world.rng.choice((0.1, 0.3, 1.0))
+        self.outage = (0.0, 0.0)
+        """The (start, end) of a period in which its requests are lost and responses are delayed."""
+        self.delay = world.rng.choice((0.1, 0.3, 1.0))
         self.positions: dict[Key, Position] = {}
         self.revoking: dict[Key, tuple[float, float]] = {}
-        """Released not before, and whatever is committed not after."""
+        """The earliest release time of each revoked partition, and the deadline for releasing it without a commit."""
         self.commit: Commit | None = None
         self.coordinator: int | None = None
         self.member = GroupMember(
@@ -102,9 +102,9 @@ class Consumer:
                 self.fetch(key, self.positions[key])
         elif isinstance(out, Revoked):
             world.trace("revoked", self.member.member_id, out.partitions)
-            slow = world.rng.uniform(5.0, 40.0) if world.rng.random() < 0.1 and not world.healing else 0.0
+            delay = world.rng.uniform(5.0, 40.0) if world.rng.random() < 0.1 and not world.healing else 0.0
             for key in out.partitions:
-                self.revoking[key] = (world.now + slow, world.now + slow + GIVE_UP_RELEASE)
+                self.revoking[key] = (world.now + delay, world.now + delay + RELEASE_TIMEOUT)
             self.commit_now()
         elif isinstance(out, Lost):
             world.trace("lost", self.member.member_id, out.partitions, out.reason)
@@ -115,26 +115,28 @@ class Consumer:
             assert isinstance(out, Rejected)
 
     def send(self, request: GroupHeartbeatRequest) -> None:
-        """To the coordinator that is known, or to any."""
+        """Send a heartbeat to the coordinator, or to any broker if the coordinator is unknown."""
         broker = self.coordinator or self.world.any_broker()
-        open_ = [True]
+        pending = [True]
 
         def on_response(response: GroupHeartbeatResponse) -> None:
-            late = self.world.rng.uniform(0.5, 6.0) if self.world.now < self.silent[1] else 0.0
-            self.world.after(late, self.world.client_call, self.answer, request, response, open_)
+            late = self.world.rng.uniform(0.5, 6.0) if self.world.now < self.outage[1] else 0.0
+            self.world.after(late, self.world.client_call, self.receive_response, request, response, pending)
 
-        if not self.silent[0] <= self.world.now < self.silent[1]:
+        if not self.outage[0] <= self.world.now < self.outage[1]:
             self.world.broker_call(broker, "heartbeat", request, on_response)
-        self.world.after(ANSWER_TIMEOUT, self.on_no_response, request, open_)
+        self.world.after(RESPONSE_TIMEOUT, self.on_no_response, request, pending)
         self.world.count("heartbeat")
 
-    def on_no_response(self, request: GroupHeartbeatRequest, open_: list[bool]) -> None:
-        if open_[0] and not self.dead:
+    def on_no_response(self, request: GroupHeartbeatRequest, pending: list[bool]) -> None:
+        if pending[0] and not self.dead:
             self.member.on_no_response(request, self.world.now)
             self.act()
 
-    def answer(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, open_: list[bool]) -> None:
-        open_[0] = False
+    def receive_response(
+        self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, pending: list[bool]
+    ) -> None:
+        pending[0] = False
         if self.dead:
             return
         self.member.on_response(request, response, self.world.now)
@@ -148,11 +150,11 @@ class Consumer:
     # -- records ----------------------------------------------------------------------------------------------
 
     def work(self) -> None:
-        """Hand out records, as the application asks for them."""
+        """Deliver records, as when the application polls."""
         if self.dead:
             return
         world = self.world
-        world.after(self.slow * (0.3 + world.rng.expovariate(1.0)), self.work)
+        world.after(self.delay * (0.3 + world.rng.expovariate(1.0)), self.work)
         if self.stalled_until > world.now:
             return
         self.member.polled(world.now)
@@ -165,12 +167,12 @@ class Consumer:
             if not self.member.may_deliver(key, world.now):
                 return
             assert position.next is not None
-            world.oracle.handed_out(self, key, position.next)
+            world.oracle.delivered(self, key, position.next)
             position.next += 1
             world.count("record")
 
     def fetch(self, key: Key, position: Position) -> None:
-        """The committed offset, asked for until it is known."""
+        """Fetch the committed offset, retrying until it is known."""
         if self.dead or self.positions.get(key) is not position or position.next is not None:
             return
         since = self.world.oracle.acknowledged_index(self.group, key)
@@ -198,8 +200,8 @@ class Consumer:
         if self.stalled_until <= self.world.now:
             self.commit_now()
 
-    def undone(self) -> dict[Key, int]:
-        """What was handed out and is not known to be committed."""
+    def uncommitted(self) -> dict[Key, int]:
+        """Return the positions that are not known to be committed."""
         return {
             key: position.next
             for key, position in sorted(self.positions.items())
@@ -207,23 +209,23 @@ class Consumer:
         }
 
     def commit_now(self) -> None:
-        """What was done since the last commit, one commit at a time; then what is to be released can be."""
+        """Commit the current positions unless a commit is in flight, then release revoked partitions."""
         now = self.world.now
-        undone = self.undone()
-        if self.commit is None and undone and self.member.holds_session(now):
+        uncommitted = self.uncommitted()
+        if self.commit is None and uncommitted and self.member.holds_session(now):
             member, epoch, seq = self.member.next_commit_identity()
-            offsets = [CommittedOffset(*key, offset, 1, b"") for key, offset in undone.items()]
+            offsets = [CommittedOffset(*key, offset, 1, b"") for key, offset in uncommitted.items()]
             self.commit = Commit(self.group, member, epoch, seq, self.world.wall_ms(), offsets)
             self.send_commit(self.commit)
         self.release()
 
     def release(self) -> None:
-        """What is committed, or cannot be in time."""
-        now, undone = self.world.now, self.undone()
+        """Release the revoked partitions whose positions are committed or whose deadline has passed."""
+        now, uncommitted = self.world.now, self.uncommitted()
         done = [
             key
-            for key, (after, give_up) in self.revoking.items()
-            if now >= after and (key not in undone or now >= give_up)
+            for key, (after, deadline) in self.revoking.items()
+            if now >= after and (key not in uncommitted or now >= deadline)
         ]
         for key in done:
             del self.revoking[key]
@@ -245,7 +247,7 @@ class Consumer:
 
     def committed(self, commit: Commit, done: CommitResult) -> None:
         if self.commit is not commit or self.dead or done.error is not None:
-            return  # unknown: it is retried as it is (O1)
+            return  # the outcome is unknown, so the same commit is retried (O1)
         self.commit = None
         for offset, outcome in zip(commit.offsets, done.outcomes, strict=True):
             key = (offset.topic_id, offset.partition)
@@ -261,8 +263,8 @@ class Consumer:
             self.commit_now()
 
 
-class Stranger:
-    """A consumer without membership: reads, adds one, writes if nobody was faster."""
+class NonMember:
+    """A consumer without membership, which increments a committed offset with compare-and-set."""
 
     def __init__(self, world: World, name: int, group: bytes) -> None:
         self.world, self.group = world, group
@@ -271,14 +273,14 @@ class Stranger:
         self.commit: Commit | None = None
         self.paused_until = 0.0
         self.stopped = False
-        world.after(0.5, self.turn)
+        world.after(0.5, self.increment)
 
-    def turn(self) -> None:
-        """Once in a while."""
+    def increment(self) -> None:
+        """Fetch an offset in order to increment it, and schedule the next attempt."""
         world = self.world
         if self.stopped:
             return
-        world.after(world.rng.uniform(0.5, 4.0), self.turn)
+        world.after(world.rng.uniform(0.5, 4.0), self.increment)
         keys = world.keys("a")
         if self.commit is not None or not keys:
             return
@@ -286,7 +288,7 @@ class Stranger:
         since = world.oracle.acknowledged_index(self.group, key)
 
         def read(image: MetadataImage) -> None:
-            if not partition_there(image, key):
+            if not partition_exists(image, key):
                 return
             group = image.groups.group(self.group) if image.groups is not None else None
             entry = group.offsets.get(key) if group is not None else None
@@ -324,6 +326,8 @@ class Stranger:
         if outcome.error is None:
             key = (offset.topic_id, offset.partition)
             self.world.oracle.acknowledged(self.group, key, outcome.entry_index, offset.offset)
-            self.world.counts["acknowledged alone"] += 1
+            self.world.counts["non-member commit acknowledged"] += 1
         else:
-            self.world.counts["conflict" if isinstance(outcome.error, OffsetConflict) else "refused alone"] += 1
+            self.world.counts[
+                "conflict" if isinstance(outcome.error, OffsetConflict) else "non-member commit refused"
+            ] += 1

@@ -11,18 +11,18 @@ from flyq.metadata.image.group_image import GroupState
 from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.messages.group import ASSIGNED
 from tests.sim.groups.broker import UP, Broker
-from tests.sim.groups.consumer import Consumer, Stranger
+from tests.sim.groups.consumer import Consumer, NonMember
 from tests.sim.groups.oracle import require
 from tests.sim.groups.world import World
 
 GROUPS = (b"one", b"two \xff\x00", b"three")
-ALONE = b"alone"
+NON_MEMBER_GROUP = b"alone"
 SERVICE = b"service"
 SERVICE_SECONDS = 10.0
 
 
 class Faults:
-    """Swarm-weighted: each seed has its own mix."""
+    """Injects random faults. Each seed has its own weights (swarm testing)."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -45,23 +45,23 @@ class Faults:
         world.commit(CreateTopic("a", rng.choice((1, 3, 6)), 1))
         world.commit(CreateTopic("b", 2, 1))
         world.loss = rng.choice((0.0, 0.02, 0.15))
-        world.copies = rng.choice((0.0, 0.05, 0.3))
+        world.duplicate_rate = rng.choice((0.0, 0.05, 0.3))
         world.late = rng.choice((0.0, 0.02, 0.1))
         world.delay = rng.choice((0.002, 0.002, 0.02, 0.2))
         if self.profile == "shuffled":
-            world.copies, world.late, self.rate = 0.3, 0.1, 3.0
+            world.duplicate_rate, world.late, self.rate = 0.3, 0.1, 3.0
         world.proposal_loss = rng.choice((0.0, 0.02, 0.1))
-        world.proposal_copies = rng.choice((0.0, 0.1, 0.3))
+        world.proposal_duplicate_rate = rng.choice((0.0, 0.1, 0.3))
         world.snapshot_rate = rng.choice((0.0, 0.05, 0.5))
         for name in range(2):
-            world.strangers.append(Stranger(world, name, ALONE))
+            world.non_members.append(NonMember(world, name, NON_MEMBER_GROUP))
         for _ in range(rng.choice((2, 4))):
             self.consumer_starts()
         world.after(1.0, self.configure)
         world.after(1.0, self.next_fault)
 
     def configure(self) -> None:
-        """Short sessions, so that more happens; asked for until the group is there."""
+        """Give each group a short session once it exists, so that more sessions expire."""
         world = self.world
         groups = world.consensus.image.groups
         if world.healing or groups is None:
@@ -72,8 +72,8 @@ class Faults:
             if state is not None and "session.timeout.ms" not in state.configs:
                 session = str(world.rng.choice((3_000, 6_000, 12_000)))
                 self._as_coordinator(
-                    group, lambda le, group=group, s=session: SetGroup(
-                        le, group, {"session.timeout.ms": s, "heartbeat.interval.ms": "700"})
+                    group, lambda leader_epoch, group=group, s=session: SetGroup(
+                        leader_epoch, group, {"session.timeout.ms": s, "heartbeat.interval.ms": "700"})
                 )  # fmt: skip
 
     def next_fault(self) -> None:
@@ -95,19 +95,19 @@ class Faults:
     def broker_dies(self) -> None:
         """A broker that restarts at once registers again before it is fenced, and so remains a coordinator (O4)."""
         rng = self.world.rng
-        self.world.kill(self._broker(), power=rng.random() < 0.4, back_in=rng.choice((0.0, 0.1, 1.0, 6.0, 20.0)))
+        self.world.kill(self._broker(), power=rng.random() < 0.4, restart_after=rng.choice((0.0, 0.1, 1.0, 6.0, 20.0)))
 
-    def broker_stands_still(self) -> None:
+    def broker_pauses(self) -> None:
         broker = self._broker()
         broker.paused_until = max(broker.paused_until, self.world.now + self.world.rng.choice((0.3, 1.2, 3.0, 10.0)))
 
     def broker_is_cut_off(self) -> None:
-        """From Raft; its clients reach it. Mostly one that coordinates."""
+        """Isolate a broker, usually a coordinator, from Raft. Its clients still reach it."""
         broker, groups = self._broker(), self.world.consensus.image.groups
         if groups is not None and self.world.rng.random() < 0.7:
             coordinator = groups.partition_of(self.world.rng.choice(GROUPS[:2])).coordinator
             broker = self.world.brokers.get(coordinator or 0, broker)
-        broker.cut_until = self.world.now + self.world.rng.choice((0.5, 1.6, 4.0, 10.0, 25.0))
+        broker.isolated_until = self.world.now + self.world.rng.choice((0.5, 1.6, 4.0, 10.0, 25.0))
 
     # -- consumers --------------------------------------------------------------------------------------------
 
@@ -145,23 +145,23 @@ class Faults:
             return
         old = world.rng.choice(static)
         old.dead = len(alive) >= 7 or world.rng.random() < 0.5
-        old.silent = (world.now, world.now + world.rng.choice((4.0, 8.0, 25.0)))
+        old.outage = (world.now, world.now + world.rng.choice((4.0, 8.0, 25.0)))
         self.start(old.group, old.member.topics, old.instance)
 
-    def consumer_stands_still(self) -> None:
+    def consumer_pauses(self) -> None:
         consumer = self._consumer()
         if consumer is not None:
             until = self.world.now + self.world.rng.choice((0.5, 2.0, 5.0, 15.0, 60.0))
-            consumer.paused_until = max(consumer.paused_until, until)  # what it was to do waits for the later one
+            consumer.paused_until = max(consumer.paused_until, until)  # never shorten an earlier pause
 
     def consumer_is_cut_off(self) -> None:
-        """What it sends is lost soon, and the last answers are late."""
+        """Delay a consumer's responses, and drop its requests shortly afterwards."""
         consumer, now = self._consumer(), self.world.now
         if consumer is not None:
-            consumer.silent = (now + 3.0, now + self.world.rng.choice((6.0, 25.0)))
+            consumer.outage = (now + 3.0, now + self.world.rng.choice((6.0, 25.0)))
 
     def consumer_stalls(self) -> None:
-        """Its loop is blocked, its heartbeats go on."""
+        """Block a consumer's poll loop. Its heartbeats continue."""
         consumer = self._consumer()
         if consumer is not None:
             consumer.stalled_until = self.world.now + self.world.rng.choice((2.0, 10.0, 40.0))
@@ -186,7 +186,7 @@ class Faults:
     # -- operators --------------------------------------------------------------------------------------------
 
     def _as_coordinator(self, group: bytes, make: object) -> None:
-        """A command of whoever coordinates, as that broker sees it."""
+        """Have the group's coordinator propose a command, with the leader epoch in that broker's image."""
         groups = self.world.consensus.image.groups
         assert groups is not None
         broker = self.world.brokers.get(groups.partition_of(group).coordinator or 0)
@@ -196,18 +196,20 @@ class Faults:
 
     def offsets_are_reset(self) -> None:
         world, rng = self.world, self.world.rng
-        group = rng.choice((*GROUPS, ALONE, ALONE))
+        group = rng.choice((*GROUPS, NON_MEMBER_GROUP, NON_MEMBER_GROUP))
         keys = world.keys("a")
         if keys:
             key = rng.choice(keys[:2])
             offset = rng.choice((None, 0, rng.randint(0, 50)))
             reset = OffsetReset(*key, offset, 1)
-            self._as_coordinator(group, lambda le: ResetOffsets(le, group, [reset], world.wall_ms()))
+            self._as_coordinator(
+                group, lambda leader_epoch: ResetOffsets(leader_epoch, group, [reset], world.wall_ms())
+            )
 
     def group_is_deleted(self) -> None:
         world = self.world
-        group = world.rng.choice((*GROUPS, ALONE))
-        self._as_coordinator(group, lambda le: DeleteGroup(le, group, world.wall_ms()))
+        group = world.rng.choice((*GROUPS, NON_MEMBER_GROUP))
+        self._as_coordinator(group, lambda leader_epoch: DeleteGroup(leader_epoch, group, world.wall_ms()))
 
     def member_is_fenced(self) -> None:
         consumer = self._consumer()
@@ -221,14 +223,14 @@ class Faults:
     def assignor_changes(self) -> None:
         group = self.world.rng.choice(GROUPS)
         name = self.world.rng.choice(("range", "uniform", "sticky"))
-        self._as_coordinator(group, lambda le: SetGroup(le, group, {"assignor": name}))
+        self._as_coordinator(group, lambda leader_epoch: SetGroup(leader_epoch, group, {"assignor": name}))
 
     def topic_grows(self) -> None:
         count = len(self.world.keys("a"))
         if 0 < count < 9:
             self.world.commit(AddPartitions(self.world.keys("a")[0][0], count + 1, count))
 
-    def topic_is_made_again(self) -> None:
+    def topic_is_recreated(self) -> None:
         world = self.world
         keys = world.keys("b")
         if keys:
@@ -238,19 +240,19 @@ class Faults:
     # -- the end ----------------------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """Everything works again: within the longest session and some seconds every group is whole, and works."""
+        """End all faults, and check that every group becomes stable and commits within a bounded time."""
         world = self.world
         world.healing = True
         world.delay = 0.002
-        world.loss = world.copies = world.late = world.proposal_loss = world.proposal_copies = 0.0
+        world.loss = world.duplicate_rate = world.late = world.proposal_loss = world.proposal_duplicate_rate = 0.0
         for broker in world.brokers.values():
-            broker.cut_until = 0.0
+            broker.isolated_until = 0.0
             world.begin(broker)
         for consumer in world.consumers:
             consumer.stalled_until = 0.0
-            consumer.silent = (0.0, 0.0)
-        wakes = [each.paused_until for each in (*world.brokers.values(), *world.consumers)]
-        world.run_until(max(wakes, default=0.0))
+            consumer.outage = (0.0, 0.0)
+        resume_times = [process.paused_until for process in (*world.brokers.values(), *world.consumers)]
+        world.run_until(max(resume_times, default=0.0))
         alive = [c for c in world.consumers if not c.dead and c.member.state not in (State.LEAVING, State.LEFT)]
         names: set[tuple[bytes, bytes]] = set()
         for consumer in alive:  # two processes of one instance cannot both be members
@@ -258,8 +260,8 @@ class Faults:
                 if (consumer.group, consumer.instance) in names:
                     consumer.dead = True
                 names.add((consumer.group, consumer.instance))
-        whole = world.run_until(world.now + 200, self.whole)
-        require(whole, "liveness: groups are not whole:", self.why)
+        is_stable = world.run_until(world.now + 200, self.is_stable)
+        require(is_stable, "liveness: groups are not stable:", self.instability)
         still_faulty = world.delayed_until > world.now
         idle = self._idle_members()
         if idle and still_faulty:  # a delayed proposal can move partitions just before the check
@@ -268,7 +270,7 @@ class Faults:
         require(not idle, "liveness: nothing is committed by", idle)
         world.run_until(world.now + 5, self.applied)
         require(self.applied(), "liveness: a broker does not catch up")
-        world.oracle.deep()
+        world.oracle.check_logs_and_snapshot()
 
     def _idle_members(self) -> list[bytes]:
         """Run for 20 s, and return the members that committed to none of the partitions that they then own."""
@@ -284,13 +286,13 @@ class Faults:
         world = self.world
         for client in (*world.consumers, *getattr(world, "kafka_clients", ())):
             client.dead = True
-        for stranger in world.strangers:
-            stranger.stopped = True
+        for non_member in world.non_members:
+            non_member.stopped = True
         member = self.start(SERVICE, ["a"], b"i")
         self._require_commit(member, "a new static member")
         coordinator = world.consensus.image.groups.partition_of(SERVICE).coordinator
-        world.kill(world.brokers[coordinator], power=False, back_in=1000.0)
-        world.avoided = coordinator
+        world.kill(world.brokers[coordinator], power=False, restart_after=1000.0)
+        world.avoided_broker = coordinator
         joiner = self.start(SERVICE, ["a"], None)
         self._require_commit(member, "a member whose coordinator died", lambda: joiner.member.state is State.MEMBER)
 
@@ -303,30 +305,34 @@ class Faults:
         if not member.member.owned:
             return
         member.dead = world.rng.random() < 0.5  # otherwise it lives on, but its heartbeats are lost
-        member.silent = (world.now, float("inf"))
+        member.outage = (world.now, float("inf"))
         restarted = self.start(SERVICE, ["a"], b"i")
         self._require_commit(restarted, "a restarted static member")
         require(restarted.member.owned == member.member.owned, "service: a static member lost its partitions")
         world.counts["static restart"] += 1
 
-    def _require_commit(self, consumer: Consumer, who: str, joined: Callable[[], bool] = lambda: True) -> None:
+    def _require_commit(self, consumer: Consumer, description: str, joined: Callable[[], bool] = lambda: True) -> None:
         world, since = self.world, len(self.world.consensus.committed)
-        consumer.slow = 0.1
+        consumer.delay = 0.1
 
-        def works() -> bool:
+        def has_committed() -> bool:
             offsets = (world.consensus.image.groups.group(SERVICE) or GroupState()).offsets
             entries = [e for e in offsets.values() if e.index > since]
             return joined() and any(e.member.rpartition(b"c")[2].startswith(b"%d-" % consumer.name) for e in entries)
 
-        require(world.run_until(world.now + SERVICE_SECONDS, works), "service: no join or commit in time for", who)
+        require(
+            world.run_until(world.now + SERVICE_SECONDS, has_committed),
+            "service: no join or commit in time for",
+            description,
+        )
 
-    why = ""
+    instability = ""
 
     def applied(self) -> bool:
         return all(b.applied == len(self.world.consensus.committed) for b in self.world.brokers.values())
 
-    def whole(self) -> bool:
-        """Members are who lives, and every partition that is subscribed to has one that works on it."""
+    def is_stable(self) -> bool:
+        """Whether the members are exactly the running consumers, and each subscribed partition has an active owner."""
         world = self.world
         groups = world.consensus.image.groups
         assert groups is not None
@@ -334,29 +340,29 @@ class Faults:
             state = groups.group(group) or GroupState()
             alive = {c.member.member_id: c for c in world.consumers if not c.dead and c.group == group}
             if set(state.members) != set(alive):
-                self.why = f"{group!r}: members {sorted(state.members)}, alive {sorted(alive)}"
+                self.instability = f"{group!r}: members {sorted(state.members)}, alive {sorted(alive)}"
                 return False
-            wanted = {key for c in alive.values() for name in c.member.topics for key in world.keys(name)}
+            subscribed = {key for c in alive.values() for name in c.member.topics for key in world.keys(name)}
             owned = [key for c in alive.values() for key in c.member.owned - c.member.releasing]
-            if sorted(wanted) != sorted(owned):
-                self.why = f"{group!r}: {sorted(wanted)} wanted, {sorted(owned)} owned"
+            if sorted(subscribed) != sorted(owned):
+                self.instability = f"{group!r}: {sorted(subscribed)} wanted, {sorted(owned)} owned"
                 return False
             if any(p.next is None for c in alive.values() for p in c.positions.values()):
-                self.why = f"{group!r}: a committed offset is not known"
+                self.instability = f"{group!r}: a committed offset is not known"
                 return False
         return True
 
 
 _FAULTS = (
-    "broker dies", "broker stands still", "broker is cut off", "consumer starts", "consumer dies",
-    "consumer stands still", "consumer is cut off", "consumer stalls", "consumer leaves", "consumer subscribes",
+    "broker dies", "broker pauses", "broker is cut off", "consumer starts", "consumer dies",
+    "consumer pauses", "consumer is cut off", "consumer stalls", "consumer leaves", "consumer subscribes",
     "offsets are reset", "static member restarts",
-    "group is deleted", "member is fenced", "assignor changes", "topic grows", "topic is made again",
+    "group is deleted", "member is fenced", "assignor changes", "topic grows", "topic is recreated",
 )  # fmt: skip
 _PROFILES = {
     "shuffled": ("consumer starts", "consumer leaves", "consumer subscribes", "assignor changes", "topic grows"),
     "failing over": (
-        "broker dies", "broker stands still", "broker is cut off", "consumer starts", "consumer stands still",
+        "broker dies", "broker pauses", "broker is cut off", "consumer starts", "consumer pauses",
         "assignor changes", "consumer dies", "consumer is cut off", "static member restarts",
     ),
 }  # fmt: skip

@@ -104,7 +104,7 @@ class ClassicClient(KafkaClient):
             self.send("join", join, self.joined, 10)
         else:
             self.commit()
-            self.send("heartbeat", k.ClassicHeartbeatRequest(*sender), self.heard)
+            self.send("heartbeat", k.ClassicHeartbeatRequest(*sender), self.on_heartbeat_response)
 
     def failed(self, response: Any) -> bool:
         if not isinstance(response, e.FlyqError):
@@ -124,11 +124,11 @@ class ClassicClient(KafkaClient):
         keys = self.world.keys("a")
         claims = {member: msgspec.json.decode(data, type=set[Key]) for member, _, data in sorted(response.members)}
         self.assignments, self.assigned_keys = [], None
-        for at, member in enumerate(claims):
-            free = set(keys[at :: len(claims)]).difference(*(c for m, c in claims.items() if m != member))
+        for index, member in enumerate(claims):
+            free = set(keys[index :: len(claims)]).difference(*(c for m, c in claims.items() if m != member))
             self.assignments.append((member, msgspec.json.encode(sorted(free))))
             # A leader that withheld partitions, or whose assignment is ignored, starts another round.
-            complete = len(free) == len(keys[at :: len(claims)]) and self.assigned_keys != []
+            complete = len(free) == len(keys[index :: len(claims)]) and self.assigned_keys != []
             self.assigned_keys = keys if complete and not response.skip_assignment else []
 
     def synced(self, response: Any) -> None:
@@ -136,7 +136,7 @@ class ClassicClient(KafkaClient):
             self.phase, self.session_until = "stable", self.sent_at + 6
             self.adopt(msgspec.json.decode(response.assignment or b"[]", type=set[Key]))
 
-    def heard(self, response: Any) -> None:
+    def on_heartbeat_response(self, response: Any) -> None:
         if not self.failed(response):
             self.session_until = self.sent_at + 6
             self.adopt(self.owned)
@@ -164,9 +164,9 @@ class ConsumerClient(KafkaClient):
         if self.leaving:
             self.owned, request.epoch = set(), -2 if self.instance else -1
         self.in_sync = False
-        self.send("consumer_heartbeat", request, self.stop if self.leaving else self.heard)
+        self.send("consumer_heartbeat", request, self.stop if self.leaving else self.on_heartbeat_response)
 
-    def heard(self, response: Any) -> None:
+    def on_heartbeat_response(self, response: Any) -> None:
         if response.error in (e.UnknownMember.code, e.FencedMember.code):
             self.owned, self.target, self.generation = set(), frozenset(), 0
         elif response.error:

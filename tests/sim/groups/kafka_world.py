@@ -26,7 +26,7 @@ CLASSIC, MIXED = b"classic", GROUPS[0]
 class KafkaBroker(Broker):
     def nonce(self) -> bytes:
         """Unique to the process, like a real one: O6 and O9 rely on a new leader epoch after every restart."""
-        return super().nonce() + b"%6d" % self.life
+        return super().nonce() + b"%6d" % self.process_id
 
     def coordinate(self) -> None:
         super().coordinate()
@@ -37,10 +37,10 @@ class KafkaBroker(Broker):
         super().metadata(delta, topics)
         self.classic.metadata(self.image, delta, self.moment())
 
-    def tick(self, life: int) -> None:
-        if life == self.life and self.state == UP:
+    def tick(self, process_id: int) -> None:
+        if process_id == self.process_id and self.state == UP:
             self.classic.tick(self.moment())
-        super().tick(life)
+        super().tick(process_id)
 
     def flush(self) -> None:
         super().flush()
@@ -75,7 +75,7 @@ class KafkaBroker(Broker):
     def kafka_commit(self, sender: Any, keys: Any) -> None:
         partition = self.image.groups.partition_of(sender[0]) if self.state == UP and self.image.groups else None
         if partition is not None and partition.coordinator == self.id:
-            offsets = [KafkaOffset(*key, self.world.oracle.done.get((sender[0], key), 0)) for key in keys]
+            offsets = [KafkaOffset(*key, self.world.oracle.delivered_end.get((sender[0], key), 0)) for key in keys]
             commit = KafkaCommit(
                 partition.leader_epoch, next(self.commit_numbers), *sender, self.world.wall_ms(), offsets
             )
@@ -152,8 +152,8 @@ class KafkaOracle(Oracle):
                     owns = key in native.member.owned and native.member.holds_lease(self.world.now)
                     require(not owns, "two owners:", key, client.member_id, native.member.member_id)
 
-    def _alone(self, consumer: Any, key: Any, what: str) -> None:
-        super()._alone(consumer, key, what)
+    def _check_single_owner(self, consumer: Any, key: Any, action: str) -> None:
+        super()._check_single_owner(consumer, key, action)
         self._no_kafka_owner(consumer, key)
 
     def _no_kafka_owner(self, client: Any, key: Any) -> None:
@@ -214,7 +214,7 @@ class KafkaFaults(Faults):
         if fault == "is fenced" and broker is not None and broker.state == UP:
             broker.coordinator.fence(client.group, client.member_id, broker.moment())
 
-    def whole(self) -> bool:
+    def is_stable(self) -> bool:
         world = self.world
         for group in (*GROUPS, CLASSIC):
             native = [c for c in world.consumers if not c.dead and c.group == group]
@@ -223,7 +223,9 @@ class KafkaFaults(Faults):
             topics = {name for c in native for name in c.member.topics} | {"a" for _ in kafka}
             owned = [key for c in native for key in c.member.owned - c.member.releasing]
             owned += [key for c in kafka if c.paused_until < world.now for key in c.owned]
-            self.why = f"{group!r}: members {sorted(world.state(group).members)}, running {sorted(ids)}, owned {owned}"
+            self.instability = (
+                f"{group!r}: members {sorted(world.state(group).members)}, running {sorted(ids)}, owned {owned}"
+            )
             if ids != set(world.state(group).members) or sorted(owned) != sorted(
                 k for t in topics for k in world.keys(t)
             ):

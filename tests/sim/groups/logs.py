@@ -23,14 +23,14 @@ def _decoded(epoch: int, data: bytes) -> list[tuple[int, tuple[int, bytes | None
 
 
 class OffsetsLog:
-    """`batches`: (first offset, behind the last, leader epoch, bytes)."""
+    """Each item of `batches` is (base offset, next offset, leader epoch, bytes)."""
 
     def __init__(self) -> None:
         self.batches: list[tuple[int, int, int, bytes]] = []
         self.flushed = 0
         self.rebuilds = 0
         self.behind = False
-        """It ends before the snapshot that its broker began from; the next batch shows it."""
+        """Whether the log ends before the snapshot that its broker started from. The next batch rebuilds it."""
 
     @property
     def end(self) -> int:
@@ -56,12 +56,12 @@ class OffsetsLog:
 
     def _put(self, batch: bytearray) -> None:
         header = parse_header(batch)
-        assert header.base_offset == self.end, "the log is not dense"
-        assert not self.batches or header.leader_epoch >= self.batches[-1][2], "an epoch goes back"
+        assert header.base_offset == self.end, "offsets are not contiguous"
+        assert not self.batches or header.leader_epoch >= self.batches[-1][2], "a leader epoch decreases"
         self.batches.append((header.base_offset, header.last_offset + 1, header.leader_epoch, bytes(batch)))
 
     def power_cut(self, kept: int) -> None:
-        """Batches beyond what was flushed may be gone."""
+        """Keep the first `kept` batches, and at least all flushed ones."""
         del self.batches[max(kept, self.flushed) :]
 
     def records(self) -> dict[int, tuple[int, bytes | None, bytes | None]]:
@@ -69,7 +69,7 @@ class OffsetsLog:
         return {offset: record for _, _, epoch, data in self.batches for offset, record in _decoded(epoch, data)}
 
     def fold(self) -> dict[Key, OffsetEntry]:
-        """The latest of each key."""
+        """Return the latest entry of each key."""
         latest: dict[Key, OffsetEntry] = {}
         for offset, (_, key, value) in self.records().items():
             found = _offset_record(key, value, offset)

@@ -42,7 +42,7 @@ MUTANTS: dict[str, Callable[[], Patches]] = {}
 
 
 def mutant(make: Callable[[], Patches]) -> Callable[[], Patches]:
-    """Its name is the function's; its docstring says what is switched off."""
+    """Register a mutant under the function's name. Its docstring names the rule that it breaks."""
     MUTANTS[make.__name__] = make
     return make
 
@@ -51,46 +51,46 @@ def mutant(make: Callable[[], Patches]) -> Callable[[], Patches]:
 
 
 @mutant
-def o1_anybody_commits() -> Patches:
-    """O1: members are not looked at."""
+def o1_member_commits_are_not_validated() -> Patches:
+    """O1: a member's commit is not validated."""
     yield group_offsets, "_check_member_commit", lambda group, commit, key: OK_CODE
 
 
 @mutant
-def o1_since_is_not_looked_at() -> Patches:
+def o1_assignment_epoch_is_ignored() -> Patches:
     """O1: a member commits with an epoch from before it was given the partition."""
 
-    def judge(group: GroupDraft, commit: Any, key: Any) -> int:
+    def validate(group: GroupDraft, commit: Any, key: Any) -> int:
         member = group.member(commit.member)
         return OK_CODE if member is not None and not member.away and key in member.assigned else 111
 
-    yield group_offsets, "_check_member_commit", judge
+    yield group_offsets, "_check_member_commit", validate
 
 
 @mutant
-def o1_the_assignment_is_not_looked_at() -> Patches:
-    """O1: a member commits where it is not assigned (any more)."""
+def o1_assignment_is_ignored() -> Patches:
+    """O1: a member commits to a partition that is not assigned to it."""
 
-    def judge(group: GroupDraft, commit: Any, key: Any) -> int:
+    def validate(group: GroupDraft, commit: Any, key: Any) -> int:
         member = group.member(commit.member)
         return OK_CODE if member is not None and commit.epoch <= member.epoch else 111
 
-    yield group_offsets, "_check_member_commit", judge
+    yield group_offsets, "_check_member_commit", validate
 
 
 @mutant
-def o1_seq_is_not_looked_at() -> Patches:
-    """O1: a late copy of a commit counts as a new one."""
+def o1_sequence_is_ignored() -> Patches:
+    """O1: a delayed duplicate of a commit counts as a new commit."""
     commit = group_offsets._commit
 
-    def always(image: Any, draft: Any, group: GroupDraft, wanted_by: Any, wanted: Any) -> Any:
-        with patch.object(GroupDraft, "entry", _as_if_of_another(GroupDraft.entry)):
-            return commit(image, draft, group, wanted_by, wanted)
+    def ignore_sequence(image: Any, draft: Any, group: GroupDraft, request: Any, requested: Any) -> Any:
+        with patch.object(GroupDraft, "entry", _with_zero_sequence(GroupDraft.entry)):
+            return commit(image, draft, group, request, requested)
 
-    yield group_offsets, "_commit", always
+    yield group_offsets, "_commit", ignore_sequence
 
 
-def _as_if_of_another(entry: Any) -> Any:
+def _with_zero_sequence(entry: Any) -> Any:
     def read(self: GroupDraft, key: Any) -> Any:
         found = entry(self, key)
         return found if found is None else msgspec.structs.replace(found, seq=0)
@@ -101,19 +101,27 @@ def _as_if_of_another(entry: Any) -> Any:
 @mutant
 def o1_previous_is_not_compared() -> Patches:
     """O1: consumers without membership overwrite each other."""
-    yield group_offsets, "_check_compare_and_set", lambda group, previous, there: 116 if group.member_count else OK_CODE
+    yield (
+        group_offsets,
+        "_check_compare_and_set",
+        lambda group, previous, current_index: 116 if group.member_count else OK_CODE,
+    )
 
 
 @mutant
-def o1_strangers_commit_beside_members() -> Patches:
-    """O1: `previous` is enough, whoever is a member."""
-    yield group_offsets, "_check_compare_and_set", lambda group, previous, there: OK_CODE if previous == there else 115
+def o1_non_members_commit_to_an_active_group() -> Patches:
+    """O1: a non-member with a matching `previous` commits although the group has members."""
+    yield (
+        group_offsets,
+        "_check_compare_and_set",
+        lambda group, previous, current_index: OK_CODE if previous == current_index else 115,
+    )
     yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
 
 
 @mutant
 def o2_no_barrier() -> Patches:
-    """O2: a committed offset is read as this broker happens to know it."""
+    """O2: a committed offset is read from the local image, without a read barrier."""
 
     def fetch(self: Broker, read: Any) -> None:
         if self.state == "up":
@@ -126,34 +134,34 @@ def o2_no_barrier() -> Patches:
 
 
 @mutant
-def o3_the_session_counts_from_the_answer() -> Patches:
-    """O3: a member counts its session from when the answer came."""
-    well = GroupMember._apply_success
-    yield GroupMember, "_apply_success", lambda self, response, sent, now: well(self, response, now, now)
+def o3_session_starts_at_the_response() -> Patches:
+    """O3: a member's session starts when the response arrives, not when the heartbeat was sent."""
+    apply_success = GroupMember._apply_success
+    yield GroupMember, "_apply_success", lambda self, response, sent, now: apply_success(self, response, now, now)
 
 
 @mutant
-def o3_the_session_is_not_looked_at() -> Patches:
-    """O3: records are handed out until somebody says that it is over."""
+def o3_session_expiry_is_ignored() -> Patches:
+    """O3: a member delivers records after its session expires, until the coordinator rejects it."""
     yield GroupMember, "holds_session", lambda self, now: bool(self.owned)
     yield GroupMember, "holds_lease", lambda self, now: bool(self.owned)
     yield GroupMember, "tick", _without_session(GroupMember.tick)
 
 
 def _without_session(tick: Any) -> Any:
-    def go_on(self: GroupMember, now: float) -> None:
+    def tick_forever(self: GroupMember, now: float) -> None:
         self._session_until = float("inf") if self.owned else self._session_until
         tick(self, now)
 
-    return go_on
+    return tick_forever
 
 
 @mutant
-def o4_old_answers_count() -> Patches:
-    """O4: a member believes answers of older coordinators, epochs and heartbeats."""
+def o4_stale_responses_are_accepted() -> Patches:
+    """O4: a member accepts responses from older coordinators, epochs and heartbeats."""
     on_response = GroupMember.on_response
 
-    def believe(self: GroupMember, request: Any, response: Any, now: float) -> None:
+    def accept_stale(self: GroupMember, request: Any, response: Any, now: float) -> None:
         if request.member == self.member_id and request.epoch >= 0 and not response.error:
             self._sent[request.seq] = self._sent.get(request.seq, now)
             request = msgspec.structs.replace(request, seq=max(request.seq, self._accepted_seq))
@@ -162,20 +170,20 @@ def o4_old_answers_count() -> Patches:
             self.epoch = min(self.epoch, response.epoch - 1) if response.epoch < self.epoch else self.epoch
         on_response(self, request, response, now)
 
-    yield GroupMember, "on_response", believe
+    yield GroupMember, "on_response", accept_stale
 
 
 # -- coordinators (O4) ----------------------------------------------------------------------------------------
 
 
 @mutant
-def o4_nobody_waits_for_the_release() -> Patches:
-    """O4: what is not wanted any more is taken for released."""
+def o4_release_is_not_awaited() -> Patches:
+    """O4: a revoked partition counts as released before its owner confirms the release."""
 
     def step(self: ActiveGroup, member: Any, live: Any, leader_epoch: int) -> SetMember | None:
-        wanted = self.target_of(member)
-        free = {key for key in wanted if key not in self.state.owners}
-        assigned = sorted((member.assigned.keys() & wanted) | free)
+        target = self.target_of(member)
+        free = {key for key in target if key not in self.state.owners}
+        assigned = sorted((member.assigned.keys() & target) | free)
         if set(assigned) == set(member.assigned):
             return None
         return SetMember(leader_epoch, self.group_id, member.member_id, member.epoch, assigned)
@@ -185,45 +193,45 @@ def o4_nobody_waits_for_the_release() -> Patches:
 
 @mutant
 def o4_owned_of_any_epoch_counts() -> Patches:
-    """O4: what a member owned in an earlier epoch is taken for what it owns now."""
-    heard = ActiveMember.record_heartbeat
+    """O4: partitions reported in an earlier epoch count as the member's current ones."""
+    record_heartbeat = ActiveMember.record_heartbeat
 
     def any_epoch(self: ActiveMember, state: Any, request: Any) -> bool:
-        return heard(self, msgspec.structs.replace(state, epoch=request.epoch), request)
+        return record_heartbeat(self, msgspec.structs.replace(state, epoch=request.epoch), request)
 
     yield ActiveMember, "record_heartbeat", any_epoch
 
 
 @mutant
-def o4_answers_without_a_lease() -> Patches:
-    """L9, O4: a coordinator that was cut off goes on answering."""
+def o4_responds_without_a_lease() -> Patches:
+    """L9, O4: an isolated coordinator keeps responding after its lease expires."""
     moment = Broker.moment
     yield Broker, "moment", lambda self: moment(self)._replace(lease=True)
 
 
 @mutant
 def o4_a_new_coordinator_does_not_wait() -> Patches:
-    """O4: a new coordinator's timers begin as if all members had been heard a session ago."""
+    """O4: a new coordinator starts its timers as if each member's last heartbeat were a session old."""
     yield coordinator_module, "NEW_COORDINATOR_SECONDS", -11.5
 
 
 @mutant
-def o4_who_is_being_removed_is_answered() -> Patches:
-    """O4: members that are to be removed go on getting good answers."""
-    beat, answer = GroupCoordinator._handle_heartbeat, GroupCoordinator._respond
+def o4_departing_members_get_responses() -> Patches:
+    """O4: members that are being removed still get successful responses."""
+    handle_heartbeat, respond = GroupCoordinator._handle_heartbeat, GroupCoordinator._respond
 
-    def as_ever(rule: Any, self: GroupCoordinator, *args: Any) -> None:
+    def as_if_staying(handler: Any, self: GroupCoordinator, *args: Any) -> None:
         live = args[-2]
         kept = live.fenced, live.leaving, live.expires_at
         live.fenced = live.leaving = False
         try:
-            rule(self, *args)
+            handler(self, *args)
         finally:
             if kept[0] or kept[1]:
                 live.fenced, live.leaving, live.expires_at = kept
 
-    yield GroupCoordinator, "_handle_heartbeat", lambda self, *args: as_ever(beat, self, *args)
-    yield GroupCoordinator, "_respond", lambda self, *args: as_ever(answer, self, *args)
+    yield GroupCoordinator, "_handle_heartbeat", lambda self, *args: as_if_staying(handle_heartbeat, self, *args)
+    yield GroupCoordinator, "_respond", lambda self, *args: as_if_staying(respond, self, *args)
 
 
 @mutant
@@ -231,19 +239,19 @@ def o4_fenced_is_removed_at_once() -> Patches:
     """O4: an operator's removal does not wait for the member's session."""
     fence = GroupCoordinator.fence
 
-    def at_once(self: GroupCoordinator, group_id: bytes, member_id: bytes, moment: Any) -> bool:
+    def remove_immediately(self: GroupCoordinator, group_id: bytes, member_id: bytes, moment: Any) -> bool:
         found = fence(self, group_id, member_id, moment)
         if found:
             group = self._groups[group_id]
             self._remove(group, member_id, group.live[member_id], moment, away=False)
         return found
 
-    yield GroupCoordinator, "fence", at_once
+    yield GroupCoordinator, "fence", remove_immediately
 
 
 @mutant
 def o4_expired_sessions_stay() -> Patches:
-    """O4: nobody is removed for silence."""
+    """O4: members are not removed when their sessions expire."""
     yield GroupCoordinator, "_expire", lambda self, moment: None
 
 
@@ -251,11 +259,11 @@ def o4_expired_sessions_stay() -> Patches:
 
 
 @mutant
-def o4_old_coordinators_command() -> Patches:
+def o4_stale_coordinator_commands_are_applied() -> Patches:
     """O4: commands of an older leader epoch are applied."""
-    both = lambda partition, leader_epoch, index: PartitionDraft(partition, index)  # noqa: E731
-    yield group_membership, "coordinator_draft", both
-    yield group_offsets, "coordinator_draft", both
+    unchecked_draft = lambda partition, leader_epoch, index: PartitionDraft(partition, index)  # noqa: E731
+    yield group_membership, "coordinator_draft", unchecked_draft
+    yield group_offsets, "coordinator_draft", unchecked_draft
 
 
 @mutant
@@ -266,16 +274,16 @@ def o4_partitions_have_many_owners() -> Patches:
 
 
 def _greedy(self: ActiveGroup, member: Any, live: Any, leader_epoch: int) -> SetMember | None:
-    wanted, released = self.target_of(member), live.released(member)
-    if not released and not wanted - member.assigned.keys():
+    target, released = self.target_of(member), live.released(member)
+    if not released and not target - member.assigned.keys():
         return None
-    assigned = sorted((member.assigned.keys() - released) | wanted)
+    assigned = sorted((member.assigned.keys() - released) | target)
     return SetMember(leader_epoch, self.group_id, member.member_id, member.epoch, assigned)
 
 
 @mutant
 def o4_the_previous_epoch_is_not_compared() -> Patches:
-    """O4: a late copy of SetMember is applied."""
+    """O4: a delayed duplicate of SetMember is applied."""
     set_member = group_membership.set_member
 
     def apply(image: Any, index: int, command: SetMember) -> Any:
@@ -290,7 +298,7 @@ def o4_the_previous_epoch_is_not_compared() -> Patches:
 
 
 @mutant
-def o4_a_new_life_keeps_the_epoch() -> Patches:
+def o4_restart_keeps_the_leader_epoch() -> Patches:
     """O4: a Register of the coordinator's broker does not raise the leader epoch."""
     after = coordinators.coordinator_changes
 
@@ -301,28 +309,28 @@ def o4_a_new_life_keeps_the_epoch() -> Patches:
 
 
 @mutant
-def o4_an_instance_is_taken_from_who_is_there() -> Patches:
-    """O4: a static member is pushed out by another one of its name."""
+def o4_active_static_member_is_replaced() -> Patches:
+    """O4: an active static member is replaced by another with the same instance id."""
     inherited = group_membership._inherit_assignment
 
-    def push_out(group: GroupDraft, instance: bytes | None, epoch: int) -> Any:
+    def replace_holder(group: GroupDraft, instance: bytes | None, epoch: int) -> Any:
         holder = None if instance is None else group.static_member(instance)
         if holder is not None:
             group.set_member(msgspec.structs.replace(holder, away=True))
         return inherited(group, instance, epoch)
 
-    yield group_membership, "_inherit_assignment", push_out
+    yield group_membership, "_inherit_assignment", replace_holder
 
 
 @mutant
-def o4_resets_under_members() -> Patches:
-    """O4: offsets are reset while members work."""
+def o4_active_group_is_reset() -> Patches:
+    """O4: offsets are reset while the group has members."""
     yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
 
 
 @mutant
-def o4_expiry_does_not_look_again() -> Patches:
-    """O4: what the coordinator found old is taken away, whatever has happened since."""
+def o4_expiry_is_not_revalidated() -> Patches:
+    """O4: offsets proposed for expiry are deleted even if the group has become active since."""
     expire = group_offsets.expire_offsets
 
     find = PartitionDraft.group
@@ -332,56 +340,56 @@ def o4_expiry_does_not_look_again() -> Patches:
         draft.member_count = 0
         return draft
 
-    def all_of_it(image: Any, index: int, command: ExpireOffsets) -> Any:
+    def expire_all(image: Any, index: int, command: ExpireOffsets) -> Any:
         with patch.object(PartitionDraft, "group", as_if_empty):
             return expire(image, index, msgspec.structs.replace(command, before_ms=2**61))
 
-    yield controller, "_HANDLERS", {**controller._HANDLERS, ExpireOffsets: all_of_it}
+    yield controller, "_HANDLERS", {**controller._HANDLERS, ExpireOffsets: expire_all}
 
 
 @mutant
-def o5_coordinators_stay_though_fenced() -> Patches:
-    """O5: nobody takes over."""
+def o5_fenced_coordinators_are_not_replaced() -> Patches:
+    """O5: a fenced coordinator is not replaced."""
     yield broker_commands, "coordinator_changes", lambda image, brokers, fenced, **more: ()
 
 
 @mutant
 def o5_logs_are_not_rebuilt() -> Patches:
-    """O5: a batch beyond the end is left out."""
+    """O5: a batch beyond the log end is skipped instead of causing a rebuild."""
     step = logs.next_step
     yield logs, "next_step", lambda r, end: Step.SKIP if step(r, end) is Step.REBUILD else step(r, end)
 
 
 @mutant
-def o5_what_is_there_is_appended_again() -> Patches:
-    """O5: a batch below the end counts as a new one."""
+def o5_duplicate_batches_are_appended() -> Patches:
+    """O5: a batch below the log end is appended again."""
     yield logs, "next_step", lambda record, end: Step.APPEND
 
 
 @mutant
 def o5_no_tombstones_in_the_state() -> Patches:
-    """O5: a rebuilt log does not know of what was taken away."""
+    """O5: a rebuilt log lacks the tombstones of deleted offsets."""
     yield Tombstones, "with_appended", lambda self, newer: self
 
 
 @mutant
 def o5_snapshots_lose_tombstones() -> Patches:
-    """O5: an installed snapshot has only what lives."""
+    """O5: a snapshot omits tombstones."""
     fields = snapshot._partition_fields
     yield snapshot, "_partition_fields", lambda partition: [*fields(partition)[:5], []]
 
 
 @mutant
 def o5_snapshots_lose_log_offsets() -> Patches:
-    """O5: entries come back at offsets that are counted anew."""
+    """O5: a snapshot renumbers the log offsets of entries."""
     fields = snapshot.group_fields
 
-    def at_the_start(group_id: bytes, group: Any) -> list[Any]:
+    def renumbered(group_id: bytes, group: Any) -> list[Any]:
         row = fields(group_id, group)
-        row[4] = [(*entry[:9], place) for place, entry in enumerate(row[4])]
+        row[4] = [(*entry[:9], offset) for offset, entry in enumerate(row[4])]
         return row
 
-    yield snapshot, "group_fields", at_the_start
+    yield snapshot, "group_fields", renumbered
 
 
 @mutant
@@ -464,11 +472,11 @@ def o8_absent_means_released() -> Patches:
 @mutant
 def o8_null_means_nothing_owned() -> Patches:
     """O8: a heartbeat without a partition list confirms every revocation."""
-    heard = ActiveKafkaMember.record_heartbeat
+    record_heartbeat = ActiveKafkaMember.record_heartbeat
     yield (
         ActiveKafkaMember,
         "record_heartbeat",
-        lambda self, state, r: heard(self, state, msgspec.structs.replace(r, reports_owned=True)),
+        lambda self, state, r: record_heartbeat(self, state, msgspec.structs.replace(r, reports_owned=True)),
     )
 
 
@@ -491,8 +499,8 @@ def o9_commits_are_not_ordered() -> Patches:
 
 
 @contextmanager
-def switched_off(name: str) -> Iterator[None]:
-    """The rule is off within."""
+def applied(name: str) -> Iterator[None]:
+    """Apply the named mutant within the block."""
     with ExitStack() as stack:
         for target, attribute, value in MUTANTS[name]():
             stack.enter_context(patch.object(target, attribute, value))
@@ -500,8 +508,8 @@ def switched_off(name: str) -> Iterator[None]:
 
 
 def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[int, str] | None:
-    """(seeds needed, what was violated), or None."""
-    with switched_off(name):
+    """Return the number of seeds needed to detect the mutant and the violation, or None if it survives."""
+    with applied(name):
         for number in range(seeds):
             try:
                 run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9")))
@@ -511,24 +519,24 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Rules of consumer groups switched off")
-    parser.add_argument("--seeds", type=int, default=300, help="most seeds for each")
-    parser.add_argument("--first", type=int, default=100_000, help="the first one")
-    parser.add_argument("--steps", type=int, default=STEPS, help="steps a run")
-    parser.add_argument("--only", default="", help="names that hold this")
+    parser = argparse.ArgumentParser(description="Mutation tests of the consumer group simulation")
+    parser.add_argument("--seeds", type=int, default=300, help="maximum number of seeds per mutant")
+    parser.add_argument("--first", type=int, default=100_000, help="first seed")
+    parser.add_argument("--steps", type=int, default=STEPS, help="steps per run")
+    parser.add_argument("--only", default="", help="run only mutants whose names contain this text")
     options = parser.parse_args()
-    missed = []
+    survivors = []
     names = [name for name in MUTANTS if options.only in name]
     for name in names:
         began = time.monotonic()
         found = hunt(name, options.first, options.seeds, options.steps)
         took = time.monotonic() - began
         if found is None:
-            missed.append(name)
-        told = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
-        print(f"{name} ({took:.0f} s): {told}", flush=True)
-    print(f"{len(names) - len(missed)} of {len(names)} caught; missed: {', '.join(missed) or 'none'}")
-    return 1 if missed else 0
+            survivors.append(name)
+        outcome = "NOT CAUGHT" if found is None else f"after {found[0]} seeds: {found[1][:150]}"
+        print(f"{name} ({took:.0f} s): {outcome}", flush=True)
+    print(f"{len(names) - len(survivors)} of {len(names)} caught; missed: {', '.join(survivors) or 'none'}")
+    return 1 if survivors else 0
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ STEPS = 3000
 
 
 def run_seed(seed: int, steps: int = STEPS, kafka: bool = False) -> World:
-    """One run, healed at its end. Raises `AssertionError` that says how to replay it."""
+    """Run one seed, then heal all faults. Raises `AssertionError` with the command that replays the seed."""
     world = KafkaWorld(seed) if kafka else World(seed)
     faults = KafkaFaults(world) if kafka else Faults(world)
     session = random.Random(seed).choice((3_000, 3_000, 6_000, 12_000, 45_000))
@@ -35,9 +35,9 @@ def run_seed(seed: int, steps: int = STEPS, kafka: bool = False) -> World:
             faults.heal()
         faults.check_service()  # with the real default session
     except Exception as error:
-        story = "\n".join(list(world.log)[-120:])
+        events = "\n".join(list(world.log)[-120:])
         raise AssertionError(
-            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{story}\n"
+            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{events}\n"
             f"replay: python -m tests.sim.groups.run --first {seed} --seeds 1 --steps {steps}"
             f" --{'kafka' if kafka else 'no-kafka'}"
         ) from error

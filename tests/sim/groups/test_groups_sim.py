@@ -6,20 +6,20 @@ from random import Random
 
 import pytest
 
-from tests.sim.groups.mutants import MUTANTS, hunt, switched_off
+from tests.sim.groups.mutants import MUTANTS, applied, hunt
 from tests.sim.groups.run import run_seed
 from tests.support.seed import FIRST, SEED
 
 QUICK = [
-    "o1_anybody_commits",
+    "o1_member_commits_are_not_validated",
     "o1_previous_is_not_compared",
     "o2_no_barrier",
-    "o4_a_new_life_keeps_the_epoch",
-    "o4_nobody_waits_for_the_release",
-    "o4_old_coordinators_command",
+    "o4_restart_keeps_the_leader_epoch",
+    "o4_release_is_not_awaited",
+    "o4_stale_coordinator_commands_are_applied",
     "o4_partitions_have_many_owners",
 ]
-"""Rules whose absence shows within a few seeds; all are hunted by `mutants.py`."""
+"""Mutants that a few seeds detect; `tests.sim.groups.mutants` runs them all."""
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 30))
@@ -38,8 +38,7 @@ def test_kafka_mutant_is_detected(name: str) -> None:
 
 
 def test_regression_seeds() -> None:
-    """A consumer that stood still was stopped again, for less: it was thought awake while it still slept (the
-    simulation's mistake)."""
+    """A bug in the simulation: a second, shorter pause made a paused consumer count as running."""
     run_seed(279_000_808, 2000)
 
 
@@ -48,20 +47,20 @@ def test_a_group_recovers_from_a_delayed_subscription_change() -> None:
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
-    one, two = run_seed(4711, 800), run_seed(4711, 800)
-    assert (one.digest, one.steps, one.counts) == (two.digest, two.steps, two.counts)
-    assert one.digest != run_seed(4712, 800).digest
+    first, second = run_seed(4711, 800), run_seed(4711, 800)
+    assert (first.digest, first.steps, first.counts) == (second.digest, second.steps, second.counts)
+    assert first.digest != run_seed(4712, 800).digest
 
 
 @pytest.mark.parametrize("name", Random(SEED).sample(QUICK, 2))
 def test_a_mutant_is_detected(name: str) -> None:
-    assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not noticed in 40 seeds"
+    assert hunt(name, FIRST, 40, 2000) is not None, f"{name} is not detected in 40 seeds"
 
 
 @pytest.mark.parametrize("name", MUTANTS)
 def test_every_mutant_applies_to_the_current_source(name: str) -> None:
     """Patching raises AttributeError if a patched name no longer exists."""
-    with switched_off(name):
+    with applied(name):
         pass
 
 

@@ -30,14 +30,14 @@ class Violation(AssertionError):
     """An invariant does not hold."""
 
 
-def demand(holds: bool, what: str) -> None:
+def demand(holds: bool, message: str) -> None:
     if not holds:
-        raise Violation(what)
+        raise Violation(message)
 
 
 @dataclass
 class Disk:
-    """What one node's disk holds for certain."""
+    """A shadow of the durable contents of one node's disk."""
 
     term: int = 0
     vote: int | None = None
@@ -54,33 +54,35 @@ class Disk:
     def covers(self, index: int, term: int) -> bool:
         return index <= self.snapshot or self.term_at(index) == term
 
-    def check_start(self, boot: LoadedState, writing: Sequence[Step]) -> None:
-        """What was durable is there after any crash; what was being written may be."""
+    def check_start(self, loaded: LoadedState, writing: Sequence[Step]) -> None:
+        """Check that durable data survived a crash. Writes that were in flight may have survived too."""
         replaced = any(isinstance(step, Truncate | InstallSnapshot) for step in writing)
-        there = Disk()
-        there.load(boot)
+        recovered = Disk()
+        recovered.load(loaded)
         stores = [(step.term, step.vote) for step in writing if isinstance(step, StoreTerm)]
-        kept = (there.term, there.vote) in [(self.term, self.vote), *stores]
-        demand(kept, f"RF4: term and vote were {self.term, self.vote}, a start finds {there.term, there.vote}")
+        kept = (recovered.term, recovered.vote) in [(self.term, self.vote), *stores]
+        demand(
+            kept, f"RF4: term and vote were {self.term, self.vote}, a restart loads {recovered.term, recovered.vote}"
+        )
         end = self.base + len(self.terms)
         if replaced:
             end = min([end, *(step.index - 1 for step in writing if isinstance(step, Truncate))])
         demand(
-            there.covers(end, self.term_at(end) or 0) or replaced,
-            f"RF3: index {end} was durable, a start finds up to {there.base + len(there.terms)}",
+            recovered.covers(end, self.term_at(end) or 0) or replaced,
+            f"RF3: index {end} was durable, a restart loads up to {recovered.base + len(recovered.terms)}",
         )
 
-    def load(self, boot: LoadedState) -> None:
-        self.term, self.vote = boot.term, boot.vote
-        self.base = self.snapshot = boot.snapshot.index if boot.snapshot else 0
-        self.base_term = boot.snapshot.term if boot.snapshot else 0
-        self.terms = [entry.term for entry in boot.entries]
+    def load(self, loaded: LoadedState) -> None:
+        self.term, self.vote = loaded.term, loaded.vote
+        self.base = self.snapshot = loaded.snapshot.index if loaded.snapshot else 0
+        self.base_term = loaded.snapshot.term if loaded.snapshot else 0
+        self.terms = [entry.term for entry in loaded.entries]
 
     def done(self, step: Step) -> None:
-        """The store has executed it."""
+        """Record a step that the store has executed."""
         if isinstance(step, AppendGroup):
             end = self.base + len(self.terms)
-            demand(step.entries[0].index == end + 1, f"entry {step.entries[0].index} is written behind {end}")
+            demand(step.entries[0].index == end + 1, f"entry {step.entries[0].index} is written after {end}")
             self.terms += [entry.term for entry in step.entries]
         elif isinstance(step, Truncate):
             del self.terms[step.index - self.base - 1 :]
@@ -93,8 +95,8 @@ class Disk:
                 self.snapshot, self.base, self.base_term, self.terms = index, index, term, keep
 
 
-class Owner(Protocol):
-    """A node, as far as the checker looks at it."""
+class NodeView(Protocol):
+    """The attributes of a node that the checker reads."""
 
     number: int
     disk: Disk
@@ -108,7 +110,7 @@ class Checker:
         self.majority = voters // 2 + 1
         self.committed: list[tuple[int, int, bytes]] = [(0, 0, b"")]  # by index: term, kind, command
         self.chains: list[tuple[int, int]] = [(0, 0)]  # by index: count and value
-        self.leaders: dict[int, tuple[int, bytes]] = {}  # term: (node, life)
+        self.leaders: dict[int, tuple[int, bytes]] = {}  # term: (node, process id)
         self.entries: dict[tuple[int, int], tuple[int, bytes]] = {}  # (index, term): (term before, command)
         self.wiped: dict[int, list[Disk]] = {}  # by node: what its lost disks held
         self.open: dict[int, tuple[bytes, int]] = {}  # proposals without an outcome yet, by ticket: command, node
@@ -122,31 +124,40 @@ class Checker:
     # -- steps: log matching ------------------------------------------------------------------------------------
 
     def staged(self, before: int, entries: tuple[Entry, ...]) -> None:
-        """Entries enter some log, behind one of term `before`: index and term name one entry and all before it."""
+        """Check log matching for entries appended after one of term `before`.
+
+        An index and a term must identify one entry and all earlier entries.
+        """
         for entry in entries:
             known = self.entries.setdefault((entry.index, entry.term), (before, entry.command))
-            demand(known == (before, entry.command), f"log matching: {entry} behind term {before}, elsewhere {known}")
+            demand(known == (before, entry.command), f"log matching: {entry} after term {before}, elsewhere {known}")
             before = entry.term
 
-    # -- messages: nothing is shown that is not durable ------------------------------------------------------------
+    # -- messages: only durable state is ever revealed  ------------------------------------------------------------
 
     def sent(self, node: int, disk: Disk, full: bool, peer: int, message: Message) -> None:
-        demand(message.term <= disk.term, f"RF4: node {node} shows term {message.term}, its disk has {disk.term}")
+        demand(message.term <= disk.term, f"RF4: node {node} sends term {message.term}, its disk has {disk.term}")
         if isinstance(message, AppendReply) and not message.rejoin:
-            demand(full, f"RF18: node {node} gives an acknowledgement that counts, in rejoin")
-            there = self._agrees(disk, message.matched, message.term)
-            demand(there, f"RF1: node {node} acknowledges {message.matched}, not on disk")
+            demand(full, f"RF18: node {node} acknowledges as a full member while rejoining")
+            stored_entry = self._agrees(disk, message.matched, message.term)
+            demand(stored_entry, f"RF1: node {node} acknowledges {message.matched}, not on disk")
         elif isinstance(message, VoteReply) and message.granted and not message.pre:
-            shown = (disk.term, disk.vote) == (message.term, peer)
-            demand(full and shown, f"RF4: node {node} shows a vote for {peer} in {message.term}, {disk} has not")
+            stored = (disk.term, disk.vote) == (message.term, peer)
+            demand(full and stored, f"RF4: node {node} grants {peer} a vote in {message.term} that {disk} lacks")
         elif isinstance(message, VoteRequest) and not message.pre:
-            demand((disk.term, disk.vote) == (message.term, node), f"RF4: node {node} stands without its own vote")
+            demand(
+                (disk.term, disk.vote) == (message.term, node),
+                f"RF4: node {node} campaigns before storing its own vote",
+            )
         elif isinstance(message, SnapshotChunk):
             demand(message.index <= disk.snapshot, f"RF1b: node {node} sends a snapshot that is not on its disk")
 
     def _agrees(self, disk: Disk, index: int, term: int) -> bool:
-        """The disk has `index` as the leader of `term` has it. What later leaders have committed says nothing of that
-        one's log: then it is enough that there is something (`Cluster._check_matches` knows leaders' logs)."""
+        """Whether the disk has the same entry at `index` as the leader of `term`.
+
+        Commits of later leaders say nothing about that leader's log, so any entry then suffices
+        (`Cluster._check_matches` compares with the leader's log).
+        """
         if index < len(self.committed) and self.committed[-1][0] <= term:
             return disk.covers(index, self.committed[index][0])
         return index <= disk.snapshot or disk.term_at(index) is not None
@@ -154,8 +165,11 @@ class Checker:
     # -- roles ---------------------------------------------------------------------------------------------------
 
     def leads(self, node: int, life: bytes, term: int, term_at_end: int | None) -> None:
-        """`term_at_end`: the term that the leader's log has at the last committed index (log matching does the rest).
-        The first call for a leader counts as its election."""
+        """Check a claim of leadership; the first call for a term counts as the election.
+
+        `term_at_end` is the term in the leader's log at the last committed index. Log matching covers the earlier
+        entries.
+        """
         known = self.leaders.get(term)
         if known is not None:
             demand(known == (node, life), f"two leaders in term {term}: {known[0]} and {node}")
@@ -169,17 +183,17 @@ class Checker:
 
     # -- commits -------------------------------------------------------------------------------------------------
 
-    def commits(self, node: int, entries: tuple[Entry, ...], nodes: Sequence[Owner]) -> None:
-        """A node says that these are committed."""
+    def commits(self, node: int, entries: tuple[Entry, ...], nodes: Sequence[NodeView]) -> None:
+        """Check entries that a node reports as committed."""
         for entry in entries:
             found = (entry.term, entry.kind, entry.command)
             if entry.index < len(self.committed):
-                there = self.committed[entry.index]
-                demand(there == found, f"node {node} commits {found} at {entry.index}, where {there} was committed")
+                expected = self.committed[entry.index]
+                demand(
+                    expected == found, f"node {node} commits {found} at {entry.index}, where {expected} was committed"
+                )
                 continue
-            demand(
-                entry.index == len(self.committed), f"node {node} commits {entry.index} behind {len(self.committed)}"
-            )
+            demand(entry.index == len(self.committed), f"node {node} commits {entry.index} after {len(self.committed)}")
             self._check_majority(entry, nodes)
             self._commit(entry)
 
@@ -191,25 +205,28 @@ class Checker:
         self.chains.append((chain.count, chain.value))
         self.committed.append((entry.term, entry.kind, entry.command))
         if entry.kind == KIND_COMMAND:
-            twice = self.commands.setdefault(entry.command, entry.index)
-            demand(twice == entry.index, f"{entry.command!r} is committed at {twice} and {entry.index}")
+            first_index = self.commands.setdefault(entry.command, entry.index)
+            demand(first_index == entry.index, f"{entry.command!r} is committed at {first_index} and {entry.index}")
             demand(entry.command not in self.refused, f"{entry.command!r} was refused and is committed")
 
-    def _check_majority(self, entry: Entry, nodes: Sequence[Owner]) -> None:
-        """The leader's claim. A copy that was lost with a disk counts: it was there; one on a rejoining node not."""
-        having = 0
+    def _check_majority(self, entry: Entry, nodes: Sequence[NodeView]) -> None:
+        """Check that a majority stored the entry. A disk that was lost later counts; a rejoining node's does not."""
+        replicas = 0
         for node in nodes:
             disks = [*self.wiped.get(node.number, ()), *([node.disk] if node.full_on_disk else [])]
-            having += any(disk.covers(entry.index, entry.term) for disk in disks)
-        demand(having >= self.majority, f"RF1: {entry} is committed with {having} copies on disk")
+            replicas += any(disk.covers(entry.index, entry.term) for disk in disks)
+        demand(replicas >= self.majority, f"RF1: {entry} is committed with {replicas} copies on disk")
 
     def applied(self, node: int, chain: Chain) -> None:
-        """State-machine safety."""
+        """Check state machine safety."""
         demand(
-            chain.index < len(self.chains), f"node {node} applied {chain.index}, committed are {len(self.chains) - 1}"
+            chain.index < len(self.chains),
+            f"node {node} applied {chain.index}, the commit index is {len(self.chains) - 1}",
         )
-        there = self.chains[chain.index]
-        demand((chain.count, chain.value) == there, f"node {node} has another state at {chain.index}: {chain.count}")
+        expected = self.chains[chain.index]
+        demand(
+            (chain.count, chain.value) == expected, f"node {node} has a different state at {chain.index}: {chain.count}"
+        )
 
     # -- proposals -----------------------------------------------------------------------------------------------
 
@@ -217,11 +234,11 @@ class Checker:
         self.open[ticket] = (command, node)
 
     def forget(self, node: int) -> None:
-        """The process is gone, and with it those who waited."""
+        """Forget the pending proposals of a stopped process."""
         self.open = {ticket: waiting for ticket, waiting in self.open.items() if waiting[1] != node}
 
-    def answered(self, outcome: Outcome) -> None:
-        """Each exactly once; acknowledged means committed at that index, refused means never."""
+    def check_outcome(self, outcome: Outcome) -> None:
+        """Check a proposal's only outcome: an acknowledged command is committed at that index, a refused one never."""
         demand(outcome.ticket in self.open, f"RF13: {outcome} for a proposal that has ended or never began")
         command, _ = self.open.pop(outcome.ticket)
         self.outcomes[outcome.result] += 1
@@ -236,6 +253,6 @@ class Checker:
             self.refused.add(command)
 
     def at_end(self) -> None:
-        """All acknowledged commands are where they were."""
+        """Check that every acknowledged command is still at its index."""
         for index, command in self.acknowledged.items():
             demand(self.committed[index][2] == command, f"acknowledged {command!r} is lost from {index}")

@@ -35,7 +35,7 @@ from tests.support.sim_filesystem import SimulatedCrash
 
 
 class Cluster:
-    """See the module. `step` does one event: a message, a completed write, a tick, a proposal or a fault."""
+    """A Raft cluster. `step` handles one event: a message, a completed write, a tick, a proposal or a fault."""
 
     def __init__(
         self,
@@ -53,14 +53,16 @@ class Cluster:
         self.nodes = [Node(n, self.rng.randrange(2**32), make, make_store) for n in numbers]
         self.voters = self.nodes[: self.world.nodes]
         self.connected: set[frozenset[int]] = set()
-        self.cut: dict[tuple[int, int], int] = {}  # (from, to): until when nothing passes
+        self.cut: dict[tuple[int, int], int] = {}  # (from, to): the time until which messages are dropped
         self.storm_until = 0
-        self.calm = False
+        self.healed = False
         self.trace: deque[tuple[Any, ...]] = deque(maxlen=300)
         self.digest = 0
         self.counts: dict[str, int] = {}
         self._heap: list[tuple[int, int, str, tuple[Any, ...]]] = []
-        self._heard: dict[tuple[int, int], int] = {}  # (node, leader): when it last handled an append or chunk
+        self._last_leader_contact: dict[
+            tuple[int, int], int
+        ] = {}  # (node, leader): when it last handled an append or chunk
         self._order = 0
         self._tickets = 0
         for node in self.nodes[self.world.nodes :]:  # observers join a running cluster with an empty disk
@@ -88,20 +90,20 @@ class Cluster:
         getattr(self, f"_on_{kind}")(*data)
 
     def run_for(self, ms: int) -> None:
-        """All that happens within so many milliseconds."""
+        """Handle all events of the next `ms` milliseconds."""
         until = self.now + ms * MS
         while self._heap and self._heap[0][0] <= until:
             self.step()
         self.now = until
 
-    def note(self, *what: Any) -> None:
-        self.trace.append((self.now, *what))
-        self.digest = zlib.crc32(repr((self.now, *what)).encode(), self.digest)
+    def note(self, *fields: Any) -> None:
+        self.trace.append((self.now, *fields))
+        self.digest = zlib.crc32(repr((self.now, *fields)).encode(), self.digest)
 
-    def count(self, what: str) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
+    def count(self, event: str) -> None:
+        self.counts[event] = self.counts.get(event, 0) + 1
 
-    # -- a node's life ------------------------------------------------------------------------------------------
+    # -- start and stop -----------------------------------------------------------------------------------------
 
     def config(self, node: Node) -> RaftConfig:
         return RaftConfig(
@@ -120,13 +122,13 @@ class Cluster:
     def _on_start(self, node: Node) -> None:
         if node.machine is not None:
             return
-        crashed = not self.calm and self.rng.random() < 0.1
+        crashed = not self.healed and self.rng.random() < 0.1
         if crashed:
             node.fs.crash_at(self.rng.randint(1, 25))
         try:
             node.start(self.now, self.config(node))
         except (SimulatedCrash, StorageFailed):
-            self._machine_stops(node, power=self.rng.random() < 0.5)
+            self._crash(node, power=self.rng.random() < 0.5)
             return
         node.fs.crash_at(None)
         node.starts += 1
@@ -136,21 +138,21 @@ class Cluster:
         for other in self.nodes:
             self.dial(node, other)
 
-    def _machine_stops(self, node: Node, *, power: bool) -> None:
-        """Kill or power cut, perhaps in the middle of what was being written."""
+    def _crash(self, node: Node, *, power: bool) -> None:
+        """Kill the process or cut the power, possibly in the middle of a write."""
         if node.machine is not None and node.writing:
-            self._half_written(node)
+            self._write_partially(node)
         if power:
             node.fs.crash()
         else:
             node.fs.kill()
         for other in self.nodes:
-            self.hang_up(node, other)
+            self.disconnect(node, other)
         node.stop()
-        self._lost_proposals(node)
+        self._forget_proposals(node)
         self.after(self.rng.choice((50, 500, 3000)) * MS, "start", node)
 
-    def _half_written(self, node: Node) -> None:
+    def _write_partially(self, node: Node) -> None:
         chance = self.rng.random()
         if chance < 0.3:
             return
@@ -161,20 +163,20 @@ class Cluster:
         except (SimulatedCrash, StorageFailed):
             self.count("half writes")
 
-    def _lost_proposals(self, node: Node) -> None:
-        """Nobody waits for the answers of a process that is gone."""
+    def _forget_proposals(self, node: Node) -> None:
+        """Forget the pending proposals of a stopped process."""
         self.checker.forget(node.number)
 
     def stop(self, node: Node, *, power: bool) -> None:
         if node.machine is not None:
             self.count("power cuts" if power else "kills")
             self.note("power" if power else "kill", node.number)
-            self._machine_stops(node, power=power)
+            self._crash(node, power=power)
 
     # -- events into a machine ------------------------------------------------------------------------------------
 
     def give(self, node: Node, event: Event) -> None:
-        """To the machine, or into the socket of a process that does not run."""
+        """Deliver an event to the state machine, or buffer it while the process is paused."""
         if node.machine is None:
             return
         if self.now < node.paused_until:
@@ -187,11 +189,11 @@ class Cluster:
         assert node.machine is not None
         self.note(node.number, event)
         if isinstance(event, Received) and isinstance(event.message, Append | SnapshotChunk):
-            self._heard[node.number, event.peer] = self.now
+            self._last_leader_contact[node.number, event.peer] = self.now
         node.machine.handle(event, node.clock(self.now))
 
     def act(self, node: Node) -> None:
-        """Carry out what the machine wants, and check it."""
+        """Carry out and check the state machine's output."""
         machine = node.machine
         assert machine is not None
         ready = machine.ready()
@@ -211,10 +213,10 @@ class Cluster:
             self.send(node, self.nodes[peer], message)
         self._take_commit(node, ready)
         for outcome in ready.outcomes:
-            self.checker.answered(outcome)
-        taken = node.snapshot_due(self.world.snapshot_every)
-        if taken is not None and not node.is_saving():
-            machine.handle(taken, node.clock(self.now))
+            self.checker.check_outcome(outcome)
+        snapshot = node.snapshot_due(self.world.snapshot_every)
+        if snapshot is not None and not node.is_saving():
+            machine.handle(snapshot, node.clock(self.now))
             self._take_steps(node, machine.ready())
         self._schedule_tick(node)
 
@@ -235,13 +237,13 @@ class Cluster:
         self.checker.leads(node.number, node.life, machine.term, end)
         self.count("elections")
         self._check_votes(node.number, machine.term)
-        for other in self.nodes:  # one that wakes up may still win an election of the past
+        for other in self.nodes:  # a node that resumes may still win an earlier term's election
             if other.machine is not None and other.machine.term < machine.term:
                 holds = other.machine.has_lease(other.clock(self.now))
                 demand(not holds, f"RF10: {node.number} is elected while {other.number} holds a lease")
 
     def _check_votes(self, candidate: int, term: int) -> None:
-        """RF8: a majority of disks holds the vote, as far as they have not gone on to a later term."""
+        """RF8: a majority of disks holds the vote or a later term."""
         votes = 0
         for node in self.voters:
             disks = (node.disk, *self.checker.wiped.get(node.number, ()))
@@ -249,7 +251,7 @@ class Cluster:
         demand(votes >= self.checker.majority, f"RF8: {candidate} leads term {term} with {votes} votes")
 
     def _check_lease(self, node: Node) -> None:
-        """RF10: at most one says that it leads."""
+        """RF10: at most one node holds a lease, and a majority has heard from it recently."""
         holders = [
             other.number
             for other in self.nodes
@@ -259,31 +261,35 @@ class Cluster:
         ]
         demand(len(holders) < 2, f"RF10: {holders} hold leases at once")
         for holder in holders:
-            heard = sum(self.now - self._heard.get((each.number, holder), -SECOND) < SECOND for each in self.voters)
+            supporters = sum(
+                self.now - self._last_leader_contact.get((voter.number, holder), -SECOND) < SECOND
+                for voter in self.voters
+            )
             demand(
-                heard + 1 >= self.checker.majority, f"RF10: {holder} holds a lease that {heard} other voters support"
+                supporters + 1 >= self.checker.majority,
+                f"RF10: {holder} holds a lease that {supporters} other voters support",
             )
 
     def _check_matches(self, machine: Machine) -> None:
-        """RF1: every matchIndex is at most what is durable there."""
+        """RF1: no match index exceeds the follower's durable log."""
         for number, progress in machine.progress.items():
             peer, match = self.nodes[number], progress.match
             if match <= machine.log.base_index or peer.disk.term > machine.term:
                 continue
             term = machine.log.term_at(match)
-            # a disk that was lost still counts until the leader hears of the new life (RF7)
+            # a lost disk still counts until the leader learns the new process id (RF7)
             lost = self.checker.wiped.get(number, ()) if machine.peers[number].last_process_id != peer.life else ()
             held = [peer.disk, *lost]
             demand(
                 term is not None and any(disk.covers(match, term) for disk in held),
-                f"RF1: leader {machine.id} of term {machine.term} counts {match} on {number}, its disk has it not",
+                f"RF1: leader {machine.id} of term {machine.term} counts {match} on {number}, whose disk lacks it",
             )
 
     def _take_steps(self, node: Node, ready: Ready) -> None:
         for step in ready.steps:
             if isinstance(step, AppendGroup):
                 before = node.ahead.term_at(step.entries[0].index - 1)
-                demand(before is not None, f"{step} follows nothing")
+                demand(before is not None, f"{step} has no preceding entry")
                 self.checker.staged(before or 0, step.entries)
             elif isinstance(step, Truncate):
                 self.count("truncations")
@@ -307,7 +313,7 @@ class Cluster:
         if ready.restore is not None:
             self.count("installs")
         before = node.chain.index
-        node.apply(ready, lazy=not self.calm and self.rng.random() < 0.1)
+        node.apply(ready, lazy=not self.healed and self.rng.random() < 0.1)
         if node.chain.index != before:
             self.checker.applied(node.number, node.chain)
 
@@ -351,7 +357,7 @@ class Cluster:
         if node.writing or not node.steps:
             return
         node.take_group()
-        delay = self.world.fsync if not self.calm else 2 * MS
+        delay = self.world.fsync if not self.healed else 2 * MS
         if self.now < node.slow_until:
             delay = node.slow_write
         delay = int(delay * (0.5 + self.rng.random()))
@@ -371,9 +377,9 @@ class Cluster:
             self.note("disk failed", node.number)
             self.count("failed disks")
             node.interrupted, node.writing = node.writing, []
-            self._machine_stops(node, power=False)
+            self._crash(node, power=False)
             return
-        node.saw(group)
+        node.track_membership(group)
         self.give(node, done)
         if node.machine is not None:
             self._start_writing(node)
@@ -385,7 +391,7 @@ class Cluster:
             return
         world, rng = self.world, self.rng
         copies = 1
-        if not self.calm:
+        if not self.healed:
             if self.now < self.cut.get((sender.number, receiver.number), 0):
                 return
             loss = 0.5 if self.now < self.storm_until else world.loss
@@ -395,26 +401,26 @@ class Cluster:
         if world.codec:
             message = decode(encode(message))
         for _ in range(copies):
-            delay = 100 + int(rng.random() * (min(world.delay, 5 * MS) if self.calm else world.delay))
-            if not self.calm and world.late and rng.random() < world.late:
+            delay = 100 + int(rng.random() * (min(world.delay, 5 * MS) if self.healed else world.delay))
+            if not self.healed and world.late and rng.random() < world.late:
                 delay += int(rng.random() * 10 * SECOND)
             self.after(delay, "deliver", receiver, receiver.life, sender.number, sender.life, message)
 
-    def _on_deliver(self, receiver: Node, life: bytes, sender: int, sender_life: bytes, message: Message) -> None:
+    def _on_deliver(self, receiver: Node, life: bytes, sender: int, sender_process_id: bytes, message: Message) -> None:
         if receiver.life == life and receiver.machine is not None:
-            self.give(receiver, Received(sender, sender_life, message))
+            self.give(receiver, Received(sender, sender_process_id, message))
 
     def dial(self, a: Node, b: Node) -> None:
         if a is not b and (a in self.voters or b in self.voters):
             self.after(MS + self.rng.randrange(20 * MS), "connect", a, b)
 
     def _on_connect(self, a: Node, b: Node) -> None:
-        """Both have read the other's hello."""
+        """Connect two nodes and deliver each one's hello to the other."""
         pair = frozenset((a.number, b.number))
         if a.machine is None or b.machine is None or pair in self.connected:
             return
         cut = max(self.cut.get((a.number, b.number), 0), self.cut.get((b.number, a.number), 0))
-        if not self.calm and self.now < cut:
+        if not self.healed and self.now < cut:
             self.at(cut, "connect", a, b)
             return
         self.connected.add(pair)
@@ -427,7 +433,7 @@ class Cluster:
         assert node.machine is not None
         return PeerUp(node.number, node.incarnation, node.life, not node.machine.full)
 
-    def hang_up(self, a: Node, b: Node) -> None:
+    def disconnect(self, a: Node, b: Node) -> None:
         pair = frozenset((a.number, b.number))
         if pair in self.connected:
             self.connected.remove(pair)
@@ -445,7 +451,7 @@ class Cluster:
         self.propose(node)
 
     def propose(self, node: Node) -> int | None:
-        """A command at a node that runs; its ticket."""
+        """Propose a command and return its ticket, or None if the node is down or paused."""
         if node.machine is None or self.now < node.paused_until:
             return None
         self._tickets += 1
@@ -460,8 +466,8 @@ class Cluster:
     # -- the end --------------------------------------------------------------------------------------------------
 
     def heal(self) -> None:
-        """No faults any more: within 60 simulated seconds all nodes must be alike, and commit."""
-        self.calm = True
+        """End all faults. Within 60 simulated seconds, all nodes must catch up and a leader must hold a lease."""
+        self.healed = True
         self.cut.clear()
         for node in self.nodes:
             node.writer_stuck_until = min(node.writer_stuck_until, self.now)
@@ -469,29 +475,29 @@ class Cluster:
             for other in self.nodes:
                 self.dial(node, other)
         until = self.now + 60 * SECOND
-        asked = False
+        proposed = False
         while self.now < until:
             self.step()
-            if self.steps % 50 == 0 and self._is_well():
-                if asked:
+            if self.steps % 50 == 0 and self._has_recovered():
+                if proposed:
                     self.checker.at_end()
                     return
-                asked = self._goal() is not None
-        raise Violation(f"no liveness: 60 s after the faults ended the cluster is not well: {self.describe()}")
+                proposed = self._propose_at_leader() is not None
+        raise Violation(f"no liveness: 60 s after the faults ended the cluster has not recovered: {self.describe()}")
 
-    def _goal(self) -> int | None:
+    def _propose_at_leader(self) -> int | None:
         for node in self.nodes:
             if node.machine is not None and node.machine.role is Role.LEADER:
                 return self.propose(node)
         return None
 
-    def _is_well(self) -> bool:
+    def _has_recovered(self) -> bool:
         last = len(self.checker.committed) - 1
-        alike = all(
+        caught_up = all(
             n.machine is not None and n.machine.full and self.now >= n.paused_until and n.chain.index >= last - 30
             for n in self.nodes
         )
-        return alike and any(n.machine is not None and n.machine.has_lease(n.clock(self.now)) for n in self.nodes)
+        return caught_up and any(n.machine is not None and n.machine.has_lease(n.clock(self.now)) for n in self.nodes)
 
     def describe(self) -> str:
         return "; ".join(

@@ -27,12 +27,12 @@ FAULTS = {
     "transfer": 1.5,
     "storm": 2.0,
 }
-"""Name of a method of `Faults`, and its usual weight."""
+"""The weight of each fault. `FaultyCluster.do_NAME` injects it."""
 
 
 @dataclass
 class Swarm:
-    """One seed's world. Times in microseconds."""
+    """The parameters of one seed. Times are in microseconds."""
 
     nodes: int
     faults: dict[str, float]
@@ -49,13 +49,13 @@ class Swarm:
     batch_bytes: int
     election_max_ms: int
     codec: bool
-    """Messages go through their bytes."""
+    """Whether messages are encoded and decoded in transit."""
     observers: int = 0
     """Nodes that do not vote, numbered after the `nodes` voters."""
 
 
 def quiet(nodes: int = 3) -> Swarm:
-    """A world in which nothing goes wrong by itself."""
+    """Return parameters without random faults."""
     return Swarm(
         nodes=nodes,
         faults={},
@@ -76,7 +76,7 @@ def quiet(nodes: int = 3) -> Swarm:
 
 
 def swarm(rng: random.Random, observers: int = 0) -> Swarm:
-    """Draw a world."""
+    """Draw random parameters."""
     chosen = {name: weight for name, weight in FAULTS.items() if rng.random() < 0.5}
     if not chosen:
         chosen = dict(FAULTS)

@@ -12,13 +12,13 @@ from tests.sim.raft.node import DIRECTORY, Node
 
 
 class FaultyCluster(Cluster):
-    """A cluster to which things happen, until `heal`."""
+    """A cluster that suffers random faults until `heal` is called."""
 
     def begin(self) -> None:
         self.after(self.world.fault_every, "fault")
 
     def _on_fault(self) -> None:
-        if self.calm:
+        if self.healed:
             return
         self.after(int(self.world.fault_every * 2 * self.rng.random()) + 1, "fault")
         names = list(self.world.faults)
@@ -32,8 +32,8 @@ class FaultyCluster(Cluster):
 
         A full disk is the same to the machine as a hung one: the write waits for space.
         """
-        for each in self.nodes:
-            each.fs.heal()  # the others are unimpaired
+        for member in self.nodes:
+            member.fs.heal()  # the others are unimpaired
         leader = next(n for n in self.voters if n.machine is not None and n.machine.has_lease(n.clock(self.now)))
         node = self.rng.choice((leader, self.rng.choice(self.voters)))
         until = self.now + 30 * SECOND
@@ -51,21 +51,21 @@ class FaultyCluster(Cluster):
                 count, committed_at = len(self.checker.acknowledged), self.now
             demand(self.now - committed_at < 10 * SECOND, f"no commit for 10 s while node {node.number} is impaired")
 
-    def _any(self) -> Node:
-        """A node; the leader more often than others."""
+    def _pick_node(self) -> Node:
+        """Pick a random node, favouring the leader."""
         leaders = [n for n in self.nodes if n.machine is not None and n.machine.leader == n.number]
         if leaders and self.rng.random() < 0.4:
             return self.rng.choice(leaders)
         return self.rng.choice(self.nodes)
 
-    def _length(self) -> int:
+    def _random_duration(self) -> int:
         return int(self.rng.choice((100 * MS, SECOND, 4 * SECOND)) * (0.5 + self.rng.random()))
 
     def do_kill(self) -> None:
-        self.stop(self._any(), power=False)
+        self.stop(self._pick_node(), power=False)
 
     def do_power_cut(self) -> None:
-        self.stop(self._any(), power=True)
+        self.stop(self._pick_node(), power=True)
 
     def do_torn_write(self) -> None:
         """A process dies in the middle of a write; the power may fail right after the next one has started."""
@@ -78,40 +78,40 @@ class FaultyCluster(Cluster):
             self.after(self.rng.randint(60, 700) * MS, "power", node)
 
     def _on_power(self, node: Node) -> None:
-        if not self.calm:
+        if not self.healed:
             self.stop(node, power=True)
 
     def do_blackout(self) -> None:
-        """All, or some, at once."""
+        """Stop all nodes, or most of them, at once."""
         chance = self.rng.choice((1.0, 0.6))
         for node in self.nodes:
             if self.rng.random() < chance:
                 self.stop(node, power=self.rng.random() < 0.8)
 
     def do_pause(self) -> None:
-        """SIGSTOP: the writer stands too."""
-        node = self._any()
-        length = self._length()
+        """Pause a process, including its writer, as SIGSTOP does."""
+        node = self._pick_node()
+        length = self._random_duration()
         node.writer_stuck_until = max(node.writer_stuck_until, self.now + length)
         self.pause(node, length)
 
     def do_stall(self) -> None:
-        """The loop is late; the writer goes on."""
-        self.pause(self._any(), self.rng.randint(200, 1500) * MS)
+        """Stall the event loop while the writer continues."""
+        self.pause(self._pick_node(), self.rng.randint(200, 1500) * MS)
 
     def do_one_way(self) -> None:
         a, b = self.rng.sample(self.nodes, 2)
-        self.cut[a.number, b.number] = self.now + self._length()
+        self.cut[a.number, b.number] = self.now + self._random_duration()
 
     def do_isolate(self) -> None:
-        node = self._any()
-        until = self.now + self._length()
+        node = self._pick_node()
+        until = self.now + self._random_duration()
         for other in self.nodes:
             self.cut[node.number, other.number] = self.cut[other.number, node.number] = until
 
     def do_split(self) -> None:
         side = self.rng.sample(self.nodes, self.rng.randint(1, len(self.nodes) - 1))
-        until = self.now + self._length()
+        until = self.now + self._random_duration()
         for a in side:
             for b in self.nodes:
                 if b not in side:
@@ -119,28 +119,28 @@ class FaultyCluster(Cluster):
 
     def do_reset(self) -> None:
         a, b = self.rng.sample(self.nodes, 2)
-        self.hang_up(a, b)
+        self.disconnect(a, b)
         self.dial(a, b)
 
     def do_slow_disk(self) -> None:
-        self._any().slow_until = self.now + self._length()
+        self._pick_node().slow_until = self.now + self._random_duration()
 
     def do_stuck_disk(self) -> None:
-        self._any().writer_stuck_until = self.now + self.rng.randint(500, 4000) * MS
+        self._pick_node().writer_stuck_until = self.now + self.rng.randint(500, 4000) * MS
 
     def do_failing_disk(self) -> None:
         kind = self.rng.choice(("append", "sync", "truncate", "rename", "sync_dir"))
-        self._any().fs.fail(kind, error=errno.EIO)
+        self._pick_node().fs.fail(kind, error=errno.EIO)
 
     def do_wipe(self) -> None:
-        """A disk is replaced by an empty one; as many as the rules can bear (RF18)."""
-        node = self._any()
+        """Replace a disk with an empty one, unless a majority of disks would then be lost (RF18)."""
+        node = self._pick_node()
         if node.full_on_disk and self._may_lose(node):
             self._lose_disk(node)
 
     def do_reinstall(self) -> None:
         """A disk is replaced by the directory that `cluster init` wrote, sometimes during a blackout (RF22)."""
-        node = self._any()
+        node = self._pick_node()
         # A majority of empty logs cannot be told from a new cluster.
         empty = sum(n is node or not (n.disk.base or n.disk.terms) for n in self.voters)
         if node in self.voters and self._may_lose(node) and empty < self.checker.majority:
@@ -151,7 +151,7 @@ class FaultyCluster(Cluster):
     def reinstall(self, node: Node) -> None:
         self._lose_disk(node)
         self.count("reinstalled")
-        node.fs.heal()  # they belonged to the old disk
+        node.fs.heal()  # the injected faults belonged to the old disk
         node.initialise()
         # The incarnation keeps rising, so that RF19 does not notice.
         node.full_on_disk, node.reinstalled, node.interrupted = True, True, []
@@ -176,4 +176,4 @@ class FaultyCluster(Cluster):
 
     def do_storm(self) -> None:
         """Half of all messages are lost for a while."""
-        self.storm_until = self.now + self._length()
+        self.storm_until = self.now + self._random_duration()

@@ -44,16 +44,16 @@ class TermNotLoaded(MemberStore):
     """RF4: the term does not survive a restart."""
 
     def load_member(self) -> LoadedState:
-        boot = super().load_member()
-        return LoadedState(0, None, boot.snapshot, boot.entries, boot.commit, boot.full)
+        loaded = super().load_member()
+        return LoadedState(0, None, loaded.snapshot, loaded.entries, loaded.commit, loaded.full)
 
 
 class RejoinSkipped(MemberStore):
     """RF18: a node with an empty disk takes part at once."""
 
     def load_member(self) -> LoadedState:
-        boot = super().load_member()
-        return LoadedState(boot.term, boot.vote, boot.snapshot, boot.entries, boot.commit, True)
+        loaded = super().load_member()
+        return LoadedState(loaded.term, loaded.vote, loaded.snapshot, loaded.entries, loaded.commit, True)
 
 
 class TruncationForgotten(MemberStore):
@@ -62,16 +62,16 @@ class TruncationForgotten(MemberStore):
     def execute(self, step: Step) -> None:
         if isinstance(step, Truncate):
             journal = self.journal
-            at = step.index - journal.header.base_index - 1
+            slot = step.index - journal.header.base_index - 1
             term = journal.term_at(step.index - 1)
-            del journal._positions[at:]
+            del journal._positions[slot:]
             journal._end_term = term or 0
             return
         super().execute(step)
 
 
-class _BelievingJournal(Journal):
-    """RF3a: what the page cache shows at start counts as durable."""
+class _UnsyncedJournal(Journal):
+    """RF3a: data in the page cache at startup counts as durable."""
 
     @classmethod
     def open(cls, fs: FileSystem, path: str, check: HeaderCheck) -> tuple[Journal, list[Entry]]:
@@ -84,11 +84,11 @@ class _BelievingJournal(Journal):
         return journal, found.entries
 
 
-class NothingSyncedAtStart(MemberStore):
-    """RF3a: see `_BelievingJournal`."""
+class NoSyncAtStartup(MemberStore):
+    """RF3a: see `_UnsyncedJournal`."""
 
     def load_member(self) -> LoadedState:
-        store_module.Journal = _BelievingJournal  # type: ignore[misc]
+        store_module.Journal = _UnsyncedJournal  # type: ignore[misc]
         try:
             return super().load_member()
         finally:
@@ -119,7 +119,7 @@ EDITS = {
     ),
     "InstallKeepsDurable": Edit(PersistentState, "install", "self.commit", "self.durable"),
     "UndurableAcknowledged": Edit(Follower, "match", "self._state.durable", "self.verified"),
-    "TermShownEarly": Edit(Peers, "send", "after > self._state.done_seq", "False"),
+    "TermSentBeforeDurable": Edit(Peers, "send", "after > self._state.done_seq", "False"),
     "StaleSnapshotInstalled": Edit(Follower, "on_snapshot_chunk", "chunk.index <= state.commit or", "False and"),
     "TruncatesAfterEveryAppend": Edit(
         Library,
@@ -174,13 +174,13 @@ OLD_REPLIES_COUNT = Edit(Leader, "on_reply", "response.term != self._state.term"
 REJOIN_ASKS_ONE_PEER = Edit(Rejoin, "on_term_reply", "if len(self._responses)", "if members or len(self._responses)")
 STORES = {
     store.__name__: store
-    for store in (VoteNotStored, TermNotLoaded, RejoinSkipped, TruncationForgotten, NothingSyncedAtStart)
+    for store in (VoteNotStored, TermNotLoaded, RejoinSkipped, TruncationForgotten, NoSyncAtStartup)
 }
 MUTANTS = (*EDITS, *STORES)
 
 
 def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
-    """The first seed that catches a mutant, and what it says; None when none does."""
+    """Return the first seed that detects the mutant and the violation, or None if it survives."""
     for seed in range(first, first + seeds):
         try:
             with EDITS[name].applied() if name in EDITS else nullcontext():
@@ -191,11 +191,11 @@ def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, st
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="Rules of consensus switched off, one at a time")
-    parser.add_argument("--seeds", type=int, default=2000, help="how many at most, for each")
+    parser = argparse.ArgumentParser(description="Mutation tests of the Raft simulation")
+    parser.add_argument("--seeds", type=int, default=2000, help="maximum number of seeds per mutant")
     parser.add_argument("--first", type=int, default=100_000)
     parser.add_argument("--steps", type=int, default=STEPS)
-    parser.add_argument("--only", help="one mutant")
+    parser.add_argument("--only", help="run only this mutant")
     options = parser.parse_args()
     missed = 0
     for name in [options.only] if options.only else MUTANTS:

@@ -31,7 +31,7 @@ CLUSTER = "simulated"
 
 
 class Node:
-    """What survives a life: disk and incarnation. `machine` is None while the process is down."""
+    """A node, whose disk and incarnation survive restarts. `machine` is None while the process is down."""
 
     def __init__(self, number: int, seed: int, make: type[Machine], make_store: type[MemberStore]) -> None:
         self.number = number
@@ -47,7 +47,7 @@ class Node:
         self.ahead = Disk()
         self.chain = Chain()
         self.snapshot_index = 0
-        self.snapshot_asked = 0
+        self.snapshot_requested = 0
         self.skew = self.rng.randrange(10**12)
         self.steps: deque[Step] = deque()
         self.writing: list[Step] = []
@@ -72,26 +72,26 @@ class Node:
         return self.make_store(self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes)
 
     def clock(self, now: int) -> int:
-        """The node's own clock: no two agree."""
+        """Return the node's local time. Each node has a different clock skew."""
         return now + self.skew
 
     def start(self, now: int, config: RaftConfig) -> None:
-        """A new life. Raises what the store raises."""
+        """Start a new process. Errors of the store propagate."""
         self.incarnation += 1
         self.life = self.rng.randbytes(8)
         self.store = self._new_store()
-        boot = self.store.load_member()
+        loaded = self.store.load_member()
         if self.full_on_disk:
-            self.disk.check_start(boot, self.interrupted)
+            self.disk.check_start(loaded, self.interrupted)
         self.interrupted = []
         self.disk = Disk()
-        self.disk.load(boot)
+        self.disk.load(loaded)
         self.ahead = copy.deepcopy(self.disk)
-        self.full_on_disk = boot.full
-        self.reinstalled &= boot.full
-        self.machine = self.make(config, boot, self.clock(now), self.rng.random)
-        self.chain = self._chain_of(boot)
-        self.snapshot_index = self.snapshot_asked = self.chain.index
+        self.full_on_disk = loaded.full
+        self.reinstalled &= loaded.full
+        self.machine = self.make(config, loaded, self.clock(now), self.rng.random)
+        self.chain = self._chain_of(loaded)
+        self.snapshot_index = self.snapshot_requested = self.chain.index
         self.seen_commit = self.chain.index
         self.steps.clear()
         self.writing = []
@@ -100,8 +100,8 @@ class Node:
         self.tick_at = None
 
     @staticmethod
-    def _chain_of(boot: LoadedState) -> Chain:
-        return Chain.restored(boot.snapshot.body, boot.snapshot.index) if boot.snapshot else Chain()
+    def _chain_of(loaded: LoadedState) -> Chain:
+        return Chain.restored(loaded.snapshot.body, loaded.snapshot.index) if loaded.snapshot else Chain()
 
     def stop(self) -> None:
         """The process is gone; the disk stays as it is."""
@@ -115,7 +115,10 @@ class Node:
     # -- writer -----------------------------------------------------------------------------------------------
 
     def take_group(self) -> list[Step]:
-        """What the writer does next in one go: appends of one generation share an fdatasync, across hints (RF1b)."""
+        """Take the next group of steps.
+
+        Appends of one generation share an fdatasync, even across commit hints (RF1b).
+        """
         self.writing = [self.steps.popleft()]
         if not isinstance(self.writing[0], AppendGroup):
             return self.writing
@@ -127,7 +130,7 @@ class Node:
         return self.writing
 
     def write(self) -> StepDone:
-        """Execute what is being written, on the disk and in its shadow."""
+        """Execute the current group of steps on the store and on the shadow disk."""
         assert self.store is not None
         entries = [entry for step in self.writing if isinstance(step, AppendGroup) for entry in step.entries]
         last = self.writing[-1]
@@ -141,14 +144,14 @@ class Node:
         self.writing = []
         return StepDone(last.seq, last.generation)
 
-    def saw(self, group: list[Step]) -> None:
-        """What was written says whether this is a full member."""
+    def track_membership(self, group: list[Step]) -> None:
+        """Track from the written steps whether the node is a full member."""
         for step in group:
             if isinstance(step, SetMarker):
                 self.full_on_disk, self.reinstalled = step.full, False
 
     def wipe(self, directory: str) -> None:
-        """Another, empty disk."""
+        """Replace the disk with an empty one."""
         self.fs.remove_tree(directory)
         self.fs.sync_all("/d")
         self.disk = Disk()
@@ -158,13 +161,13 @@ class Node:
     # -- state machine ----------------------------------------------------------------------------------------
 
     def apply(self, ready: Ready, lazy: bool) -> None:
-        """Restore and apply. A lazy node leaves some for the next time (RF12)."""
+        """Restore any snapshot and apply committed entries. With `lazy`, the last entry is left for later (RF12)."""
         assert self.machine is not None
         if ready.restore is not None:
             if ready.restore.index < self.chain.index:
                 raise AssertionError(f"the state moves back from {self.chain.index} to {ready.restore.index}")
             self.chain = Chain.restored(ready.restore.body, ready.restore.index)
-            self.snapshot_index = self.snapshot_asked = self.chain.index
+            self.snapshot_index = self.snapshot_requested = self.chain.index
         end = ready.commit
         if lazy and end > self.chain.index:
             end -= 1
@@ -173,10 +176,10 @@ class Node:
                 self.chain.apply(entry)
 
     def snapshot_due(self, every: int) -> SnapshotTaken | None:
-        """A snapshot of what is applied, when it is time."""
-        if self.chain.index - self.snapshot_asked < every:
+        """Return a snapshot of the applied state if one is due."""
+        if self.chain.index - self.snapshot_requested < every:
             return None
-        self.snapshot_asked = self.chain.index
+        self.snapshot_requested = self.chain.index
         return SnapshotTaken(self.chain.index, self.chain.snapshot())
 
     def is_leaving(self) -> bool:

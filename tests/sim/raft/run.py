@@ -23,7 +23,7 @@ STEPS = 3000
 def run_seed(
     seed: int, steps: int = STEPS, make: type[Machine] = Machine, make_store: type[MemberStore] = MemberStore
 ) -> FaultyCluster:
-    """One run, healed at its end. Raises `AssertionError` that says how to replay it."""
+    """Run one seed, then heal all faults. Raises `AssertionError` with the command that replays the seed."""
     cluster = FaultyCluster(seed, make, make_store)
     try:
         cluster.begin()
@@ -33,9 +33,9 @@ def run_seed(
         if seed % 5 == 0:
             cluster.check_service()
     except Exception as error:
-        story = "\n".join([*(str(event) for event in list(cluster.trace)[-60:]), cluster.describe()])
+        description = "\n".join([*(str(event) for event in list(cluster.trace)[-60:]), cluster.describe()])
         raise AssertionError(
-            f"seed {seed} failed at step {cluster.steps}: {type(error).__name__}: {error}\n{story}\n"
+            f"seed {seed} failed at step {cluster.steps}: {type(error).__name__}: {error}\n{description}\n"
             f"replay: python -m tests.sim.raft.run --first {seed} --seeds 1 --steps {steps}"
         ) from error
     return cluster
@@ -43,11 +43,13 @@ def run_seed(
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Seeded simulation of consensus")
-    parser.add_argument("--seeds", type=int, default=100, help="how many")
-    parser.add_argument("--first", type=int, default=0, help="the first one")
-    parser.add_argument("--steps", type=int, default=STEPS, help="events a run, before it is healed")
+    parser.add_argument("--seeds", type=int, default=100, help="number of seeds")
+    parser.add_argument("--first", type=int, default=0, help="first seed")
+    parser.add_argument("--steps", type=int, default=STEPS, help="events per run, before the faults end")
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
-    parser.add_argument("--seconds", type=float, default=float("inf"), help="begin no further seed after that long")
+    parser.add_argument(
+        "--seconds", type=float, default=float("inf"), help="start no more seeds after this many seconds"
+    )
     options = parser.parse_args()
     began, steps, failed, seed = time.monotonic(), 0, 0, options.first
     counts: Counter[str] = Counter()

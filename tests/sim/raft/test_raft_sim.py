@@ -24,7 +24,7 @@ QUICK = (
     "GenerationsIgnored",
     "OldTermsCommitByCounting",
     "UndurableAcknowledged",
-    "TermShownEarly",
+    "TermSentBeforeDurable",
     "StaleSnapshotInstalled",
     "TruncatesAfterEveryAppend",
     "NoConsistencyCheck",
@@ -51,13 +51,13 @@ def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("seed", "story"),
+    ("seed", "description"),
     [
-        (1797976593106, "an old leader's entry is acknowledged where a new one has committed another (the oracle)"),
+        (1797976593106, "checker bug: an old leader's entry is acknowledged after a new leader replaced it"),
     ],
 )
-def test_regression_seeds(seed: int, story: str) -> None:
-    assert run_seed(seed).checker.acknowledged, story
+def test_regression_seeds(seed: int, description: str) -> None:
+    assert run_seed(seed).checker.acknowledged, description
 
 
 ALL_EDITS = {**EDITS, "OldRepliesCount": OLD_REPLIES_COUNT, "RejoinQueriesOnePeer": REJOIN_ASKS_ONE_PEER}
@@ -93,7 +93,7 @@ def test_the_service_check_finds_a_leader_that_waits_for_its_hung_disk() -> None
         cluster.check_service()
 
     check()
-    stays = Edit(Leader, "tick", "self._state.writer_stalled and", "False and")
-    waits = Edit(Library, "advance_commit", "max([state.durable,", "min([state.durable,")
-    with stays.applied(), waits.applied(), pytest.raises(Violation, match="no commit for 10 s"):
+    never_steps_down = Edit(Leader, "tick", "self._state.writer_stalled and", "False and")
+    waits_for_own_disk = Edit(Library, "advance_commit", "max([state.durable,", "min([state.durable,")
+    with never_steps_down.applied(), waits_for_own_disk.applied(), pytest.raises(Violation, match="no commit for 10 s"):
         check()

@@ -22,14 +22,14 @@ def isolate(cluster, node, seconds):
         cluster.cut[node.number, other.number] = cluster.cut[other.number, node.number] = cluster.now + seconds * SECOND
 
 
-def running():
+def running_cluster():
     cluster = FaultyCluster(1, world=quiet())
     cluster.run_for(2000)
     return cluster
 
 
 def reinstall_beside_a_stale_voter():
-    cluster = running()
+    cluster = running_cluster()
     stale, lost, intact = cluster.nodes
     isolate(cluster, stale, 5)
     cluster.run_for(4900)
@@ -55,7 +55,7 @@ def test_without_the_check_a_stale_voter_is_elected():
 
 def reinstall_two():
     """The intact voter restarts too, and is the last to connect."""
-    cluster = running()
+    cluster = running_cluster()
     cluster.stop(cluster.nodes[2], power=True)
     isolate(cluster, cluster.nodes[2], 5)
     for node in cluster.nodes[:2]:
@@ -76,7 +76,7 @@ def test_without_the_wait_a_second_cluster_is_bootstrapped():
 
 
 def test_an_operator_can_accept_the_loss_in_a_reinstalled_directory():
-    cluster = running()
+    cluster = running_cluster()
     isolate(cluster, cluster.nodes[2], 1000)
     cluster.run_for(3000)
     cluster.reinstall(cluster.nodes[1])
@@ -98,7 +98,7 @@ def test_a_majority_bootstraps_a_cluster_and_the_others_join_later(voters):
 
 
 def test_all_voters_bootstrap_a_cluster_without_waiting_or_rejoining():
-    cluster = running()
+    cluster = running_cluster()
     assert cluster.checker.acknowledged
     assert "markers" not in cluster.counts
 

@@ -9,7 +9,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
 from flyq.records.header import BatchHeader, parse_header, stamp_producer
 from flyq.records.message import Message
-from tests.sim.log_model import ModelBatch, Producers, fold, stamped
+from tests.sim.log_model import ModelBatch, Producers, replay_producers, stamped
 from tests.support.clock import ManualClock
 
 CODECS = (0, 0, 0, 1, 2, 3, 4)
@@ -23,23 +23,23 @@ class Produced(NamedTuple):
     expected: list[ModelBatch]
 
 
-class Material:
-    """What the operations of a run are made of."""
+class InputGenerator:
+    """Generates the batches and configurations of a run."""
 
     def __init__(self, rng: random.Random, clock: ManualClock) -> None:
         self.rng = rng
         self.clock = clock
-        self._tried: dict[tuple[int, int, int], float] = {}
+        self._created_at: dict[tuple[int, int, int], float] = {}
         """When each batch (producer, epoch, first sequence) was made, by the monotonic clock."""
 
     def produce(self, count: int, offset: int, epoch: int, known: Producers | None = None) -> Produced:
-        """Random batches of `epoch` for the log's end `offset`, some of producers (`known`: their state)."""
+        """Build random batches of `epoch`, starting at `offset`. `known` is the current producer state."""
         known = known or {}
         data, batches, expected = bytearray(), [], []
         for _ in range(count):
             messages = self.messages()
             batch = build_batch(messages, now_ms=self.clock.wall_ms(), codec=self.rng.choice(CODECS))
-            producer = self.producer(fold(known, expected))
+            producer = self.producer(replay_producers(known, expected))
             if producer[0] >= 0:
                 stamp_producer(batch, *producer)
             batches.append((len(data), parse_header(batch)))
@@ -49,47 +49,52 @@ class Material:
         return Produced(data, batches, expected)
 
     def producer(self, known: Producers) -> tuple[int, int, int]:
-        """Mostly the next batch of a producer; a new epoch, a new producer, or (as a follower meets it when a producer
-        has expired on its leader only) a sequence out of the blue. Those that may have expired are not used again."""
+        """Pick a producer id, epoch and first sequence, usually a known producer's next.
+
+        Otherwise it is a new epoch, a new producer or an arbitrary sequence, which a follower sees when a producer
+        expired only on the leader. Producers that may have expired are not reused.
+        """
         if self.rng.random() < 0.4:
             return (-1, -1, -1)
-        fresh = [pid for pid, state in known.items() if self.unused(pid, state) < 20 * 3600]
+        live = [pid for pid, state in known.items() if self.idle_seconds(pid, state) < 20 * 3600]
         kind = self.rng.random()
-        if not fresh or kind < 0.1:
+        if not live or kind < 0.1:
             pid, epoch, first = self.rng.randrange(10**6), 0, self.rng.choice((0, 0, 2**31 - 3))
         else:
-            pid = self.rng.choice(fresh)
+            pid = self.rng.choice(live)
             epoch, window = known[pid]
             first = (window[-1][1] + 1) % 2**31
             if kind < 0.2:
                 epoch, first = epoch + 1, 0
             elif kind < 0.25:
                 first = self.rng.randrange(2**31)
-        self._tried[pid, epoch, first] = self.clock.monotonic()
+        self._created_at[pid, epoch, first] = self.clock.monotonic()
         return (pid, epoch, first)
 
-    def unused(self, pid: int, state: tuple[int, tuple[tuple[int, int, int], ...]]) -> float:
-        """Seconds since the producer appended the newest batch of its state: what was tried since and lost in a crash
-        does not count, as the log cannot know of it (P4)."""
+    def idle_seconds(self, pid: int, state: tuple[int, tuple[tuple[int, int, int], ...]]) -> float:
+        """Return the seconds since the newest batch in the producer's state.
+
+        Later batches that were lost in a crash do not count, because the log cannot know of them (P4).
+        """
         epoch, window = state
         now = self.clock.monotonic()
-        return now - self._tried.get((pid, epoch, window[-1][0]), now)
+        return now - self._created_at.get((pid, epoch, window[-1][0]), now)
 
     def messages(self) -> list[Message]:
         """Timestamps mostly rise; some producers have wrong clocks."""
         now = self.clock.wall_ms()
         result = []
         for _ in range(self.rng.choice((1, 1, 2, 5, 30))):
-            wrong = self.rng.choice((0, 0, 0, 0, -5000, 5000))
+            skew = self.rng.choice((0, 0, 0, 0, -5000, 5000))
             value = None if self.rng.random() < 0.1 else self.rng.randbytes(self.rng.choice((0, 10, 100, 600)))
-            result.append(Message(value, key=b"k", timestamp=now + wrong + self.rng.randint(0, 20)))
+            result.append(Message(value, key=b"k", timestamp=now + skew + self.rng.randint(0, 20)))
         return result
 
     @staticmethod
     def as_follower(produced: Produced) -> tuple[bytes, list[tuple[int, BatchHeader]]]:
-        """The same batches as a leader pushes them: stamped."""
+        """Return the batches as a leader pushes them, with offsets and epochs set."""
         data = b"".join(batch.data for batch in produced.expected)
-        return data, [(at, parse_header(data, at)) for at, _ in produced.batches]
+        return data, [(position, parse_header(data, position)) for position, _ in produced.batches]
 
     def config(self) -> TopicConfig:
         return TopicConfig(
