@@ -77,7 +77,7 @@ class Driver:
         self.unwritten_bytes = 0
         """Bytes of entries that the writer has not made durable yet."""
         self.appended_bytes = 0
-        """Bytes of entries given to the writer since this node's last snapshot, including those of earlier runs."""
+        """Bytes of entries given to the writer since this node's last snapshot, including before a restart."""
         self.waiting_for_space = False
         """Whether the writer is blocked by a full disk."""
         self._writer, self._transport = writer, transport
@@ -238,7 +238,10 @@ class Driver:
             )
 
     def step_done(self, done: StepDone, *, hint: bool = False) -> None:
-        """Report a completed write. A commit hint (`hint`) unblocks nothing, so it does not trigger a turn."""
+        """Report a completed write.
+
+        `hint` means that it only recorded the commit index. Nothing waits for such a write, so it triggers no turn.
+        """
         self.waiting_for_space = False
         if hint:
             self._check_loop_stall()

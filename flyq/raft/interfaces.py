@@ -70,7 +70,7 @@ class Consensus(Protocol):
         ...
 
     async def stop(self) -> None:
-        """Stop the node, after finishing the proposals that can complete promptly. Idempotent.
+        """Stop the node, after waiting briefly for pending proposals. Idempotent.
 
         Every pending proposal gets a result or an error.
         """

@@ -10,7 +10,8 @@ Integers are big-endian and checksums are CRC-32C.
 `base` is the entry before the first record (the snapshot index, or 0). `durable` is the last index on disk before the
 group was written, so corruption before a valid group header is never a torn write. A group's checksum covers the salt,
 the header's file position and its first 12 bytes. A record's covers the salt, its first 25 bytes and the command. The
-salt is random and never sent, so neither command bytes nor blocks of an older journal can be mistaken for a group.
+salt is random and never leaves the node, so neither command bytes nor blocks of an older journal can be mistaken for a
+group.
 """
 
 from __future__ import annotations
@@ -101,7 +102,7 @@ def encode_record(salt: bytes, entry: Entry) -> bytes:
 
 
 def encode_group(salt: bytes, position: int, durable: int, entries: Iterable[Entry] = ()) -> bytes:
-    """Encode a group to be written at byte `position`. An empty group seals the records before it (RF3c)."""
+    """Encode a group to be written at byte `position`. An empty group marks earlier records as durable (RF3c)."""
     head = _GROUP.pack(_GROUP_TAG, durable)
     parts = [head, _CRC.pack(_group_crc(salt, position, head))]
     parts += [encode_record(salt, entry) for entry in entries]

@@ -1,7 +1,7 @@
 """Inputs and outputs of the Raft machine.
 
-Times are microseconds of a monotonic clock that includes suspend. Indexes start at 1. A node that is not in
-`RaftConfig.voters` is an observer (RF20).
+Times are microseconds of a monotonic clock that keeps running while the host is suspended. Indexes start at 1. A node
+that is not in `RaftConfig.voters` is an observer (RF20).
 """
 
 from __future__ import annotations
@@ -61,7 +61,10 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     rejoin_query_ms: int = 200
     """How often a rejoining node repeats its `TermQuery` (RF18)."""
     first_election_wait_ms: int = 5000
-    """How long a new cluster's first election waits for absent voters. Covers connecting and one timeout (RF22)."""
+    """How long a new cluster's first election waits for absent voters (RF22).
+
+    It leaves them time to connect, plus one election timeout.
+    """
     stall_grace_ms: int = 200
     """After a stall of its own process, a node reads messages for this long before it times out any peer (RF10)."""
     max_command_bytes: int = MAX_COMMAND_BYTES
@@ -107,7 +110,7 @@ class LoadedState(msgspec.Struct, frozen=True):
     Attributes:
         entries: The entries after the snapshot, or from index 1 if there is none.
         commit: A lower bound on the commit index.
-        full: Whether the node is a full member, that is, its marker file exists. Otherwise it rejoins (RF18).
+        full_member: Whether the node's marker file exists. Without it, the node must rejoin before it votes (RF18).
         loss_accepted: An operator has allowed the rejoin to finish without the unreachable peers, which may lose
             acknowledged commands (RF19).
     """
@@ -269,7 +272,7 @@ class SetMarker(msgspec.Struct, frozen=True):
 
 
 class NoteCommit(msgspec.Struct, frozen=True):
-    """Write a commit hint, clamped to the journal's end. It is not synced."""
+    """Record the commit index in the hints file, capped at the journal's last index. The write is not synced."""
 
     seq: int
     generation: int
@@ -341,7 +344,7 @@ class Status(msgspec.Struct, frozen=True):
     leader: int | None
     has_lease: bool
     full: bool
-    """Whether the node is a full member. False while it rejoins (RF18)."""
+    """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
     commit: int
     durable: int
     last_index: int

@@ -3,7 +3,7 @@
     message = head_size:u16 head payload                      head  = strict CBOR array [type, field, ...]
     payload = entries of an append, bytes of a snapshot       entry = term:u64 kind:u8 size:u32 command
 
-Integers are big-endian. Large CBOR values can be a hundred times as expensive to parse, so bulk data goes in the
+Integers are big-endian. Bulk data can be a hundred times as expensive to parse as CBOR, so it goes in the
 payload. Every message carries its sender's `term` (RF6). Times are microseconds on the leader's clock and are echoed
 unchanged (RF10). Messages above MAX_RAFT_MESSAGE bytes are rejected before parsing. For any input, `decode` returns a
 message with valid fields or raises `MalformedFrame`.
@@ -43,7 +43,8 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 class Hello(_Wire, frozen=True):
     """The first message on a connection, in both directions (RF19).
 
-    `life` is the process id, which is random at every start. `incarnation` is the broker's durable incarnation number.
+    `process_id` is random at every start. `incarnation` is the broker's durable incarnation number. `rejoin` is set
+    while the sender is rejoining after losing its Raft state (RF18).
     """
 
     term: U62
@@ -260,7 +261,7 @@ def decode(data: Buffer) -> Message:
         return _decode_append(message, payload)
     if payload:
         raise MalformedFrame(f"{len(payload)} bytes follow a Raft message of type {kind.__name__}")
-    return message  # type: ignore[return-value]  # the table's classes are those of Message
+    return message  # type: ignore[return-value]  # every other class in _TYPES is a Message
 
 
 def _split_message(data: memoryview) -> tuple[memoryview, memoryview]:

@@ -189,7 +189,7 @@ class ClusterNode:
         engine = Engine(self._config, loaded, self._clock, self._random)
         parts = self._writer, self._transport, self._applier, self._tickets, self._hello, self._clock, self._fail
         self._driver = Driver(engine, *parts)
-        # Count the existing journal, or a series of short runs would never trigger a snapshot.
+        # Count the existing journal towards the next snapshot, or a broker that restarts often would never take one.
         self._driver.appended_bytes = self._store.journal.size
         return self._driver
 
@@ -213,6 +213,7 @@ class ClusterNode:
         if self._driver is not None and self._failure is None:
             if seconds is not None:
                 self.disk.record_sync(seconds)
+            # Only the write of a commit index hint has no duration, because it is not synced.
             self._driver.step_done(done, hint=seconds is None)
 
     def _disk_full(self) -> None:

@@ -48,7 +48,7 @@ class _StandaloneWriter(ClusterWriter):
 
 
 class StandaloneNode(ClusterNode):
-    """A `ClusterNode` that leads from `start` to `stop`. With `create=False`, an empty `directory` is refused."""
+    """A `ClusterNode` that leads from `start` to `stop`. With `create=False`, the Raft files must already exist."""
 
     _writer_class = _StandaloneWriter
 
@@ -141,6 +141,6 @@ class StandaloneNode(ClusterNode):
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
         self._restart_index = applied
-        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read the body
+        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # no body: only peers read it
         unapplied = machine.entries(applied + 1, machine.commit)
         return self._start_engine(LoadedState(snapshot=base, entries=unapplied, commit=machine.commit))

@@ -1,8 +1,8 @@
 """The thread that executes a Raft node's blocking steps in order (RF1).
 
-Queued appends share one fdatasync, and only the newest commit hint among them is written (RF1b). On a full disk a step
-waits for space, which the machine sees as a stalled writer (RF1c); only a local snapshot is abandoned. Any other error
-stops the node without a retry or further writes (RF2).
+Queued appends share one fdatasync, and of the commit index hints queued between them only the newest is written (RF1b).
+On a full disk a step waits for space, which the machine sees as a stalled writer (RF1c); only a local snapshot is
+abandoned. Any other error stops the node without a retry or further writes (RF2).
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ LATENCY_BOUNDS = (
 """Bucket upper bounds in seconds, covering requests served from memory up to those that wait for a failing disk."""
 
 MAX_CHILDREN = 20_000
-"""Label sets per family. Further ones share one cell, so that client-chosen labels cannot exhaust memory."""
+"""The most label sets per family. Further ones count as "other", so client-chosen labels cannot exhaust memory."""
 
 PREPARE_SECONDS = 2.0
 """The longest that a scrape waits for preparations (`Metrics.preparation`)."""
@@ -64,7 +64,7 @@ class Family:
         self._cells: dict[tuple[str, ...], Cell] = {}
 
     def cell(self, *values: str) -> Cell:
-        """Return the cell for these label values. Keep it, because the lookup costs more than an update."""
+        """Return the cell for these label values. Callers should cache it: a lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
             if len(self._cells) >= MAX_CHILDREN:
@@ -90,7 +90,7 @@ class Histogram:
         self._cells: dict[tuple[str, ...], HistogramCell] = {}
 
     def cell(self, *values: str) -> HistogramCell:
-        """Return the cell for these label values. Keep it, because the lookup costs more than an update."""
+        """Return the cell for these label values. Callers should cache it: a lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
             if len(self._cells) >= MAX_CHILDREN:
@@ -110,7 +110,7 @@ Source: TypeAlias = Callable[[], Iterable[Snapshot | None]]
 class Metrics:
     """A broker's metric registry.
 
-    Values that the broker keeps anyway (offsets, sizes, states) are not duplicated in cells. A `source` reports them
+    Values that the broker already tracks (offsets, sizes, states) are not duplicated in cells. A `source` reports them
     at each scrape.
     """
 

@@ -47,7 +47,7 @@ Configs: TypeAlias = Annotated[dict[ConfigName, ConfigValue], Meta(max_length=20
 Assignment: TypeAlias = Annotated[
     list[Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]], Meta(max_length=MAX_PARTITIONS_PER_TOPIC)
 ]
-"""The replicas of each new partition, instead of automatic placement. Needs feature level 5."""
+"""The replicas of each new partition, which override automatic placement. Needs feature level 5."""
 
 
 class CreateTopic(msgspec.Struct, frozen=True, tag="create-topic", forbid_unknown_fields=True):
@@ -217,7 +217,10 @@ class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_
 
 
 class AcknowledgeLoss(msgspec.Struct, frozen=True, tag="acknowledge-loss", forbid_unknown_fields=True):
-    """M5: clear `data_loss_possible`, unless the partition has another recovery epoch by now. Needs feature level 6."""
+    """M5: clear the partition's `data_loss_possible` flag, if `recovery_epoch` is still current.
+
+    Each election that may lose records starts a new recovery epoch. Needs feature level 6.
+    """
 
     topic_id: TopicId
     partition: PartitionNumber
@@ -245,7 +248,7 @@ class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ReassignPartitions(msgspec.Struct, frozen=True, tag="reassign-partitions", forbid_unknown_fields=True):
     """A1, A5: start, change or cancel reassignments.
 
-    `throttle` is in bytes per second: 0 is unlimited, and None keeps that of a running reassignment.
+    `throttle` is in bytes per second: 0 is unlimited, and None keeps a running reassignment's throttle.
     """
 
     partitions: Annotated[list[PartitionTarget], Meta(max_length=MAX_PARTITIONS_PER_COMMAND)]

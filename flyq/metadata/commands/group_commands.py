@@ -73,7 +73,10 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: replace a member's assignment, if its epoch is `previous`. `topics` is its new subscription, if any."""
+    """O4: replace a member's assignment, if its current epoch equals `previous`.
+
+    `topics`, if set, is its new subscription.
+    """
 
     leader_epoch: Epoch
     group: GroupId
@@ -96,7 +99,7 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unkn
     time_ms: TimeMs
     away: bool = False
     joined: RaftIndex | None = None
-    """The first epoch of a KIP-848 member, so that a delayed command cannot remove it after it has rejoined."""
+    """The epoch in which a KIP-848 member joined. A delayed command then cannot remove the member after a rejoin."""
 
 
 class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fields=True, omit_defaults=True):
@@ -191,7 +194,7 @@ class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_un
     entries: Annotated[list[tuple[GroupId, TopicId, PartitionNumber]], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
     tombstones_below: Offset = 0
     groups: Annotated[list[GroupId], Meta(max_length=MAX_COMMIT_ENTRIES)] = []
-    """Groups to remove if they have been unused since `before_ms`. Unused groups are stored from feature level 6."""
+    """Groups to remove if they have been unused since `before_ms`. Such groups exist only from feature level 6."""
 
 
 class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -235,7 +238,7 @@ COMMIT_NUMBER_BITS = 42
 class KafkaCommit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """O9: one commit by a Kafka client. The coordinator assigns `number` in order of arrival.
 
-    `generation` is a classic member's generation, or a KIP-848 member's epoch as `short_epoch` returns it. It is
+    `generation` is a classic member's generation, or a KIP-848 member's epoch shortened to 32 bits. It is
     negative for a client that is not a member.
     """
 

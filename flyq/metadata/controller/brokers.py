@@ -40,7 +40,10 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
         fenced=False,
         level=command.level,
     )
+    # `command.tried` lists the registrations that the broker's data directory may have made. If the current one is
+    # not among them, the directory was wiped or restored.
     directory_replaced = previous is not None and (previous.incarnation, previous.nonce) not in command.tried
+    # Partitions whose replica may have lost acknowledged records, and partitions whose replica is corrupt.
     lossy, damaged = set(command.lossy), set(command.damaged)
     fenced = image.fenced - {command.broker_id}
 
@@ -51,7 +54,7 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
 
     records = _update_partitions(image, command.broker_id, transition)
     records += coordinator_changes(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
-    # The reply key "old_life" is part of the wire format: the data directory was wiped or restored.
+    # The reply key "old_life" cannot be renamed, because it is part of the wire format.
     reply = Reply({"incarnation": command.incarnation, "old_life": directory_replaced})
     return (BrokerRegistered(broker), *records), reply
 
@@ -89,7 +92,8 @@ def _partition_after_registration(
 ) -> PartitionState:
     """Apply M1 to one partition of which the broker has a replica.
 
-    `directory_replaced` means that the broker's data directory was wiped or restored, so all its replicas are unclean.
+    `directory_replaced` means that the broker's data directory was wiped or restored, so all its replicas are unclean:
+    they may have lost acknowledged records.
     """
     key = (partition.topic_id, partition.partition)
     unclean = directory_replaced or key in lossy or key in damaged
@@ -175,6 +179,7 @@ def set_disk_state(image: MetadataImage, index: int, command: SetDiskState) -> D
     after = replay(image, index, changed)
 
     def elect(partition: PartitionState, min_insync: int) -> PartitionState:
+        # A broker is impaired if its disk is full or stalled.
         if partition.leader not in after.impaired:
             return partition
         return change_isr(after, partition, partition.isr, min_insync)

@@ -22,7 +22,7 @@ from flyq.model.errors import InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 
 MAX_REMEMBERED_EPOCHS = 10_000
-"""How many producers' bumped epochs are stored. An evicted producer gets a new id at its next bump, which is safe."""
+"""The number of producers whose epoch is stored. An evicted producer gets a new id at its next bump, which is safe."""
 
 
 def allocate_producer_ids(image: MetadataImage, index: int, command: AllocateProducerIds) -> Decision:

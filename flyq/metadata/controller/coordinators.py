@@ -35,7 +35,10 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
 
 
 def _ineligible_brokers(brokers: Iterable[int], fenced: Collection[int], impaired: Collection[int]) -> Collection[int]:
-    """Return the brokers that may not coordinate: the fenced ones, and the impaired ones if any broker is healthy."""
+    """Return the brokers that may not coordinate: the fenced ones, and the impaired ones if any broker is healthy.
+
+    A broker is impaired if its disk is full or stalled.
+    """
     unhealthy = {*fenced, *impaired}
     return fenced if unhealthy.issuperset(brokers) else unhealthy
 
@@ -52,7 +55,8 @@ def coordinator_changes(
 ) -> tuple[Record, ...]:
     """Return the records for the coordinator changes that the new `brokers` and `fenced` sets cause.
 
-    `registered` is a broker that is starting a new incarnation. The partitions that it keeps get a new leader epoch.
+    `registered` is a broker that is starting a new incarnation. The partitions that it continues to coordinate get a
+    new leader epoch.
     """
     if image.groups is None:
         return ()

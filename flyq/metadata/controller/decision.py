@@ -23,7 +23,10 @@ def change_isr(
     unclean: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
-    """Call `apply_isr_change` (M0) with the image's impaired brokers and, by default, its fenced brokers."""
+    """Set the partition's ISR, update its ELR and elect a leader if needed (M0).
+
+    `unclean` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
+    """
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
         partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean
@@ -37,7 +40,10 @@ def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) 
 
 
 def apply_min_insync(image: MetadataImage, topic: TopicState, configs: Mapping[str, str]) -> list[Record]:
-    """Recompute the ELR of each partition whose effective min.insync.replicas changes with `configs` (M5)."""
+    """Recompute the ELR of each partition whose effective min.insync.replicas changes with `configs` (M5).
+
+    The setting is capped by the number of original replicas, which excludes those that a reassignment is adding.
+    """
     changed = [
         change_isr(image, partition, partition.isr, min_insync)
         for partition in topic.partitions

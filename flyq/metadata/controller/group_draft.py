@@ -60,7 +60,8 @@ class PartitionDraft:
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
         """Return the record of the pending changes, or an empty tuple if there are none."""
         groups, size = [], self._before.size + self.size_delta
-        # Unused groups without a configuration must not take the space that active ones need.
+        # A group with no members, offsets or settings is kept only while the partition is at most half full, so that
+        # such groups cannot use up the capacity that active groups need.
         has_spare_capacity = size <= MAX_OFFSETS_PARTITION_BYTES // 2
         for group_id, draft in self._groups.items():
             keep = draft.is_configured or (has_spare_capacity and draft.before is not None)
@@ -118,12 +119,15 @@ class GroupDraft:
 
     @property
     def is_configured(self) -> bool:
-        """Whether the group has settings. An assignor stored earlier does not count, as a join can set it."""
+        """Whether the group has settings.
+
+        An assignor stored by an earlier command does not count, because a joining member can set it implicitly.
+        """
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)
 
     def remove_if_unused(self) -> None:
-        """Remove the group with this command, unless it still has members, offsets or deleted topics."""
+        """Remove the group with this command, unless it has members or offsets, or remembers a deleted topic."""
         self._remove_if_unused = True
 
     # -- members --------------------------------------------------------------------------------------------
@@ -152,7 +156,7 @@ class GroupDraft:
         """Add or replace a member. Raises `GroupFull`."""
         before = self.member(member.member_id)
         extra_bytes = member_cost(member) - (member_cost(before) if before else 0)
-        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))
+        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._update_owners(member.member_id, before.assigned if before else {}, member.assigned)
         if before is None:
@@ -210,7 +214,7 @@ class GroupDraft:
         """Store a committed offset. Its `log_offset` must be the partition's `next_offset`. Raises `GroupFull`."""
         before = self.entry(key)
         extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)
-        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))
+        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
         self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))

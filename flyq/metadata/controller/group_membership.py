@@ -62,7 +62,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     if command.subscription is not None:
         check_kafka_level(image)
     if group.classic is not None and group.member_count:
-        # Older native clients would retry an error code that they do not know.
+        # A native client (no `subscription`) gets InvalidRequest, because older ones retry unrecognized error codes.
         error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
         raise error("the group has members that use Kafka's classic protocol; stop them or use another group")
     group.classic, group.classic_index = None, 0
@@ -151,10 +151,11 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
 
 
 def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> Decision:
-    """Remove a member. With `away`, only mark a static member as absent: it keeps its instance id and assignment."""
+    """Remove a member. A static member that leaves temporarily keeps its instance id and assignment."""
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
+    # `joined` is the epoch in which a KIP-848 member joined. It differs if the member has rejoined under the same id.
     if member is None or command.joined != (member.kafka.joined if member.kafka else None):
         raise UnknownMember(f"the group has no member {command.member.hex()}")
     if not command.away:

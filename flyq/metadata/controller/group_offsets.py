@@ -129,8 +129,9 @@ def _check_nonmember_commit(
 ) -> int:
     """Return the error code that rejects a non-member's commit, or `OK_CODE`.
 
-    A start offset (a commit by `START_MEMBER`) is stored only if the partition has no committed offset. A non-member
-    that expects no committed offset may overwrite a start offset.
+    A start offset records where a group begins to read, and has the reserved member id `START_MEMBER`. It is stored
+    only if the partition has no committed offset. A non-member that expects no committed offset may overwrite a start
+    offset.
     """
     current_index = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
@@ -276,7 +277,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
 
 
 def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
-    """Forget the expired deleted topics that the command's entries name by their former topic id."""
+    """Make groups forget topics that were deleted long ago. The command's entries name them by their former ids."""
     listed = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
     for group_id in sorted({group_id for group_id, _ in listed}):
         group = partition.groups.get(group_id)

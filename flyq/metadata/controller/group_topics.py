@@ -39,7 +39,8 @@ def partitions_added(image: MetadataImage, index: int, topic: TopicState, total:
         return ()
 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
-        # The command has no timestamp. Use that of the group's last commit in the topic, so all expire together.
+        # The command has no timestamp. Use the time of the group's last commit in the topic, so that the new offsets
+        # expire together with the existing ones.
         entries = filter(None, map(group.entry, group.keys_of_topic(topic.topic_id)))
         time_ms = max((entry.time_ms for entry in entries), default=topic.created_ms)
         _start_at_zero(draft, group, topic.topic_id, range(len(topic.partitions), total), time_ms)
@@ -76,7 +77,7 @@ def _consumes(group: GroupState, topic: TopicState) -> bool:
 def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicState) -> bool:
     """Whether the group has an offset in the topic that a Kafka client did not commit.
 
-    Kafka clients expect `auto.offset.reset` to decide where they start.
+    Groups of Kafka clients get no start offsets, because they expect `auto.offset.reset` to decide where they start.
     """
     ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL else ()
     return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())

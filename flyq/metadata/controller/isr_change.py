@@ -21,7 +21,8 @@ def apply_isr_change(
     """Set the ISR, update the ELR and elect a leader by rule M0. Return `partition` itself if nothing changes.
 
     `min_insync` is the effective min.insync.replicas. `unclean` is a broker whose replica may have lost records, and is
-    excluded from the ELR. Only ISR and ELR members are elected, and an `impaired` broker only as a last resort (M12).
+    excluded from the ELR. Only ISR and ELR members are elected. An `impaired` broker, whose disk is full or stalled,
+    is elected only as a last resort (M12).
     """
     electable = {*partition.isr, *partition.elr}
     isr = set(new_isr)

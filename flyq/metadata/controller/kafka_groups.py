@@ -36,7 +36,7 @@ from flyq.model.messages.group import Generation
 
 
 def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup) -> Decision:
-    """Store the coordinator's state of a classic group, or a part of it."""
+    """Store the generation and member changes of a group that uses Kafka's classic rebalance protocol."""
     check_kafka_level(image)
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
@@ -156,7 +156,7 @@ def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, ke
 
 
 def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> Decision:
-    """Delete offsets that have not been committed again since the Raft index `seen`.
+    """Delete offsets that have not been committed again since the proposer read them at Raft index `seen`.
 
     The proposer has checked that no member subscribed to their topics at that index.
     """

@@ -107,7 +107,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
 
 
 def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -> Decision:
-    """Elect each partition's first replica if it is in the ISR, unfenced and not impaired (M8)."""
+    """Elect each partition's first replica if it is in the ISR, is unfenced and has a healthy disk (M8)."""
 
     def transition(partition: PartitionState, min_insync: int, entry: PartitionAtEpoch) -> PartitionState:
         preferred = partition.replicas[0]

@@ -14,7 +14,7 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
     assigned round-robin from ring position `first`, so consecutive partitions have different leaders, also across
     topics if `first` keeps counting. Followers are the next brokers on the ring after a shift that grows with each
     round, which spreads each leader's followers. Brokers in racks that the partition does not use yet are preferred,
-    and a broker without a rack counts as its own rack.
+    and a broker without a rack counts as a separate rack.
     """
     ring = _ring(brokers)
     size = len(ring)
@@ -42,7 +42,9 @@ def position_after_leader(brokers: Sequence[BrokerState], leader: int, at_least:
 def place_on_usable(
     image: MetadataImage, first: int, count: int, replication_factor: int, last_leader: int | None = None
 ) -> list[list[int]]:
-    """Like `place`, but use fenced and impaired brokers only as followers, and only if there are too few others.
+    """Like `place`, but avoid brokers that are fenced or impaired (their disk is full or stalled).
+
+    Such brokers are used only as followers, and only if there are too few others.
 
     `last_leader` is the preferred leader of the last partition of a topic that grows. Returns an empty list if no
     broker has to be avoided, or if the partitions cannot be placed at all.

@@ -1,4 +1,7 @@
-"""Handlers that add, drain and remove brokers (M10)."""
+"""Handlers that add, drain and remove brokers (M10).
+
+The roster lists the ids of the added, draining and removed brokers. Added brokers are observers: they do not vote.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +41,7 @@ def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Deci
         return _roster_decision(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
     remaining = len(image.brokers.keys() - roster.draining - {broker_id})
     for name in image.topics:
+        # `target` is the replica list after any running reassignment.
         needed = max(len(partition.target) for partition in image.topics_by_name[name].partitions)
         if needed > remaining:
             raise InvalidReplicationFactor(
@@ -48,7 +52,7 @@ def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Deci
 
 
 def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> Decision:
-    """Remove a drained broker permanently. Its groups get other coordinators."""
+    """Remove a drained broker permanently. The groups that it coordinated move to other brokers."""
     roster, broker_id = image.roster, command.broker_id
     if broker_id in roster.removed:
         return _roster_decision(image, roster)

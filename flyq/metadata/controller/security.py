@@ -61,6 +61,7 @@ EXPIRED_TOKEN_RETENTION_MS = 30 * 24 * 60 * 60 * 1000
 def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -> Decision:
     """Enable or disable access control, and optionally create the super user or set its password."""
     view = _security_view(image)
+    # `first` marks the initial setup. `view.index` is the Raft index of the last security change, or 0 if none.
     if command.first and view.index:
         raise MetadataConflict("security is already initialized; authenticate as an existing user")
     changed: dict[str, Any] = {"enabled": command.enabled, "secret": view.secret or command.secret}
@@ -95,6 +96,7 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     scram, sha512 = user.scram, user.scram_sha512
     if scram and sha512 and not user.separate_passwords:
         scram = sha512 = None  # both come from one password, so keeping either would keep the old password valid
+    # `command.only`, if set, limits the change to the credential for that hash function.
     if command.only is not ScramHash.SHA_512:
         scram = _credential(command.scram)
     if command.only is not ScramHash.SHA_256:
@@ -210,7 +212,7 @@ def _security_decision(
         if isinstance(value, dict):
             changed[field] = MappingProxyType(value)
     after = msgspec.structs.replace(view, index=index, **changed)
-    # Other changes cannot remove a super user, so they need not read all ACLs.
+    # Looking for a super user reads all ACLs, so do it only for the changes that could leave the cluster without one.
     if after.enabled and changed.keys() & {"enabled", "acls"} and not super_users(after):
         raise InvalidRequest(
             "this change would remove the last super user; first allow another user all operations on all resources"

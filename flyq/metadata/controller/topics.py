@@ -69,6 +69,7 @@ def name_level(name: str) -> int:
 
 def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, str]:
     configs = dict(command.configs)
+    # A backup restore marks its topics with these keys. They are not settings, so they bypass validation.
     allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
     markers = {key: configs.pop(key) for key in allowed if key in configs}
     return dict(sorted((checked_configs(configs, image.feature_level) | markers).items()))

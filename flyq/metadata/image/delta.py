@@ -1,4 +1,4 @@
-"""The partition and group changes between two images. Records, when available, narrow the comparison."""
+"""The partition and group changes between two images. Metadata records, if given, limit what is compared."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Delta(NamedTuple):
     brokers: tuple[int, ...]
 
     def on_broker(self, broker_id: int) -> Delta:
-        """Return only the changes to partitions of which this broker has or had a replica. `brokers` is kept."""
+        """Return only the changes to partitions of which this broker has or had a replica. `brokers` is unfiltered."""
         return Delta(
             tuple(p for p in self.created if broker_id in p.partition.replicas),
             tuple(p for p in self.deleted if broker_id in p.partition.replicas),

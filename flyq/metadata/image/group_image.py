@@ -20,7 +20,10 @@ OFFSETS_TOPIC = "__consumer_offsets"
 
 
 DELETED_TOPIC_COST = 320
-"""Bytes counted for remembering a deleted topic. At most the cost of one offset, so deleting never adds bytes."""
+"""The estimated memory use, in bytes, of a group's record of a deleted topic.
+
+It is at most that of one committed offset, so deleting a topic never increases the size of the group state.
+"""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """(topic id, partition). A plain tuple of integers, because the garbage collector stops tracking those."""

@@ -180,7 +180,7 @@ class MetadataImage:
         self.feature_level = feature_level
         self.roster = roster or Roster()
         self.broker_configs = broker_configs
-        """Settings by broker id, with the defaults under `ALL_BROKERS`. No entry is empty.
+        """Settings by broker id, with the defaults under `ALL_BROKERS`. Brokers without settings have no entry.
 
         Successive images share this object until it changes.
         """
@@ -252,7 +252,7 @@ class MetadataImage:
 
     @cached_property
     def impaired(self) -> frozenset[int]:
-        """Brokers with a full or stalled disk. They keep only the roles that no other broker can take (M12)."""
+        """Brokers with a full or stalled disk. They lead or coordinate only where no other broker can (M12)."""
         return frozenset(key for key, broker in self.brokers.items() if broker.disk_full or broker.disk_stalled)
 
     @property
@@ -267,7 +267,7 @@ class MetadataImage:
     def min_insync(self, partition: PartitionState) -> int:
         """The number of in-sync replicas that acks=all needs, at most the number of original replicas (A2)."""
         if self.groups is not None and partition.topic_id == self.groups.topic_id:
-            return 1  # Raft replicates committed offsets
+            return 1  # __consumer_offsets is replicated by Raft, not through an ISR
         configs = self.topics_by_id[partition.topic_id].configs
         return min_insync_of(configs if _MIN_INSYNC in configs else self.configs, len(partition.original))
 

@@ -1,4 +1,4 @@
-"""An immutable map with structural sharing: updating one of 100,000 entries copies a few dozen.
+"""An immutable map with structural sharing: an update of a 100,000-entry map copies only a few dozen entries.
 
 Keys are hashed into slots (small dictionaries), whose number grows with the map. Iteration order is undefined.
 """
@@ -128,7 +128,10 @@ class PersistentMap(Generic[K, V]):
 
 
 def _slot_count(count: int, width: int) -> int:
-    """Return the number of dictionaries for `count` keys, given the current `width`. Hysteresis prevents thrashing."""
+    """Return the number of dictionaries for `count` keys, given their current number, `width`.
+
+    The map shrinks at a much lower count than it grows at, so that it is not resized back and forth.
+    """
     while count > MAX_KEYS_PER_SLOT * width:
         width *= GROWTH_FACTOR
     while width > 1 and count * GROWTH_FACTOR * 2 < MAX_KEYS_PER_SLOT * width:

@@ -1,8 +1,8 @@
 """A checksum of the metadata image that brokers compare (M13).
 
 It is the sum of the hashes of the image's parts, as the snapshot stores them, so neither their order nor a restart
-changes it. Offset tombstones are left out, because the number kept at the limit depends on when a broker loaded a
-snapshot. The image's index is left out too, because expiring tombstones changes it.
+changes it. Offset tombstones are left out, because once they reach their limit, the number retained depends on when the
+broker last loaded a snapshot. The image's index is left out too, because expiring tombstones changes it.
 """
 
 from __future__ import annotations

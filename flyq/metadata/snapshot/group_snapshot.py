@@ -5,10 +5,12 @@ partition = [coordinator or null, leader_epoch, next_offset, [[leader_epoch, fir
              [tombstone ...]]
 group     = [id, emptied_ms, configs, [member ...], [entry ...], [deleted ...] if there are any (feature level 4)]
 deleted   = [topic name, topic_id, time_ms]
-member    = [id, epoch, [[topic_id, partition, since] ...], [topic ...], rebalance_timeout_ms, session_ms,
-             instance or null, client_id, host, away]
+member    = [id, epoch, [[topic_id, partition, assigned_epoch] ...], [topic ...], rebalance_timeout_ms, session_ms,
+             instance or null, client_id, host, left temporarily]
 entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
 tombstone = [group, topic_id, partition, log_offset, time_ms]
+
+`assigned_epoch` is the member epoch in which the partition was assigned.
 
 From feature level 5, a classic group always has [deleted ...], followed by `generation` and `classic_index`. A member
 that is a Kafka client ends with two more fields, `kafka` and `classic`, one of which is null:

@@ -2,7 +2,7 @@
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
 user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]],
-           from version 6 followed by the SCRAM-SHA-512 credential, if any, and by true if it has its own password
+           from version 6 followed by the SCRAM-SHA-512 credential, if any, and by true if the passwords differ
 token    = [id, principal, hash, [operation ...], expires_ms, created_ms, note]
 acl      = [principal, operation, resource kind, pattern, prefix, allow]
 quota    = [subject, {limit: number}]

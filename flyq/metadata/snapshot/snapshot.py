@@ -13,8 +13,8 @@ See `group_snapshot` and `security_snapshot` for `groups` and `security`. A brok
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
 Versions 5 and 6 are written at those feature levels. Below level 5, the lowest possible version is written, so that
-older releases can read it: 4 with `security`, 3 if it ends after `groups`, and 2 if it has neither. Version 1 is still
-read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
+older releases can read it: 4 if the snapshot has `security`, 3 if it ends after `groups`, and 2 if it has neither.
+Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
 """
 
 from __future__ import annotations

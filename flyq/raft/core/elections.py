@@ -1,4 +1,7 @@
-"""A node's role, its election timer and PreVote. PySyncObj grants and counts the votes (RF8)."""
+"""A node's role, its election timer and PreVote. PySyncObj grants and counts the votes (RF8).
+
+A comment that starts with "Defect" describes what PySyncObj would do wrong without the code that it marks.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ class Election:
         """After a stall of this process, no peer times out before this time (RF10)."""
         self._pre_votes: set[int] = set()
         self._request: VoteRequest | None = None
-        # A leader may still hold a lease based on this node's responses before the restart. Term 0 has no leader.
+        # Treat the start as contact with a leader, so that this node does not vote yet: a leader may still hold a lease
+        # based on its responses from before the restart. That is not needed in term 0, which has no leader.
         self._last_leader_contact = now if state.term else now - self._config.election_min_ms * MS
         self._timeout_at = now
         if peers.by_id:
@@ -152,7 +156,10 @@ class Election:
             self._start_round(Role.CANDIDATE, self._library.campaign())
 
     def on_term_durable(self, now: int) -> None:
-        """Restart the election timer once the term and vote are stored, so that a slow disk can still win (RF16)."""
+        """Restart the election timer once the term and vote are stored (RF16).
+
+        Otherwise a candidate with a slow disk could time out before it wins.
+        """
         self.reset_timer(now)
         self._check_won()  # Defect sole-voter-election: a sole voter leads before its vote is durable.
 

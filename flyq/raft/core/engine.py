@@ -19,7 +19,7 @@ class Engine:
         self._queued: list[Propose] = []
 
     def now(self) -> int:
-        """Return the time in microseconds, on a monotonic clock that includes suspend."""
+        """Return the time in microseconds, on a monotonic clock that keeps running while the host is suspended."""
         return int(self._clock.monotonic() * 1_000_000)
 
     def propose(self, ticket: int, kind: int, command: bytes, expires_at: int) -> None:

@@ -1,6 +1,6 @@
 """Guard the first election of a new node, whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
 
-Such a directory may be a pristine copy that replaces a lost disk. The node may then have voted and stored entries
+Such a directory may be an unused copy that replaces a lost disk. The node may then have voted and stored entries
 before, without any record of it.
 """
 
@@ -12,7 +12,7 @@ from flyq.raft.messages import Append, Message, SnapshotChunk, VoteRequest
 
 
 class FirstElectionGuard:
-    """Restricts voting and campaigning while `state.new` is set, which lasts until the first vote or a rejoin."""
+    """Restricts the voting and campaigning of a new node, until it first votes or begins to rejoin."""
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state

@@ -1,4 +1,7 @@
-"""The follower's side of replication: responding to appends and receiving snapshots (RF1b, RF5, RF7, RF9)."""
+"""The follower's side of replication: responding to appends and receiving snapshots (RF1b, RF5, RF7, RF9).
+
+A comment that starts with "Defect" describes what PySyncObj would do wrong without the code that it marks.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ class Follower:
         self.start_term()
 
     def start_term(self) -> None:
-        """Forget the previous leader. A partial snapshot is kept, because the next leader may have the same one."""
+        """Forget the previous leader. A partly received snapshot is kept: the next leader may send the same one."""
         self.term = self._state.term
         self.verified = 0
         """The last index known to match the leader's log. It may not be durable yet."""

@@ -1,4 +1,7 @@
-"""One term of leadership: proposals, heartbeats, the lease and leadership transfer (RF8, RF10, RF13)."""
+"""One term of leadership: proposals, heartbeats, the lease and leadership transfer (RF8, RF10, RF13).
+
+A comment that starts with "Defect" describes what PySyncObj would do wrong without the code that it marks.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ from flyq.raft.pending import PendingTable
 
 
 class Leader:
-    """Created when the node wins an election and discarded when it steps down. Appends to `outcomes`."""
+    """Created when the node wins an election and discarded when it steps down.
+
+    The results of proposals are appended to the `outcomes` list.
+    """
 
     def __init__(
         self, state: PersistentState, peers: Peers, library: Library, outcomes: list[Outcome], now: int
@@ -81,7 +87,7 @@ class Leader:
         self._outcomes += self.pending.committed(self._state.commit)
 
     def on_connection_changed(self, peer: int, *, restarted: bool) -> None:
-        """Restart replication to the peer, and replace it if it was the transfer target and has disconnected."""
+        """Restart replication to the peer. If it was a transfer target and has disconnected, choose another target."""
         self.progress[peer].on_connection_changed(restarted=restarted)
         if restarted:
             self._acked_send_times[peer] = -1

@@ -25,7 +25,7 @@ from flyq.raft.machine_types import Propose, RaftBroken
 from flyq.raft.messages import Append, AppendReply, VoteRequest
 
 _Row: TypeAlias = tuple[bytes, int, int, Entry]
-"""The library's (command, index, term). It passes a fourth field through, which saves rebuilding the entry."""
+"""The library's (command, index, term) tuple, plus FlyQ's entry, which the library passes through unchanged."""
 
 _NEVER = 1e12
 _UNLIMITED = 2**62
@@ -161,7 +161,7 @@ class Library:
             commandsQueueSize=_UNLIMITED,  # `PendingTable` enforces the limit
             dynamicMembershipChange=False,
             journalFile=self._journal,
-            appendEntriesBatchSizeBytes=_UNLIMITED,  # a larger entry would be pickled
+            appendEntriesBatchSizeBytes=_UNLIMITED,  # an entry above this limit would be pickled
             appendEntriesPeriod=_NEVER,
             raftMinTimeout=4 * _NEVER,
             raftMaxTimeout=5 * _NEVER,
@@ -171,7 +171,8 @@ class Library:
         own_node = self._nodes.get(
             state.config.node_id
         )  # None makes it a read-only node, which never votes or campaigns
-        # The constructor reconfigures a resolver that the application's own PySyncObj objects share.
+        # The constructor reconfigures PySyncObj's global DNS resolver. Restore its settings afterwards, because an
+        # application that embeds the broker may use PySyncObj too.
         dns_settings = vars(globalDnsResolver()).copy()
         self._raft = raft = _SyncObj(own_node, self._nodes.values(), conf, transport=self._transport)
         vars(globalDnsResolver()).update(dns_settings)

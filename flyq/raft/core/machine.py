@@ -1,12 +1,14 @@
 """One Raft node without I/O, clock or randomness of its own. It routes events to the parts that own the state.
 
 The caller must:
-- pass `now` in microseconds of a monotonic clock that counts suspend;
+- pass `now` in microseconds of a monotonic clock that keeps running while the host is suspended;
 - call `ready` after each batch of events and act on it before the next, and send a `Tick` by `deadline`;
-- run the steps in order on one thread, and report the last of each group with `StepDone`;
+- run the steps (disk writes) in order on one thread, and report the last of each batch with `StepDone`;
 - report a lost connection before the one that replaces it;
 - after a pause of more than 200 ms, send `Stalled` before any message that arrived meanwhile (RF10);
-- stop the process on a failed step or any exception from here (RF2).
+- stop the process on a failed step or any exception from the machine (RF2).
+
+A comment that starts with "Defect" describes what PySyncObj would do wrong without the code that it marks.
 """
 
 from __future__ import annotations
@@ -163,7 +165,8 @@ class Machine:
         if election.first_election.missed_first_election(message):
             self._begin_rejoin(now)
         # Defect response-term-ignored: a higher term in a response does not make a node step down.
-        # A new node keeps its term until it votes, so that it is still new after a restart (RF22).
+        # A newly initialized node does not adopt a term until it votes. A stored term would make it look like an
+        # established member after a restart (RF22).
         if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED) and not state.new:
             election.set_term(message.term, None, now)
             self._apply_transitions()
@@ -285,7 +288,7 @@ class Machine:
 
     @property
     def full(self) -> bool:
-        """Whether the node is a full member. False while it rejoins (RF18)."""
+        """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
         return self._state.full
 
     @property

@@ -17,11 +17,11 @@ class Peer(msgspec.Struct):
     incarnation: int = 0
     incarnation_process_id: bytes | None = None
     rejoined_process_id: bytes | None = None
-    """The id of a process that is rejoining or has rejoined, and so is not sent a `RejoinDemand`."""
+    """The peer's process id when it last began to rejoin. That process is not sent a `RejoinDemand`."""
 
 
 class Peers:
-    """Holds each outgoing message until the term or vote that it reveals is durable (RF4)."""
+    """Tracks the connected peers, and delays each outgoing message until the term or vote in it is durable (RF4)."""
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state

@@ -33,7 +33,7 @@ class PersistentState:
         self.config = config
         self.term, self.vote = loaded.term, loaded.vote
         self.full = loaded.full
-        """Whether the node is a full member. False while it rejoins (RF18)."""
+        """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
         self.new = loaded.new and not config.observer
         """True until the node first votes or begins to rejoin (RF22)."""
         self.snapshot = loaded.snapshot
@@ -41,8 +41,9 @@ class PersistentState:
         self.log = RaftLog(base.index, base.term, loaded.entries)
         self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
         self.durable = self._queued_index = self.log.last_index
+        """The last index that is on disk."""
         self.generation = 0
-        """Incremented when entries are removed, so that earlier writes no longer raise `durable` (RF1)."""
+        """Incremented when entries are removed. Writes from an earlier generation do not advance `durable` (RF1)."""
         self.undurable_bytes = 0
         self.installing: InstallSnapshot | None = None
         self.writer_stalled = False
@@ -119,7 +120,7 @@ class PersistentState:
     def set_marker(self, full: bool) -> int:
         """Write or remove the marker file, which marks a full member, and return the step's number.
 
-        Removal clears `self.full` at once. Writing sets it only when the file is durable.
+        On removal the node stops being a full member at once. On writing it becomes one only when the file is durable.
         """
         self.full &= full
         self.new = False

@@ -13,7 +13,8 @@ from flyq.raft.messages import AppendReply
 
 MAX_UNACKNOWLEDGED_PROBES = 4
 """A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After this many probes without any
-response the leader streams entries anyway, so that the broker still learns that its partitions have new leaders."""
+response, the leader streams entries anyway, so that the follower's broker still learns that its partitions have new
+leaders."""
 
 
 class Progress:

@@ -11,12 +11,12 @@ ENTRY_COST = 32
 
 
 def cost(entry: Entry) -> int:
-    """Bytes that count against windows and batches."""
+    """The size of an entry in bytes, as counted against the limits on batches and on data in flight."""
     return len(entry.command) + ENTRY_COST
 
 
 def total_cost(entries: Sequence[Entry]) -> int:
-    """The sum of `cost`, without a call for each entry."""
+    """The sum of `cost`, computed inline for speed."""
     return sum([len(entry.command) for entry in entries]) + len(entries) * ENTRY_COST
 
 

@@ -9,7 +9,7 @@ from flyq.raft.machine_types import MS
 from flyq.raft.messages import TermQuery, TermReply
 
 FORCED_REJOIN_DELAY_MS = 30_000
-"""How long a rejoin waits for all peers even though the operator has accepted data loss."""
+"""After an operator has accepted data loss, a rejoin waits this long for all peers, then continues without them."""
 FORCED_REJOIN_SKIPPED_TERMS = 1_000
 """Terms skipped by a forced rejoin: the node may have voted in terms that only the missing peers saw."""
 

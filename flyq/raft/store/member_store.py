@@ -2,7 +2,7 @@
 
     <data>/raft/marker  term  snapshot  journal  hints  copied
 
-Extends `store` with a term file and journal truncation. A node without a marker must rejoin, whatever other files
+Extends `store` with a term file and journal truncation. A node without a marker file must rejoin, whatever other files
 exist. The threading and error rules of `store` apply.
 """
 
@@ -32,7 +32,7 @@ from flyq.raft.store.store import RaftStore, rejoin_advice
 from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
-"""Created by an operator to force a rejoin (docs/runbook.md, no-controller). Applies to one start."""
+"""Created by an operator to force a rejoin (docs/runbook.md, no-controller). The next start deletes it."""
 COPIED_FILE = "copied"
 """A copy of the term file that `cluster grow` wrote. While the term file equals it, the node has not voted (RF22)."""
 

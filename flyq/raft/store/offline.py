@@ -56,7 +56,7 @@ def require_rejoin(fs: FileSystem, directory: str) -> None:
 
 
 def mark_copied(fs: FileSystem, directory: str) -> None:
-    """Record that the node has not run since `copy_member` (RF22)."""
+    """Record that the directory is an unused copy made by `copy_member`, so the node has not voted yet (RF22)."""
     write_durably(fs, f"{directory}/{COPIED_FILE}", fs.read_bytes(f"{directory}/term"))
 
 
