@@ -44,7 +44,7 @@ _GROUP_TAG = b"\xf1GRP"
 _RECORD_TAG = b"\xf1REC"
 _POSITION = struct.Struct(">Q")
 GROUP_SIZE = _GROUP.size + _CRC.size
-RECORD_HEAD = _RECORD.size + _CRC.size
+RECORD_HEAD_SIZE = _RECORD.size + _CRC.size
 """The size of a record without its command."""
 
 RESTORE_ADVICE = (
@@ -166,7 +166,7 @@ def scan(data: bytes, path: str) -> Scan:
         entries.append(entry)
         positions.append(position)
         index, term = entry.index, entry.term
-        position += RECORD_HEAD + len(entry.command)
+        position += RECORD_HEAD_SIZE + len(entry.command)
     if position < end:
         _check_is_torn_write(data, position, index, header.salt, path)
     return Scan(header, entries, positions, position)
@@ -204,10 +204,10 @@ def _group_at(data: bytes, position: int, salt: bytes) -> int | None:
 
 def record_at(data: bytes, position: int, salt: bytes) -> Entry | None:
     """Decode the record at byte `position`, or return None if there is no valid record."""
-    if len(data) - position < RECORD_HEAD:
+    if len(data) - position < RECORD_HEAD_SIZE:
         return None
     tag, kind, size, index, term = _RECORD.unpack_from(data, position)
-    start = position + RECORD_HEAD
+    start = position + RECORD_HEAD_SIZE
     if tag != _RECORD_TAG or kind not in KINDS or size > MAX_COMMAND_BYTES or len(data) - start < size:
         return None
     command = data[start : start + size]

@@ -51,7 +51,7 @@ class Hello(_Wire, frozen=True):
     cluster_id: Annotated[str, Meta(min_length=1, max_length=MAX_CLUSTER_ID)]
     node_id: U32
     incarnation: U62
-    life: ProcessId
+    process_id: ProcessId
     rejoin: bool
 
 

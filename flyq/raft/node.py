@@ -89,7 +89,7 @@ class ClusterNode:
         self._driver: Driver | None = None
         self._writer: ClusterWriter | None = None
         self._failure: FlyqError | None = None
-        self._started = self._open = False
+        self._started = self._accepts_proposals = False
         self._stopped: asyncio.Future[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self.disk = DiskWatch(fs, directory, self._clock, config.election_min_ms if len(config.voters) > 1 else None)
@@ -123,7 +123,7 @@ class ClusterNode:
             await self._transport.stop()
             await writer.close()
             raise self._failure or error from None
-        self._started = self._open = True
+        self._started = self._accepts_proposals = True
 
     async def stop(self) -> None:
         """See `Consensus.stop`. A leader transfers leadership first."""
@@ -133,7 +133,7 @@ class ClusterNode:
             await asyncio.shield(self._stopped)
             return
         self._stopped = asyncio.get_running_loop().create_future()
-        self._open = False
+        self._accepts_proposals = False
         try:
             if self._failure is None:
                 await self._prepare_shutdown()
@@ -237,7 +237,7 @@ class ClusterNode:
 
     def is_leader(self) -> bool:
         """See `Consensus.is_leader`. Checks the lease at every call (RF10)."""
-        if not self._is_running() or not self._open:
+        if not self._is_running() or not self._accepts_proposals:
             return False
         engine = self._require_driver().engine
         return engine.machine.has_lease(engine.now())
@@ -290,7 +290,7 @@ class ClusterNode:
         self._require_driver().handle(IncarnationSeen(peer, incarnation))
 
     def _is_running(self) -> bool:
-        return self._driver is not None and self._failure is None and (self._stopped is None or self._open)
+        return self._driver is not None and self._failure is None and (self._stopped is None or self._accepts_proposals)
 
     def _require_driver(self) -> Driver:
         if self._driver is None:
@@ -336,7 +336,7 @@ class ClusterNode:
             raise type(self._failure)(self._failure.message, dict(self._failure.details))
         if self._stopped is not None:
             raise BrokerShuttingDown("the broker is stopping; nothing was changed")
-        if self._driver is None or not self._open:
+        if self._driver is None or not self._accepts_proposals:
             raise NotReady("the broker is still loading its metadata; retry shortly")
         return self._driver
 
@@ -345,11 +345,11 @@ class ClusterNode:
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
         driver = self._check_open()
-        saved = driver.save_snapshot(self._capture(driver))
+        saved = driver.save_snapshot(self._serialize_state(driver))
         if saved is not None:
             await asyncio.shield(saved)
 
-    def _capture(self, driver: Driver) -> bytes:
+    def _serialize_state(self, driver: Driver) -> bytes:
         body = self._applier.capture()
         self.disk.check_snapshot(len(body) + self._store.journal.size, driver.unwritten_bytes)
         return body
@@ -357,10 +357,10 @@ class ClusterNode:
     def _on_applied(self, index: int) -> None:
         """Start a snapshot if one is due. The state is serialized here, on the event loop; the writer stores it."""
         driver = self._driver
-        if driver is None or not self._open or driver.saving or driver.appended_bytes < self._snapshot_due:
+        if driver is None or not self._accepts_proposals or driver.saving or driver.appended_bytes < self._snapshot_due:
             return
         try:
-            body = self._capture(driver)
+            body = self._serialize_state(driver)
         except FlyqError:  # a disk problem: retry after another `snapshot_bytes`; the applier reports its own failures
             self._snapshot_due = driver.appended_bytes + self._snapshot_bytes
         else:

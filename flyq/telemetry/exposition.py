@@ -92,8 +92,8 @@ def escape_label(value: str) -> str:
     return _UNSAFE.sub(_escape, value)
 
 
-def _escape(found: re.Match[str]) -> str:
-    character = found[0]
+def _escape(match: re.Match[str]) -> str:
+    character = match[0]
     if character in _ESCAPES:
         return _ESCAPES[character]
     code = ord(character)

@@ -22,7 +22,7 @@ def escape(text: str) -> str:
     """Truncate `text` to `MAX_LINE` characters and escape its control characters, so that it stays on one line."""
     if len(text) > MAX_LINE:
         text = text[:MAX_LINE] + f"... ({len(text) - MAX_LINE} more characters)"
-    return _CONTROL.sub(lambda found: f"\\x{ord(found[0]):02x}", text)
+    return _CONTROL.sub(lambda match: f"\\x{ord(match[0]):02x}", text)
 
 
 class TextFormatter(logging.Formatter):

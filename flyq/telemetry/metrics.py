@@ -131,7 +131,7 @@ class Metrics:
         self, name: str, text: str, labels: Sequence[str] = (), bounds: Sequence[float] = LATENCY_BOUNDS
     ) -> Histogram:
         histogram = Histogram(name, text, labels, bounds)
-        self._claim(name)
+        self._check_name_unused(name)
         self._families[name] = histogram
         return histogram
 
@@ -152,10 +152,10 @@ class Metrics:
 
     def snapshot(self) -> list[Snapshot]:
         """Return all current values. Call it on the event loop, where they are updated."""
-        found = [family.snapshot() for family in self._families.values()]
+        snapshots = [family.snapshot() for family in self._families.values()]
         for source in self._sources:
-            found.extend(snapshot for snapshot in source() if snapshot is not None)
-        return found
+            snapshots.extend(snapshot for snapshot in source() if snapshot is not None)
+        return snapshots
 
     async def text(self) -> bytes:
         """Return all metrics in the Prometheus text format. Concurrent callers share one scrape."""
@@ -165,17 +165,17 @@ class Metrics:
 
     async def _scrape(self) -> bytes:
         await self.prepare()
-        found: list[Snapshot] = []
+        snapshots: list[Snapshot] = []
         until = stopwatch() + SLICE_SECONDS
         for source in (self._family_snapshots, *self._sources):
             for snapshot in source():
                 if snapshot is not None:
-                    found.append(snapshot)
+                    snapshots.append(snapshot)
                 if stopwatch() > until:
                     await asyncio.sleep(0)
                     until = stopwatch() + SLICE_SECONDS
         parts = []
-        for chunk in render_chunks(found):
+        for chunk in render_chunks(snapshots):
             parts.append(chunk)
             if stopwatch() > until:
                 await asyncio.sleep(0)
@@ -191,11 +191,11 @@ class Metrics:
         return None if family is None else family.snapshot()
 
     def _add(self, family: Family) -> Family:
-        self._claim(family.name)
+        self._check_name_unused(family.name)
         self._families[family.name] = family
         return family
 
-    def _claim(self, name: str) -> None:
+    def _check_name_unused(self, name: str) -> None:
         if name in self._families:
             raise ValueError(f"metric {name} already exists")
 

@@ -99,16 +99,16 @@ def _inherit_assignment(group: GroupDraft, instance: bytes | None, epoch: int) -
 
     Raises `UnreleasedInstance` if that member has not left.
     """
-    holder = None if instance is None else group.static_member(instance)
-    if instance is None or holder is None:
+    instance_owner = None if instance is None else group.static_member(instance)
+    if instance is None or instance_owner is None:
         return {}
-    if not holder.away:
+    if not instance_owner.away:
         raise UnreleasedInstance(
-            f"instance id {group_text(instance):.100} is in use by member {holder.member_id.hex()}",
-            {"member": holder.member_id.hex()},
+            f"instance id {group_text(instance):.100} is in use by member {instance_owner.member_id.hex()}",
+            {"member": instance_owner.member_id.hex()},
         )
-    group.remove_member(holder, 0)
-    return dict.fromkeys(holder.assigned, epoch)
+    group.remove_member(instance_owner, 0)
+    return dict.fromkeys(instance_owner.assigned, epoch)
 
 
 def _shared_topics(group: GroupDraft, topics: tuple[str, ...]) -> tuple[str, ...]:

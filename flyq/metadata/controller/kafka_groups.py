@@ -51,8 +51,8 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
             group.remove_member(member, command.time_ms)
     for stored in command.members:
         existing = group.member(stored.member)
-        holder = existing if stored.instance is None else group.static_member(stored.instance)
-        if holder is not existing or (existing is not None and existing.instance != stored.instance):
+        instance_owner = existing if stored.instance is None else group.static_member(stored.instance)
+        if instance_owner is not existing or (existing is not None and existing.instance != stored.instance):
             raise InvalidRequest(
                 "a group instance id cannot be shared by two members, and a member cannot change its own"
             )
@@ -133,8 +133,8 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
     member = group.member(commit.member)
     if group.classic is None:
         return UnknownMember.code if member is None or member.away else _check_epoch(group, member, commit, key)
-    if commit.instance is not None and (holder := group.static_member(commit.instance)) is not member:
-        return UnknownMember.code if holder is None else FencedInstance.code
+    if commit.instance is not None and (instance_owner := group.static_member(commit.instance)) is not member:
+        return UnknownMember.code if instance_owner is None else FencedInstance.code
     if member is None:
         return UnknownMember.code
     if commit.generation != group.classic.number:

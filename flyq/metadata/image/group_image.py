@@ -69,7 +69,7 @@ class MemberState(msgspec.Struct, frozen=True):
         assigned: For each assigned partition, the member epoch from which the member may commit offsets for it.
         session_ms: The session timeout. It never changes, so a new coordinator cannot expire the member earlier than
             the previous coordinator promised.
-        away: Set for a static member that left temporarily (member epoch -2). It may not commit, and only a member
+        left_temporarily: Set for a static member that left with member epoch -2. It may not commit, and only a member
             with the same instance id can replace it.
     """
 

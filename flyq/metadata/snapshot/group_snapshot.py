@@ -129,7 +129,7 @@ def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
         [
             m.member_id,
             m.epoch,
-            [(*key, since) for key, since in sorted(m.assigned.items())],
+            [(*key, assigned_epoch) for key, assigned_epoch in sorted(m.assigned.items())],
             m.topics,
             m.rebalance_timeout_ms,
             m.session_ms,
@@ -194,32 +194,34 @@ def _group(row: GroupRow) -> GroupState:
     members: dict[bytes, MemberState] = {}
     owners: dict[PartitionKey, bytes] = {}
     instances: dict[bytes, bytes] = {}
-    for found in row.members:
-        assigned: dict[PartitionKey, int] = {(topic_id, number): since for topic_id, number, since in found.assigned}
-        names = tuple(found.topics)
-        members[found.member_id] = MemberState(
-            found.member_id,
-            found.epoch,
+    for member_row in row.members:
+        assigned: dict[PartitionKey, int] = {
+            (topic_id, number): assigned_epoch for topic_id, number, assigned_epoch in member_row.assigned
+        }
+        names = tuple(member_row.topics)
+        members[member_row.member_id] = MemberState(
+            member_row.member_id,
+            member_row.epoch,
             assigned,
             topics.setdefault(names, names),
-            found.rebalance_timeout_ms,
-            found.session_ms,
-            found.instance,
-            found.client_id,
-            found.host,
-            found.away,
-            found.kafka,
-            found.classic,
+            member_row.rebalance_timeout_ms,
+            member_row.session_ms,
+            member_row.instance,
+            member_row.client_id,
+            member_row.host,
+            member_row.away,
+            member_row.kafka,
+            member_row.classic,
         )
-        if owners.keys() & assigned.keys() or found.instance in instances:
+        if owners.keys() & assigned.keys() or member_row.instance in instances:
             raise CorruptState("the metadata snapshot assigns a partition or instance id to two members")
-        owners |= dict.fromkeys(assigned, found.member_id)
-        if found.instance is not None:
-            instances[found.instance] = found.member_id
+        owners |= dict.fromkeys(assigned, member_row.member_id)
+        if member_row.instance is not None:
+            instances[member_row.instance] = member_row.member_id
     ids: dict[bytes, bytes] = {}
     offsets = {
-        (found[0], found[1]): OffsetEntry(*found[2:6], ids.setdefault(found[6], found[6]), *found[7:])
-        for found in row.offsets
+        (entry[0], entry[1]): OffsetEntry(*entry[2:6], ids.setdefault(entry[6], entry[6]), *entry[7:])
+        for entry in row.offsets
     }
     deleted = {name: (topic_id, time_ms) for name, topic_id, time_ms in row.deleted_topics}
     exists = members or offsets or deleted or row.emptied_ms

@@ -42,11 +42,11 @@ from flyq.model.feature_levels import DISK_STATE_LEVEL, REASSIGNMENT_LEVEL
 from flyq.model.security import NO_SECURITY
 
 VERSION = 6
-_WITH_ROSTER = 5
-_WITH_SECURITY = 4
-_WITHOUT_SECURITY = 3
-_WITHOUT_GROUPS = 2
-_READABLE = (1, 2, 3, 4, 5, 6)
+_VERSION_WITH_ROSTER = 5
+_VERSION_WITH_SECURITY = 4
+_VERSION_WITHOUT_SECURITY = 3
+_VERSION_WITHOUT_GROUPS = 2
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -107,12 +107,14 @@ def encode_image(image: MetadataImage) -> bytes:
     security = security_fields(image.security) if image.security.index else None
     if image.feature_level >= REASSIGNMENT_LEVEL:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
-        version = VERSION if image.feature_level >= DISK_STATE_LEVEL else _WITH_ROSTER
+        version = VERSION if image.feature_level >= DISK_STATE_LEVEL else _VERSION_WITH_ROSTER
         optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
         return cbor.encode([version, *content, groups, security, *optional])
     if security is not None:
-        return cbor.encode([_WITH_SECURITY, *content, groups, security])
-    return cbor.encode([_WITHOUT_GROUPS, *content] if groups is None else [_WITHOUT_SECURITY, *content, groups])
+        return cbor.encode([_VERSION_WITH_SECURITY, *content, groups, security])
+    return cbor.encode(
+        [_VERSION_WITHOUT_GROUPS, *content] if groups is None else [_VERSION_WITHOUT_SECURITY, *content, groups]
+    )
 
 
 def broker_config_fields(image: MetadataImage) -> list[Any]:
@@ -152,7 +154,7 @@ def decode_image(data: bytes) -> MetadataImage:
     """Decode a snapshot. Raises `CorruptState` if it is malformed, inconsistent or of an unknown version."""
     try:
         value = cbor.decode(data)
-        if isinstance(value, list) and value and value[0] not in _READABLE:
+        if isinstance(value, list) and value and value[0] not in _READABLE_VERSIONS:
             raise CorruptState(
                 f"the metadata snapshot has format version {value[0]!r}, but this FlyQ reads 1 to {VERSION}; start the"
                 " version that wrote it"
@@ -164,9 +166,12 @@ def decode_image(data: bytes) -> MetadataImage:
     topics = [_topic(topic) for topic in row.topics]
     by_name = {topic.name: topic for topic in topics}
     by_id = {topic.topic_id: topic for topic in topics}
-    if row.version < _WITH_ROSTER and (
-        (row.version == _WITH_SECURITY) != (row.security is not None)
-        or (row.version < _WITH_SECURITY and (row.version == _WITHOUT_SECURITY) != (row.groups is not None))
+    if row.version < _VERSION_WITH_ROSTER and (
+        (row.version == _VERSION_WITH_SECURITY) != (row.security is not None)
+        or (
+            row.version < _VERSION_WITH_SECURITY
+            and (row.version == _VERSION_WITHOUT_SECURITY) != (row.groups is not None)
+        )
     ):
         raise CorruptState(
             f"the groups or security section of the metadata snapshot does not match its version {row.version}"

@@ -30,7 +30,7 @@ class Peers:
         """The `process_id` of each connected observer."""
         self.majority = len(state.config.voters) // 2 + 1
         self._outgoing: list[tuple[int, Message]] = []
-        self._held: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
+        self._awaiting_sync: dict[tuple[int, type[Message]], tuple[int, Message]] = {}
 
     def process_id(self, node: int) -> bytes | None:
         """Return the process id of a voter or observer, or None if it is not connected."""
@@ -49,7 +49,7 @@ class Peers:
         peer = self.by_id[event.peer]
         restarted = event.rejoin or event.process_id != peer.last_process_id
         if restarted:
-            self._held = {key: held for key, held in self._held.items() if key[0] != event.peer}
+            self._awaiting_sync = {key: held for key, held in self._awaiting_sync.items() if key[0] != event.peer}
         peer.process_id = peer.last_process_id = event.process_id
         if event.rejoin:
             peer.rejoined_process_id = event.process_id
@@ -84,14 +84,14 @@ class Peers:
             return
         after = max(after, self._state.term_seq)
         if after > self._state.done_seq:
-            self._held.pop((node, type(message)), None)
-            self._held[node, type(message)] = after, message
+            self._awaiting_sync.pop((node, type(message)), None)
+            self._awaiting_sync[node, type(message)] = after, message
         else:
             self._outgoing.append((node, message))
 
     def release(self) -> None:
         """Send the held messages whose steps have completed, and drop those of past terms."""
-        held, self._held = self._held, {}
+        held, self._awaiting_sync = self._awaiting_sync, {}
         for (node, _), (after, message) in held.items():
             if message.term == self._state.term:
                 self.send(node, message, after)

@@ -18,7 +18,7 @@ from flyq.model.errors import CorruptState, StorageFull
 from flyq.model.limits import MAX_JOURNAL_BYTES, RAFT_DISK_MARGIN
 from flyq.model.units import format_size
 from flyq.raft.journal_format import (
-    RECORD_HEAD,
+    RECORD_HEAD_SIZE,
     RESTORE_ADVICE,
     Entry,
     JournalHeader,
@@ -265,4 +265,4 @@ class Journal:
 
 
 def _record_size(entry: Entry) -> int:
-    return RECORD_HEAD + len(entry.command)
+    return RECORD_HEAD_SIZE + len(entry.command)
