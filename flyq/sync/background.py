@@ -140,7 +140,8 @@ class Background:
 _current: Background | None = None
 _start_lock = threading.Lock()
 _inherited: list[Background] = []
-"""Loops inherited through forks. They are kept, because it is unsafe to collect a loop that another process runs."""
+"""Loops inherited through forks. This list prevents their garbage collection, which is unsafe while the parent
+process still runs them."""
 
 
 def current() -> Background:

@@ -77,7 +77,7 @@ class Call(Generic[T]):
         try:
             if not self._done.acquire(timeout=limit):
                 self._cancel_after_timeout(schedule)
-        except BaseException:  # also after a timeout: a blocked loop may still report a result
+        except BaseException:  # includes the timeout, after which a busy loop may still produce a result
             schedule(self.abandon)
             raise
         if self._error is not None:

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 
 _PRIORITY = -1000
-"""Finalizers run from high to low priority. FlyQ's runs late, because others may still send records."""
+"""Finalizers run from high to low priority. FlyQ's runs late, because other finalizers may still send records."""
 
 
 def at_child_exit(handler: Callable[[], None]) -> None:
@@ -25,7 +25,7 @@ def at_child_exit(handler: Callable[[], None]) -> None:
             util.Finalize(None, _finalize, (handler,), exitpriority=_PRIORITY)
 
     register()
-    # A forkserver child imports the main module first, and clears the finalizers afterwards.
+    # A forkserver child clears its finalizers after importing the main module, so register again after that.
     util.register_after_fork(handler, register)
 
 

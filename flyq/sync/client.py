@@ -102,7 +102,7 @@ class Client:
                 inner, self._inner = (
                     self._inner,
                     self._factory(),
-                )  # a client starts only once, so a retry needs a new one
+                )  # an asyncio client can be started only once, so keep a fresh one in case this attempt fails
                 background.run(inner.start)
                 self._inner = inner
                 self._closer = ClientCloser(self, inner, background)

@@ -291,7 +291,7 @@ class Consumer(Generic[K, V]):
     # -- internals ----------------------------------------------------------------------------------------
 
     def _run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        async def invoke() -> T:  # invalid arguments must raise in the task, which reports to the caller
+        async def invoke() -> T:  # bind the arguments inside the task, so that a TypeError reaches the caller
             return await call(*args, **kwargs)
 
         self._ensure_started()

@@ -157,7 +157,9 @@ class Delivery:
     def _put_and_wait(self) -> None:
         """Enqueue the record and wait until it is buffered or has failed. Withdraw it if interrupted."""
         buffered = threading.Event()
-        self._tell = []  # if this is not None, the loop holds `Inbox.transfer_lock` while it takes the record
+        # With a callback list, even an empty one, the loop holds `Inbox.transfer_lock` while it takes the record.
+        # This thread can then withdraw the record safely.
+        self._tell = []
         self._inbox.put(self)
         limit = seconds_left()
         try:
@@ -259,9 +261,11 @@ def _copy_error(error: FlyqError) -> FlyqError:
 
 
 _MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000
-"""The limit on records taken in one loop iteration. It exceeds what a thread can send while it holds the GIL."""
+"""The limit on records taken in one loop iteration. It is more than an application thread can send before it must
+release the GIL, so the loop keeps up."""
 _LOAD_INTERVAL = 0.001
-"""Seconds between load checks of a busy producer. One loop iteration may be too short for a sender to get the GIL."""
+"""Seconds between the send rate checks of adaptive batching. With a check in every loop iteration, application threads
+might not get the GIL in between, and a busy producer would look idle."""
 
 Entry: TypeAlias = "Delivery | asyncio.Future[None]"
 
@@ -278,12 +282,12 @@ class Inbox:
     def __init__(self, background: Background, producer: AsyncProducer, close_timeout_ms: int) -> None:
         self.background = background
         self.lock = threading.Lock()
-        # Held while a record that its sender may withdraw is passed to the producer.
+        # Locked while the loop passes a record to the producer, if the sending thread may still withdraw that record.
         self.transfer_lock = threading.Lock()
         self._put_bytes = 0  # written by threads
         self._taken_bytes = 0  # written by the loop
         self.closed = False
-        self.used = False
+        self.used = False  # whether any record was sent; if so, a forked child cannot use the producer
         self._producer = producer
         self._close_timeout_ms = close_timeout_ms
         self._max_bytes = producer.settings.buffer_memory
@@ -292,6 +296,7 @@ class Inbox:
         self._space_waiter: asyncio.Task[None] | None = None
         self._close_task: asyncio.Task[None] | None = None
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
+        # The compiled fast path for adding and transferring records, if the accelerator is enabled.
         self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
         producer._sender.load_interval = _LOAD_INTERVAL
 
@@ -390,7 +395,8 @@ class Inbox:
     def _process_entries(self) -> None:
         if not self._entries:
             with self.lock:
-                self._awake = False  # before the check, because `Handoff.put` takes no lock
+                # Clear the flag before checking again: `Handoff.put` appends without the lock while the flag is set.
+                self._awake = False
                 if not self._entries:
                     return
                 self._awake = True
@@ -413,6 +419,7 @@ class Inbox:
             entry = self._entries[0]
             if isinstance(entry, Delivery):
                 try:
+                    # Only a record with completion callbacks can be withdrawn by another thread, and needs the lock.
                     if entry._tell is None:
                         entry._pass_to_producer(self._producer)
                     else:

@@ -31,8 +31,8 @@ from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
 _INBOX_THROTTLE_BYTES = MIB
-"""With more bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the loop
-thread would wait 5 ms for the GIL after each system call."""
+"""Above this many bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the
+loop thread would wait 5 ms for the GIL after each system call."""
 _PAUSE_SECONDS = 0.00005
 
 
@@ -67,11 +67,11 @@ class Producer(Generic[K, V]):
             if not self._background.forked:
                 return  # another thread has already reconnected
             if self._inbox.used:
-                self._background.check()
+                self._background.check()  # raises `ClientForked`
             if self._inbox.closed:
                 raise ClientClosed("the producer is closed")
             self._inner, self._inbox = self._client._for_child()._open_producer(self._factory)
-            self._background = self._inbox.background  # last: other threads read it without the lock
+            self._background = self._inbox.background  # set this last, because other threads read it without the lock
 
     @property
     def settings(self) -> ProducerSettings:

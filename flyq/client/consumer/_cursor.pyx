@@ -34,11 +34,11 @@ cdef class Cursor:
             now = monotonic()
             if now >= self.report_at:
                 self.report_at = now + REPORT_SECONDS
-                self.member.is_busy(now)
+                self.member.is_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
                 now = monotonic()
             if self.member.view is not self.view or now >= self.until:
                 raise StopIteration
-        # No Python code runs between the check and the increment, so the GIL excludes `stop`.
+        # No Python code runs between the check and the increment, so no other thread can call `stop` there.
         if self.at >= self.end:
             raise StopIteration
         self.at += 1

@@ -1,4 +1,4 @@
-"""Reads records newest first, holding one fetch response per partition, regardless of batch sizes and offset gaps."""
+"""Reads records newest first. Only one fetch response per partition is in memory at a time."""
 
 from __future__ import annotations
 

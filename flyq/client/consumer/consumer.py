@@ -4,7 +4,7 @@ A `Fetcher` prefetches batches. Partitions are decoded in round-robin order. In 
 batches are decoded into a `Chunk`, whose records are returned without suspending. The position advances when a record
 is returned.
 
-Between two records the application may seek or pause, another call may continue the batch, or the topic may be
+Between two records the application may seek or pause, another call may read from the same chunk, or the topic may be
 recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
 """
 
@@ -314,7 +314,7 @@ class Consumer(Generic[K, V]):
         for state in self._states(partitions):
             state.paused = True
             if self._is_partly_consumed(state):
-                fetcher.state.refetch(state)  # refetch the rest of the batch
+                fetcher.state.refetch(state)  # discard the decoded records; they are fetched again after `resume`
         fetcher.changed()
 
     @checked
@@ -419,7 +419,8 @@ class Consumer(Generic[K, V]):
         if (failed := self._current_undecodable()) is not None and failed.raised:
             self._undecodable = None
             failed.state.position = failed.error.record.offset + 1
-            if self._deliver({failed.state.tp: [failed.error.record]}):  # a group commits it like a returned record
+            # A group consumer must commit the skipped record as if it had been returned.
+            if self._deliver({failed.state.tp: [failed.error.record]}):
                 skipped[failed.state.tp] = failed.state.position
             fetcher.changed()
             return skipped
@@ -448,7 +449,7 @@ class Consumer(Generic[K, V]):
             yield record
             for record in cursor:
                 yield record
-            del cursor  # frees its batches while waiting for more
+            del cursor  # so that its batches do not stay in memory while waiting for more records
             self._on_poll()
 
     async def _next_records(self) -> tuple[AnyRecord, Cursor]:
@@ -465,7 +466,7 @@ class Consumer(Generic[K, V]):
                 return record, cursor
 
     def _resize_turn(self) -> None:
-        """Size turns to last about `_YIELD_INTERVAL`. A slow application then gets one batch per turn."""
+        """Size turns to last about `_YIELD_INTERVAL`. For a slow application, that is one batch per turn."""
         chunk = self._chunk
         if chunk is not None and chunk.is_valid and chunk.at == len(chunk.records):
             records_per_interval = int(chunk.at * _YIELD_INTERVAL / max(stopwatch() - self._turn_started, 1e-6))
@@ -476,11 +477,12 @@ class Consumer(Generic[K, V]):
         return Cursor(chunk.records, chunk.at + 1)
 
     def _close_cursor(self, chunk: Chunk, cursor: Cursor) -> None:
+        """Stop the cursor, and move the position past the records that it has yielded."""
         if (end := cursor.stop()) > chunk.at:
             self._mark_returned(chunk, end, chunk.records[end - 1])
 
     def _mark_returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
-        """Account for the records from `chunk.at` to `end`, which iteration has returned one at a time."""
+        """Move the position past the records from index `chunk.at` to `end`, which iteration has returned."""
         chunk.at = end
         chunk.state.position = last.offset + 1 if end < len(chunk.records) else chunk.next_offset
 
@@ -676,10 +678,11 @@ class Consumer(Generic[K, V]):
         """Add records to `collected` until it holds `limit` or the deadline passes.
 
         With `only_first`, wait only for the first record. Cancellation restores the positions. An error is raised only
-        if `collected` is empty, so that the records before it are returned first.
+        if `collected` is empty; otherwise the collected records are returned, and the next call raises it.
         """
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
-        if self._fetcher is not None:  # limit the turns, so that every partition gets a share of the result
+        # Limit the records per turn, so that one partition does not fill the whole result.
+        if self._fetcher is not None:
             self._turn_records = max(1, min(limit // (len(self._fetcher.state.partitions) or 1), _MAX_TURN_RECORDS))
         previous, self._collected = self._collected, collected
         try:
@@ -792,7 +795,7 @@ class Consumer(Generic[K, V]):
             return None
         if self._deserializer is not None and not self._keeps_bytes:
             records, failure = self._deserializer.until_error(records[:])
-            if failure is not None:  # its batch stays buffered, so that skipping it needs no fetch
+            if failure is not None:  # keep the record's batch buffered, so that `skip_corrupt` needs no new fetch
                 self._undecodable = _Undecodable(state, generation, failure)
                 size, next_offset = 0, failure.record.offset
                 while (header := parse_header(data, size)).next_offset <= next_offset:
@@ -800,6 +803,7 @@ class Consumer(Generic[K, V]):
         if fetcher.state.take(state, size):
             fetcher.send_fetches()
         if not records:
+            # Compaction has emptied these batches. Remember their offsets, so that a commit can move past them.
             first = state.empty.start if state.empty.stop == state.position else state.position
             state.empty = range(first, next_offset)
             state.position = next_offset
@@ -815,6 +819,7 @@ class Consumer(Generic[K, V]):
         return failed if failed.state.position == failed.error.record.offset else None
 
     def _withhold_undecodable(self) -> None:
+        """Mark the deserialization error as not yet seen by the application, because it was caught internally."""
         if self._undecodable is not None:
             self._undecodable = self._undecodable._replace(raised=False)
 

@@ -2,8 +2,8 @@
 
 Code that reads or changes positions or group offsets first calls `PartitionState.settle`, which stops the cursor and
 applies its progress. The consumer then repeats all its checks for the next record and opens another cursor. The cursor
-itself checks only the two things that can change while the event loop is not running: the time, and the assignment
-view that the heartbeat thread publishes (O3).
+itself checks only the two things that can change while the event loop is not running: the time, and the snapshot of the
+assignment (`view`) that the heartbeat thread publishes (O3).
 """
 
 from __future__ import annotations
@@ -27,11 +27,16 @@ class Member(Protocol):
     @property
     def view(self) -> object: ...
 
-    def is_busy(self, since: float) -> None: ...
+    def is_busy(self, since: float) -> None:
+        """Report that the application has been processing records since this time."""
 
 
 class PythonCursor:
-    """Yields `records[at:]`. With a `member`, it stops once the member's view is no longer `view`, or at `until`."""
+    """Yields `records[at:]`.
+
+    With a `member`, it stops once the assignment changes (`member.view` is no longer `view`), or at the time `until`,
+    when the group session expires.
+    """
 
     __slots__ = ("_end", "_member", "_pending", "_until", "_view")
 
@@ -55,6 +60,7 @@ class PythonCursor:
     def _while_member(self, member: Member) -> Iterator[ConsumerRecord]:
         view = self._view
         while length_hint(self._pending):
+            # Report progress, which restarts the `max_poll_interval_ms` timer.
             member.is_busy(now := boot_time())
             deadline = min(now + _REPORT_SECONDS, self._until)
             if boot_time() >= self._until or member.view is not view:

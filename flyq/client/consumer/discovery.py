@@ -31,6 +31,7 @@ class TopicDiscovery:
             raise UsageError(f"pattern {pattern!r} is not a valid regular expression: {error}") from None
         self._matcher = None if self.pattern is None else NamePattern(self.pattern)
         self.excluded: set[str] = set()
+        """Topics that are never read, even if they match, such as the dead-letter topic."""
         self._cluster = cluster
         self._names = [check_topic_name(name) for name in names]
         self._topics: dict[str, TopicView] = {}
@@ -72,7 +73,8 @@ class TopicDiscovery:
                 on_change(self._topics)
 
     async def _refresh(self) -> None:
-        # The topic listing may come from a stale broker, so only the cache, which rejects older data, removes topics.
+        # The topic listing may come from a stale broker, so a topic that is missing from it is not dropped. A topic is
+        # dropped only when it leaves the metadata cache, which rejects older data.
         names = {*self._names, *self._topics, *await self._matches()} - self.excluded
         await self._cluster.refresh(names)
         cached = self._cluster.cache.topics
@@ -96,12 +98,15 @@ class TopicDiscovery:
                 break
         self._interval = max(1.0, partitions / _PARTITIONS_PER_SECOND)
         names = [name for name in names if not is_internal(name)]
-        if self._matcher.is_isolated:
+        if self._matcher.is_isolated:  # the pattern is matched in a helper process, so `select` blocks
             return await asyncio.to_thread(self._matcher.select, names)
         return self._matcher.select(names)
 
     async def _is_readable(self, topic: TopicView) -> bool:
-        """Test the read permission with a fetch, since listings include write-only topics. Any broker checks ACLs."""
+        """Test the read permission with a fetch, because metadata also lists topics that the client may only write.
+
+        The fetch can go to any broker, because a broker checks ACLs even if it is not the leader.
+        """
         now = asyncio.get_running_loop().time()
         if now < self._denied_until.get(topic.name, now):
             return False

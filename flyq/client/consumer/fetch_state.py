@@ -34,9 +34,9 @@ _NEVER = float("inf")
 _RUN_BYTES = MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
 _MAX_UNTRIMMED_PARTITIONS = 32
-"""Requests for up to this many partitions are never trimmed (see `FetchState._trim`)."""
+"""A request for more partitions than this is *trimmed*: it leaves out partitions that would get no data."""
 _CAUGHT_UP_INTERVAL = 0.1
-"""Seconds between fetches of caught-up partitions while the backlog of others fills every response."""
+"""Seconds between fetches of caught-up partitions, while other partitions have enough data to fill every response."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -55,7 +55,8 @@ class PartitionState:
 
     Attributes:
         error: Raised when the application reaches it, and again until the application seeks or skips.
-        trouble: The latest retriable error, until a fetch succeeds.
+        last_retriable_error: The latest retriable error, until a fetch succeeds.
+        skip_to: The offset at which `skip_corrupt` resumes, or -1 if there is nothing to skip.
         reset: The pending offset lookup, if any.
         moves: The number of seeks and resets. `moved_to` is the target of the latest.
         generation: Incremented by each seek or reset, and whenever the prefetched data is discarded.
@@ -97,7 +98,7 @@ class PartitionState:
         self.topic_id = topic_id
         self._position = -1
         self.on_settle: Callable[[], None] | None = None
-        """Set while a cursor is open on this partition."""
+        """Stops the open cursor and applies its progress. None if no cursor is open on this partition."""
         self.moved_to = -1
         self.was_reset = False
         self.empty = range(0)
@@ -127,7 +128,7 @@ class PartitionState:
         self.last_retriable_error: FlyqError | None = None
 
     def settle(self) -> None:
-        """Stop the open cursor, if any, and account for the records that it has returned."""
+        """Stop the open cursor, if any, and move the position past the records that it has returned."""
         if (apply := self.on_settle) is not None:
             self.on_settle = None
             apply()
@@ -326,8 +327,9 @@ class FetchState:
 
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
         settings = self._settings
+        # An additional request to a broker gets a quarter of the limit, to bound the memory of responses in flight.
         room = settings.fetch_max_bytes // (4 if self._fetches.get(broker) else 1)
-        # A response is in memory twice while it is split by partition.
+        # Request only half of the free buffer space, because a response is copied when it is split by partition.
         room = min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
         states = (
             candidates if len(candidates) <= _MAX_UNTRIMMED_PARTITIONS else self._trim(broker, candidates, room, now)
@@ -421,7 +423,7 @@ class FetchState:
             more, next_offset = scan_run(rest, next_offset, MAX_OFFSET, header.leader_epoch, False)
             size += more
         run = data[start : start + size]
-        # Copy a small piece, because a slice would keep the whole response in memory.
+        # Copy the batches unless they are most of the response: a slice would keep the whole response in memory.
         state.ready.append(run if size * 8 >= frame_size * 7 else memoryview(bytes(run)))
         state.buffered += size
         self.buffered += size
@@ -500,6 +502,6 @@ class FetchState:
         self.buffered -= state.buffered
 
     def _move_to_end(self, state: PartitionState) -> None:
-        """Move a partition that got data to the end of the request order, so that full responses starve no others."""
+        """Move a partition that got data to the end of the request order, so that it cannot starve the others."""
         if self.partitions.get(state.tp) is state:
             self.partitions[state.tp] = self.partitions.pop(state.tp)

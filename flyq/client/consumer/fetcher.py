@@ -37,7 +37,8 @@ _NEVER = float("inf")
 _NO_DATA = memoryview(b"")
 _FAILURE_LOG_INTERVAL = 1.0
 _SMALL_RESPONSE = 16 * 1024
-"""After a response of up to this many bytes, a waiting application runs before the next fetch, for lower latency."""
+"""After a response of up to this many bytes, the next fetch is sent only once a waiting application has received the
+records, which lowers latency."""
 
 
 @dataclass(slots=True, eq=False)
@@ -51,7 +52,7 @@ class _Fetch:
     abandoned: bool = False
 
     def epochs(self) -> Iterator[tuple[PartitionState, int]]:
-        """Yield each partition whose generation is unchanged, with the leader epoch in the request."""
+        """Yield each partition for which the response is still wanted, with the leader epoch in the request."""
         for entry, requested in zip(self.plan.entries, self.plan.request.partitions, strict=True):
             if entry.generation == entry.state.generation:
                 yield entry.state, requested.leader_epoch
@@ -96,7 +97,10 @@ class Fetcher:
         self._wake()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
-        """Report once that the cluster was replaced; the earlier `fetch_failed` event named only a lost connection."""
+        """Report, once, that the brokers now belong to a different cluster.
+
+        The earlier `fetch_failed` event reported only a lost connection, not this cause.
+        """
         state = next(iter(self.state.partitions.values()), None)
         if state is not None and not self._replacement_reported:
             self._replacement_reported = True
@@ -157,7 +161,7 @@ class Fetcher:
         now = self._loop.time()
         for fetch in [f for f in self._fetches if f.deadline <= now]:
             del self._fetches[fetch]
-            fetch.connection.abort()  # its calls end with ConnectionLost
+            fetch.connection.abort()  # its pending requests fail with ConnectionLost
         self._check_overdue(now)
         leaderless: list[PartitionState] = []
         for broker, plan in self.state.plan_fetches(now, self._leader, leaderless).items():
@@ -230,7 +234,8 @@ class Fetcher:
     def _set_timer(self, now: float) -> None:
         """Set the timer for the next retry or deadline.
 
-        An earlier timer is kept: it costs one extra `send_fetches`, whereas cancelled timers pile up in the event loop.
+        A timer that is due earlier is not cancelled. It only causes one extra `send_fetches`, whereas cancelled timers
+        would pile up in the event loop.
         """
         deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
         when = min(self.state.next_retry(now), deadline)
@@ -256,7 +261,7 @@ class Fetcher:
         future.add_done_callback(functools.partial(self._on_response, fetch))
 
     def _connect(self, broker: int, entries: list[FetchEntry]) -> None:
-        """Connect to the broker, and hold back these partitions until the attempt ends."""
+        """Connect to the broker, and do not fetch these partitions until the attempt ends."""
         for entry in entries:
             state = entry.state
             state.retry_at = _NEVER
@@ -287,12 +292,12 @@ class Fetcher:
 
     def _on_response(self, fetch: _Fetch, future: asyncio.Future[tuple[Message, memoryview]]) -> None:
         if fetch.abandoned:
-            future.cancelled() or future.exception()
+            future.cancelled() or future.exception()  # retrieve any exception, so that asyncio does not log it
             return
         self._fetches.pop(fetch, None)
         self.state.finished(fetch.broker, fetch.plan)
         if self._closed:
-            future.cancelled() or future.exception()
+            future.cancelled() or future.exception()  # retrieve any exception, so that asyncio does not log it
             return
         error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
         if error is None:

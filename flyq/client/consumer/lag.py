@@ -1,6 +1,6 @@
 """Consumer lag in records and seconds.
 
-An unavailable partition gets an error and delays the others by one request at most.
+An unavailable partition has an error as its result. It delays the other partitions by at most one request.
 """
 
 from __future__ import annotations

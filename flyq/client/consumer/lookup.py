@@ -32,7 +32,7 @@ from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
 _MAX_CONCURRENT_PARTITIONS = 8
-"""The number of partitions queried concurrently. Each may hold a page in memory."""
+"""The number of partitions queried concurrently. The limit bounds the memory used by responses in flight."""
 _BATCH_BYTES = 1 << 20
 
 

@@ -10,7 +10,7 @@ from flyq.model.ids import TopicPartition
 
 
 class Chunk:
-    """The records of consecutive batches of one partition. Those before `at` have been returned."""
+    """The records of consecutive batches of one partition. Those before the index `at` have been returned."""
 
     __slots__ = ("at", "generation", "next_offset", "records", "state")
 
@@ -23,7 +23,10 @@ class Chunk:
 
     @property
     def is_valid(self) -> bool:
-        """Whether the partition's generation is unchanged. Also stops any open cursor, which updates `at`."""
+        """Whether the records may still be returned: no seek, reset or refetch has happened since they were decoded.
+
+        This also stops any open cursor, which brings `at` up to date.
+        """
         self.state.settle()
         return self.generation == self.state.generation
 
@@ -84,7 +87,7 @@ class PollBuffer:
                 self.drop(tp)
 
     def starts(self) -> Iterator[tuple[PartitionState, int]]:
-        """Yield each partition with the position to restore. Skip those with a later seek or reset, which must stay."""
+        """Yield each partition with the position to restore. Skip those that had a seek or reset since."""
         for start in self._starts.values():
             if start.state.moves == start.moves:
                 yield start.state, start.position

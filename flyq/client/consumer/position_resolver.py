@@ -25,7 +25,9 @@ _LOOKUP_SECONDS = 5.0  # timeout of one round of offset lookups; partitions with
 class PositionResolver:
     """Resolves pending positions and applies metadata changes to the assignment.
 
-    `policy` is the `auto_offset_reset` target, or None to raise errors instead. `on_change` is called after each round.
+    `policy` is the `auto_offset_reset` target, or None to raise errors instead. `on_change` is called after each
+    iteration of the background task.
+
     """
 
     def __init__(
@@ -87,6 +89,7 @@ class PositionResolver:
 
     def recover(self, state: PartitionState) -> bool:
         """Apply `auto_offset_reset` once the application reaches the partition's error. Return whether it applied."""
+        # After a truncation, `divergence` is the offset from which the leader's log differs from the records read.
         if self._policy is not None and state.error is not None and "divergence" in state.error.details:
             offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]
             self._cluster.events.emit(
@@ -127,7 +130,7 @@ class PositionResolver:
                 async with asyncio.timeout(period):
                     await self._wakeup.wait()
             except TimeoutError:
-                pass  # the cluster refreshes its own cache; check it for new partitions
+                pass  # `Cluster` refreshes the metadata periodically; check it for new partitions below
             self._wakeup.clear()
             try:
                 stale, self._stale = self._stale, set()
@@ -143,7 +146,7 @@ class PositionResolver:
                     self._stale |= missing_topics
                     needs_retry = True
             except FlyqError:
-                needs_retry = True  # the cluster has already emitted an event
+                needs_retry = True  # `Cluster` has already reported the error as an event
                 self._stale |= stale
             attempt = attempt + 1 if needs_retry else 0
             self._on_change()
@@ -158,7 +161,7 @@ class PositionResolver:
             kept = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
             if len(kept) < len(self.state.partitions):
                 self.state.assign(kept, None)
-                self._wakeup.set()  # `_assign_new_partitions` adds a recreated topic
+                self._wakeup.set()  # if the topic was recreated, `_assign_new_partitions` assigns it again
         for state in self.state.partitions.values():
             view = cache.topics.get(state.tp.topic)
             if view is None:

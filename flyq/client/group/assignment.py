@@ -63,14 +63,14 @@ class AssignedPartition:
     """One assignment of a partition, until it is released or lost.
 
     Attributes:
-        index: The Raft index of the stored offset. A non-member's commit passes it for a compare-and-set (O1).
+        index: The Raft index of the stored offset. With manual assignment, a commit is a compare-and-set on it (O1).
         serial: The number that distinguishes this assignment from earlier ones of the same partition.
         state: The fetch state, or None until the committed offset has been fetched.
         running_count: The number of records that the handlers of `run` are processing.
-        top: The highest offset for which a handler has started.
+        highest_started: The highest offset for which a handler has started.
         ready: Whether records may be delivered.
-        resume: The target of an offset reset. It becomes `done` once the records read before it are processed.
-        gone: Whether the partition has been released or lost.
+        reset_offset: The target of an offset reset. It becomes `done` once the earlier records are processed.
+        is_removed: Whether the partition has been released or lost.
     """
 
     __slots__ = (
@@ -109,7 +109,7 @@ class AssignedPartition:
         self.is_removed = False
 
     def settle(self) -> None:
-        """See `PartitionState.settle`."""
+        """Stop the partition's open cursor, if any, so that `delivered` and `done` include the records it returned."""
         if self.state is not None:
             self.state.settle()
 
@@ -154,7 +154,8 @@ class AssignedPartition:
         """Set `done` from the starting position or an offset reset, and advance it past compacted offsets.
 
         Without this update, the next owner would resolve the start or the reset again, possibly to a different offset.
-        It uses `moved_to`, since `position` also counts records that a poll has collected but not returned.
+        It uses `moved_to`, the last seek target, since `position` also counts records that a poll has collected but
+        not returned.
         """
         if self.state is not None:
             self._record_reset(self.state)
@@ -215,7 +216,7 @@ class AssignedPartition:
 
 
 class AssignmentState:
-    """A consumer's partitions, by key and by name. Revoked partitions stay until they are released."""
+    """A consumer's partitions, by (topic ID, number) and by name. Revoked partitions stay until they are released."""
 
     def __init__(self) -> None:
         self.by_key: dict[PartitionKey, AssignedPartition] = {}

@@ -35,8 +35,8 @@ Results = dict[PartitionKey, OffsetCommitResult | FlyqError]
 class Committer:
     """Commits the offsets of one consumer.
 
-    `stamp` returns the commit's identity and the partitions that are still owned. If `is_member` is false, each commit
-    is a compare-and-set on the Raft index of the stored offset (O1).
+    `get_identity` returns the commit's member ID, epoch and sequence number, and the partitions that are still owned.
+    If `is_member` is false, each commit is a compare-and-set on the Raft index of the stored offset (O1).
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Committer:
         at most `request_timeout_ms` once it is sent. Cancelling the call is safe.
         """
         for owned, offset in offsets.items():
-            as_partition(owned.key, offset, None)  # raises here rather than in the background task
+            as_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
         self._next_offsets.update(offsets)
         if self._next_outcome is None:
             self._next_outcome = self._loop.create_future()

@@ -142,7 +142,9 @@ class GroupConsumer(Consumer[K, V]):
         self._closed = True
         self._stop_discovery()
         if session is not None:
-            session.assignments.due()  # captures the starting positions before the fetch state is cleared
+            # Called for its side effect: it saves the starting positions for the final commit, before the fetch state
+            # is cleared.
+            session.assignments.due()
         if fetcher is not None:
             fetcher.stop()
             fetcher.state.assign((), None)
@@ -207,7 +209,10 @@ class GroupConsumer(Consumer[K, V]):
         self._record_seek(partition)
 
     async def _seek_by_lookup(self, reset: Reset, partitions: Sequence[TopicPartition]) -> None:
-        """Look up offsets and seek. The default includes the first assignment's partitions that have not arrived."""
+        """Look up offsets and seek.
+
+        Without `partitions`, this also applies to partitions that the first rebalance has yet to assign.
+        """
         self._require_fetcher()
         rebalance = self._session.rebalance
         if not partitions and rebalance is not None and (expected := rebalance.expected()):
@@ -279,7 +284,7 @@ class GroupConsumer(Consumer[K, V]):
         for tp, key in keys.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is not None and key == owned.key and key in found:
-                owned.index = found[key].index  # lets a non-member's next commit replace this entry
+                owned.index = found[key].index  # with manual assignment, the next commit may now overwrite this offset
         return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
 
     # -- records ------------------------------------------------------------------------------------------
@@ -354,7 +359,8 @@ class GroupConsumer(Consumer[K, V]):
                     collected.drop(state.tp)
         polled = self._still_assigned(collected.records)
         for owned, records in list(polled.items()):
-            # After a truncation (C3), these records replace queued ones. Earlier unfinished records must be read again.
+            # After a log truncation (C3), the offsets go back and all queued records are discarded. Seek to the oldest
+            # unfinished record if it precedes the new ones, so that it is not skipped.
             tracker = owned.tracker
             oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
             if oldest is not None and oldest < records[0].offset and owned.state is not None:
@@ -371,7 +377,8 @@ class GroupConsumer(Consumer[K, V]):
     def _open_cursor(self, chunk: Chunk) -> Cursor | None:
         session = self._session
         membership, owned = session.membership, session.assignments.of(chunk.state)
-        view = None if membership is None else membership.view  # read first: any later change stops the cursor
+        # Read the assignment snapshot before the checks below, so that any later change stops the cursor.
+        view = None if membership is None else membership.view
         if owned is None or session.conflict is not None or not session.may_deliver(owned):
             return None
         session.assignments.processing[owned] = None
@@ -379,6 +386,7 @@ class GroupConsumer(Consumer[K, V]):
 
     def _mark_returned(self, chunk: Chunk, end: int, last: ConsumerRecord) -> None:
         owned = self._session.assignments.by_tp[chunk.state.tp]
+        # All but the last record count as processed, because the application has requested the next one.
         if end - chunk.at > 1:
             previous = chunk.records[end - 2]
             owned.mark_delivered(previous.offset, previous.offset + 1, previous.leader_epoch)
@@ -417,7 +425,7 @@ class GroupConsumer(Consumer[K, V]):
         session = self._session
         owned = session.assignments.by_tp.get(tp)
         if owned is not None and owned.revoked and session.rebalance is not None:
-            owned.delivered = None  # the release waits for these records, and must not commit them
+            owned.delivered = None  # the revocation must neither wait for these records nor commit them
             session.rebalance.notify_changed()
         else:
             super()._rewind_undelivered(tp, offset)
@@ -457,7 +465,8 @@ class GroupConsumer(Consumer[K, V]):
             while True:
                 try:
                     chunk = await super()._next_chunk(deadline)
-                except UndecodableRecord as error:  # held back like a record: the listener may still seek past it
+                # Raise the error only if the record may be delivered: the rebalance listener may still seek past it.
+                except UndecodableRecord as error:
                     owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
                     if owned is not None and session.may_deliver(owned):
                         raise

@@ -37,7 +37,7 @@ CLOSE_SECONDS = 2.0
 
 
 class _CountingNotifier(Notifier):
-    """Only counts events: the application's own connections already report them."""
+    """Counts events without reporting them, because the client's main connections report the same events."""
 
     def emit(self, kind: str, message: str, *, quiet: bool = False, **facts: Any) -> None:
         self.counts[kind] += 1

@@ -42,7 +42,7 @@ RETRY_SECONDS = 1.0
 BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MAX_PENDING_HEARTBEATS = 16
-"""The maximum number of pending heartbeats whose send times are kept."""
+"""The maximum number of heartbeats that await a response. A response to an older one is ignored."""
 _PENDING_HEARTBEAT_MS = 300
 """The heartbeat interval that older brokers request while an assignment is pending."""
 
@@ -55,7 +55,7 @@ class State(Enum):
     MEMBER = "member"
     LEAVING = "leaving"
     IDLE = "idle"
-    """Out of the group because `max_poll_interval_ms` was exceeded. `polled` rejoins."""
+    """Out of the group because `max_poll_interval_ms` was exceeded. The next call of `polled` rejoins."""
     LEFT = "left"
 
 
@@ -127,7 +127,7 @@ class GroupMember:
         self.owned: set[PartitionKey] = set()
         self.releasing: set[PartitionKey] = set()
         self.progress: tuple[frozenset[str], int] | None = None
-        """The subscription of the last accepted heartbeat, and the progress of its assignment."""
+        """The topics in the last accepted heartbeat, and how far the coordinator is in assigning their partitions."""
         self._new_id = new_id
         self._instance = instance
         self._assignor = assignor
@@ -276,7 +276,7 @@ class GroupMember:
         if response.error:
             self._failed(request, error_from_code(response.error, response.message, response.details), now)
             return
-        if request.epoch < 0:
+        if request.epoch < 0:  # LEAVE or LEAVE_STATIC
             self._finish_leaving()
             return
         if response.epoch < self.epoch:

@@ -66,7 +66,7 @@ class Left(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """The coordinator's `progress` in assigning the partitions of these topics."""
+    """How far the coordinator is in assigning these topics: `ASSIGNING`, `AWAITING_RELEASE` or `ASSIGNED`."""
 
     topics: frozenset[str]
     progress: int
@@ -132,7 +132,7 @@ class Membership:
         return self._serials.get(key) == serial and self._clock() < self.view.until
 
     def is_busy(self, since: float | None = None) -> None:
-        """Count `max_poll_interval_ms` from `since` (by default now), when the application began processing."""
+        """Report that the application began processing at `since` (default: now). Restarts `max_poll_interval_ms`."""
         self._busy_since = self._clock() if since is None else since
         if self.view.state is State.IDLE:
             self.wake_driver()

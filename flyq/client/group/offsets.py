@@ -185,7 +185,8 @@ async def store_log_ends(
     that is assigned the partition tries again. For each partition whose end is unknown, the result has a `Reset` to the
     current time, which serves as a fallback start.
     """
-    timeout = cluster.settings.request_timeout_ms / 4000  # a quarter for each of the three requests, and one to join
+    # Each of the three requests gets a quarter of the request timeout, which leaves a quarter for joining the group.
+    timeout = cluster.settings.request_timeout_ms / 4000
     keys = {tp: (topic_id, tp.partition) for tp, topic_id in topic_ids.items()}
     unknown = set(keys.values())
     with suppress(FlyqError):
@@ -218,6 +219,7 @@ def set_position(
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = owned.state
     assert state is not None
+    # `entry.initial` means that the entry is a start offset, not a commit.
     owned.start_from_committed(None if entry.initial else as_offset(entry), entry.index)
     if entry.initial and (entry.offset == 0 or state.reset == RESET_POLICIES["earliest"]):
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0

@@ -43,7 +43,7 @@ _FETCH_SECONDS = 10.0
 
 
 class Rebalance:
-    """Handles membership events. Other tasks wait in `changed` until a step calls `notify_changed`."""
+    """Handles membership events. Other tasks can await `changed` to learn of any change in the assignment."""
 
     def __init__(
         self,
@@ -62,7 +62,7 @@ class Rebalance:
         self.start_times: Mapping[PartitionKey, Reset] = {}
         """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
         self.listener_enabled = asyncio.Event()
-        """Set once the listener may be called."""
+        """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit
         self.fatal_error: FlyqError | None = None
         self.joined = False
@@ -92,7 +92,10 @@ class Rebalance:
 
     @property
     def is_started(self) -> bool:
-        """Whether `start` can return: the partitions that no other member holds are set up, or a heartbeat failed."""
+        """Whether `start` can return: every partition that needs no release by another member is being fetched.
+
+        Also true after a failed heartbeat, since joining then continues in the background.
+        """
         return self._heartbeat_failed or (
             self._progress != ASSIGNING and not self._not_yet_fetching() and not self._awaiting_start_offset
         )
@@ -268,7 +271,8 @@ class Rebalance:
                 continue
             known = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
             if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
-                await self.commit_due(offsets)  # older brokers reject start offsets once a group has members
+                # Older brokers reject start offsets once a group has members. Store them with an ordinary commit.
+                await self.commit_due(offsets)
             waiting = [owned for owned in waiting if owned not in offsets]
             self._awaiting_start_offset -= offsets.keys()
             self.notify_changed()

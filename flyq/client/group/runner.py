@@ -1,4 +1,4 @@
-"""Implements `consumer.run`: concurrent handlers, ordered by key or partition, with gap-free commits.
+"""Implements `consumer.run`: concurrent handlers, ordered by key or partition, with commits that skip no record.
 
 One task polls while there is capacity. Polled records enter a backlog, and a *pass* calls their handlers one after the
 other in a single task. If a handler suspends or raises, the pass ends: its task continues with that record only, which
@@ -88,8 +88,9 @@ class _Pass:
     deadline: float
     finished_any: bool = False
     running: ConsumerRecord | None = None
-    """The record, from the first backlog entry, whose handler has been called."""
+    """The record whose handler is running. It belongs to the first backlog entry."""
     registered: _Item | None = None
+    """Set once `running` has been registered with the scheduler, because its handler suspended or raised."""
 
 
 class Runner:
@@ -188,7 +189,8 @@ class Runner:
         if self._recheck_timer is not None:
             self._recheck_timer.cancel()
         for task in self._tasks:
-            self._loop.call_soon(task.cancel)  # a task cancelled before its first step would skip its cleanup
+            # Defer the cancellation, because a task that is cancelled before it starts skips its `finally` blocks.
+            self._loop.call_soon(task.cancel)
 
     def _on_sigterm(self) -> Callable[[], None] | None:
         """Stop on SIGTERM, unless the application has its own handler. Return a function that undoes this, or None."""
@@ -289,7 +291,8 @@ class Runner:
         handler, session, scheduler = self._handler, self._session, self._scheduler
         others_running, task = scheduler.running_count, asyncio.current_task()
         assert task is not None
-        # Until a handler suspends, only the time and the heartbeat thread's view can change ownership (O3).
+        # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
+        # publishes a new assignment (`view`). The loop below therefore checks only those two (O3).
         membership, context = session.membership, self._context
         view = None if membership is None else membership.view
         deadline = current.deadline if view is None else min(current.deadline, view.until)
@@ -332,7 +335,8 @@ class Runner:
             current.registered = _Item(owned, tracker, current.running)
             self._scheduler.occupy(self._order_key(current.running))
             self._handler_start_times[current.registered] = current.started_at
-        # Leave the backlog to the scheduler if handlers suspend at once or set context variables: each needs a task.
+        # If the first handler suspended, or one set a context variable, later records probably need a task each too.
+        # Move them to the scheduler instead of starting another pass.
         if not current.finished_any or not _is_current(self._context):
             self._queue_backlog()
 
@@ -370,7 +374,8 @@ class Runner:
             order_key, item = found
             owned = item.owned
             draining = self._stopping.is_set() or owned.revoked
-            fills_gap = draining and item.record.offset < owned.highest_started  # a later record has already started
+            # While stopping, a record still runs if a later one has started, so that the commit can cover both.
+            fills_gap = draining and item.record.offset < owned.highest_started
             if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
                 self._scheduler.done(order_key)
                 self._room.set()
@@ -385,7 +390,7 @@ class Runner:
         if held and self._recheck_timer is None:
             self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._dispatch_held)
         if held:
-            self._queue_backlog()  # other partitions must not wait for the held records
+            self._queue_backlog()  # other partitions must not wait for the deferred records
         elif self._backlog and self._scheduler.has_room and not self._pass_scheduled:
             self._pass_scheduled = True
             self._spawn(self._run_pass())
@@ -395,7 +400,7 @@ class Runner:
         self._dispatch()
 
     async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
-        """Handle a record, including retries. If a pass has made the first attempt, `replay` repeats its outcome."""
+        """Handle a record, including retries. `replay` returns or raises as a first attempt made in a pass did."""
         done = False
         try:
             await self._call_with_retries(item, replay)
@@ -494,6 +499,7 @@ class Runner:
 
 
 async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None:
+    """Stand in for a handler call that a pass has already made: raise its exception, if there was one."""
     if failures:
         raise failures.pop()  # a remaining reference would form a cycle with the traceback
 

@@ -32,7 +32,7 @@ _LISTENER_DELAY = 0.3
 """Seconds from the end of `start` to the first listener call, unless records are requested earlier. The delay lets
 `with ... as consumer` bind its variable before a listener, possibly in another thread, uses it."""
 _COMMIT_SHARE = 0.7
-"""The share of the close timeout for the listener and the final commit. The rest is for leaving the group."""
+"""The fraction of the close timeout for the listener and the final commit. The rest is for leaving the group."""
 
 
 class GroupSession:
@@ -55,7 +55,8 @@ class GroupSession:
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.auto_commits = group.enable_auto_commit
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
-        # An explicit "latest" without automatic commits means the end of the log on every start.
+        # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
+        # None are stored if the application chose "latest" and disabled auto-commit: it wants the end on every start.
         self.stores_start = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.explicit_reset
         )
@@ -296,7 +297,7 @@ class GroupSession:
     async def close(self, deadline: float) -> None:
         """Auto-commit, release the partitions and leave the group, timing out at `deadline` (event loop time).
 
-        A static member leaves temporarily, so that it gets the same partitions when it returns.
+        A static member's partitions stay reserved, so that it gets them back when it restarts.
         """
         if self._closing:
             return

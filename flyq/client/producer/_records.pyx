@@ -91,7 +91,7 @@ cdef inline Py_ssize_t length(item) noexcept:
 
 
 cdef inline int64_t natural(number) except? -2:
-    """The value of an int that fits; negative for anything else."""
+    """The value of an int that fits into 64 bits, or -1 for anything else."""
     cdef int overflow
     return PyLong_AsLongLongAndOverflow(number, &overflow) if type(number) is int else -1
 
@@ -243,7 +243,7 @@ cdef inline uint32_t crc32c(key) noexcept:
 
 @cython.final
 cdef class Slot:
-    """An attribute in `__slots__`. A record needs about twenty accesses, which are too slow by name."""
+    """An attribute in `__slots__`. Each record needs about twenty accesses, so `getattr` would be too slow."""
 
     cdef object owner
     cdef str name
@@ -349,8 +349,9 @@ cdef Py_ssize_t add_to_batch(
 cdef class Appender:
     """`Accumulator.append` for the open `topics`. `open_batch(queue)` starts a batch.
 
-    `send` accepts records only during the wall-clock millisecond `now_ms`, so the owner's checks run at least once
-    per millisecond. Setting it to None makes them run for the next record.
+    `send` accepts records only during the wall-clock millisecond `now_ms`, so the producer's Python code, with its
+    extra checks, runs at least once per millisecond. Setting `now_ms` to None makes it run for the next record.
+    `machine` is the `Accumulator`.
     """
 
     cdef public object now_ms
@@ -453,6 +454,7 @@ cdef class Handoff:
     cdef object inbox, entries, push, popleft
     cdef Appender appender
     cdef Slot put_bytes, taken_bytes, awake, closed
+    # The slots of the synchronous `Delivery`: `owner` is `_inbox`, and `tell` is its list of completion callbacks.
     cdef Slot owner, size, topic, value, key, headers, partition, timestamp, inner, error, event, tell, urgent
 
     def __cinit__(self, inbox, type delivery not None, Appender appender not None):
@@ -476,7 +478,7 @@ cdef class Handoff:
             return None
         cdef int64_t size = record.size + EMPTY_SIZE
         made = ALLOCATE(self.owner.owner)
-        PyObject_GC_UnTrack(<void*>made)  # a completed delivery is in no reference cycle
+        PyObject_GC_UnTrack(<void*>made)  # safe, because a completed delivery is in no reference cycle
         self.owner.set(made, self.inbox)
         self.size.set(made, size)
         self.topic.set(made, topic)

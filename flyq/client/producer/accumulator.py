@@ -47,9 +47,9 @@ PER_RECORD = RECORD_OVERHEAD + 8
 
 _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
-"""A header counts at least 11 bytes, so a batch of this size is within the limits on headers and records."""
+"""Each record header adds at least 11 bytes to `size`, so such a batch cannot have too many headers or records."""
 _PER_BATCH_ERRORS = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
-"""Errors for which one bad batch fails all of its partition's batches in a request. These are then retried singly."""
+"""Errors for which one bad batch fails all of its partition's batches in a request. Each is then retried alone."""
 _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 """Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
@@ -57,8 +57,8 @@ _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 class Accumulator:
     """Buffers records in batches and tracks each batch until it completes.
 
-    `wake_at` is when the owner (the `Sender`) must next call `ready` and `expire`. The accumulator only moves it
-    earlier; the owner resets it to `next_wakeup()` after each pass.
+    `wake_at` is when the `Sender` must next call `ready` and `expire`. The accumulator only moves it
+    earlier; the `Sender` resets it to `next_wakeup()` after sending.
     """
 
     __slots__ = (
@@ -96,7 +96,7 @@ class Accumulator:
         self.compress_later: Callable[[Batch], None] | None = None  # queues a full batch for compression
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
-        self.recreated: dict[TopicQueues, None] = {}  # topics that wait for `reroute`
+        self.recreated: dict[TopicQueues, None] = {}  # recreated topics whose records `reroute` must move
 
     # -- appending ----------------------------------------------------------------------------------------
 
@@ -167,10 +167,11 @@ class Accumulator:
         return batch
 
     def append_value(self, topic: TopicQueues, value: bytes | None, timestamp: int) -> Batch | None:
-        """Fast path of `append` for a bare value that fits the sticky partition's open batch.
+        """Fast path of `append` for a record without key or headers that fits the sticky partition's open batch.
 
         Returns None, with nothing changed, if the fast path does not apply.
         """
+        # `topic.run` is the queue of the current sticky partition.
         queue = topic.run
         if queue is None or type(value) is not bytes or (batch := queue.open) is None or batch.headers:
             return None
@@ -196,7 +197,7 @@ class Accumulator:
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
-        if not queue.in_flight:  # otherwise the response to the request in flight wakes the owner
+        if not queue.in_flight:  # otherwise the response to the request in flight wakes the `Sender`
             wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
             if wake_at < self.wake_at:
                 self.wake_at = wake_at
@@ -249,7 +250,7 @@ class Accumulator:
     # -- sending ------------------------------------------------------------------------------------------
 
     def observe_load(self, now: float) -> bool:
-        """Update adaptive batching. Returns whether the producer is busy; if so, the owner must call again soon."""
+        """Update adaptive batching. Returns whether the producer is busy; if so, call this again soon."""
         records, self.appended = self.appended, 0
         if self.adaptive is None:
             return False
@@ -258,7 +259,7 @@ class Accumulator:
         return self.adaptive.busy
 
     def expedite(self, batch: Batch, now: float) -> None:
-        """End the adaptive wait of a batch, because a caller is waiting for its result."""
+        """End a batch's adaptive linger time, because a caller is waiting for its result."""
         if self.adaptive is not None and batch.ready_at > now:
             batch.ready_at = self.wake_at = now
 
@@ -364,7 +365,8 @@ class Accumulator:
         batches = [batch for batch in queue.in_flight if not batch.done]
         dropped = [batch for batch in queue.in_flight if batch.done]  # expired while in flight
         for batch in dropped:
-            batch.unknown -= not unknown  # `expire` counted this attempt as unknown; undo that if the outcome is known
+            # `expire` added this attempt to the count of unknown outcomes. Undo that if the outcome is now known.
+            batch.unknown -= not unknown
         queue.in_flight = []
         failed: list[Batch] = []
         sequence_error = None
@@ -382,7 +384,7 @@ class Accumulator:
                 batch.send_alone = True
             queue.batches.extendleft(reversed(batches))
         elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
-            dropped += batches  # its sequence numbers are reused
+            dropped += batches  # the smaller batches reuse its sequence numbers
             queue.batches.extendleft(reversed(self._rebatch(batches[0], limit)))
         else:
             queue.attempts = 0
@@ -400,7 +402,10 @@ class Accumulator:
         return parts
 
     def reroute(self) -> list[Batch]:
-        """Move buffered records to recreated topics that have no request in flight. Returns the batches that failed."""
+        """Move the records of each recreated topic from its old queues to its new ones, once no request is in flight.
+
+        Returns the batches that failed.
+        """
         failed: list[tuple[Batch, FlyqError]] = []
         for topic in list(self.recreated):
             if not any(queue.in_flight for queue in topic.retired):

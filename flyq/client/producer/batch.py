@@ -35,7 +35,7 @@ class Batch:
     `identity` (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
 
     Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
-    run-length encoded; `timestamp` is that of the last run.
+    run-length encoded; a *run* is a series of records with the same timestamp, and `timestamp` is that of the last run.
 
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the start and stop
     indexes, alternating, of the records whose partition the caller chose. If the batch was replaced by others, `moved`
@@ -298,7 +298,8 @@ class Delivery(msgspec.Struct, gc=False):
 
     def _invoke_callback(self, callback: Callable[[Delivery], None]) -> None:
         if not self._batch.done:
-            self.add_done_callback(callback)  # the record moved from a placeholder to its real batch
+            # The record was waiting for topic metadata and has only now moved to a real batch. Wait for that batch.
+            self.add_done_callback(callback)
             return
         try:
             callback(self)

@@ -82,7 +82,7 @@ def group_by_partition(
         return {partition: None}
     keys = columns.keys
     if keys is None:
-        if topic.partitioner.keyless_run(count):
+        if topic.partitioner.keyless_run(count):  # the partitioner is sticky
             return None
         chosen: Sequence[int] = [topic.partitioner.for_keyless(count) for _ in columns.values]
     elif None in keys:
@@ -161,6 +161,7 @@ def extend_sticky(
     partitioner = topic.partitioner
     while cursor.index < cursor.count:
         queue = topic.queues[partitioner.for_keyless(topic.count)]
+        # Switch partitions if the open batch is full, or if the partition has no open batch and none in flight.
         if not queue.in_flight if queue.open is None else queue.open.size + cursor.next_size() > topic.batch_limit:
             queue = topic.next_sticky_queue()
         spans.append(_fill(accumulator, queue, cursor, timestamp, now))
@@ -190,7 +191,7 @@ def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor
 def bulk_room(columns: Columns, topic: TopicQueues) -> int:
     """Return an upper bound of the buffer space that these records need.
 
-    It allows a batch header for each partition they may go to and for each batch they may fill. Any two consecutive
+    It includes a batch header for each partition they may go to and for each batch they may fill. Any two consecutive
     batches together hold more than `batch_limit`, which bounds the number of full batches.
     """
     full = 2 * columns.size // max(topic.batch_limit - EMPTY_SIZE, 1)

@@ -14,12 +14,12 @@ from flyq.records.builder import has_large_values, record_size, timestamp_deltas
 from flyq.records.header import HEADER_SIZE
 from flyq.records.message import Headers, HeadersLike
 
-NULL = b"\xf6"
+NULL = b"\xf6"  # CBOR null
 _ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
 class _HeaderNameCache(dict[str, tuple[bytes, int]]):
-    """Caches, by header name, the encoded array head and name, and their contribution to `record_size`."""
+    """Caches, by name, the CBOR encoding of a header up to its value, and the bytes it adds to `record_size`."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
         size = 11 + len(name.encode())
@@ -33,7 +33,7 @@ _HEADER_NAMES = _HeaderNameCache()
 
 
 def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
-    """Return a record's entry in the headers column and its share of `record_size`. Raises `InvalidRecord`."""
+    """Return a record's entry in the headers column and the bytes it adds to `record_size`. Raises `InvalidRecord`."""
     size = 5
     try:
         count = len(headers)

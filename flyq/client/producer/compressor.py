@@ -77,7 +77,7 @@ class Compressor:
             self._finish(large)
             return
         try:
-            # Not the default executor: its threads may all be waiting for this producer.
+            # Do not use the loop's default executor: its threads may all be waiting for this producer.
             threading.Thread(target=self._compress_in_thread, args=(large,), name="flyq-compress", daemon=True).start()
         except RuntimeError:  # the interpreter is shutting down, or the thread limit is reached
             self._compress_in_thread(large)

@@ -94,8 +94,10 @@ class Failover:
     def on_in_flight_limit(self, queues: Sequence[PartitionQueue], broker: int) -> None:
         """Note that queues are held back by the broker's in-flight limit.
 
-        If the broker is already suspected, look for new leaders for these queues too, unless they are sent soon.
+        If the broker is already suspected of having failed, look for new leaders for these queues too, unless they
+        are sent soon.
         """
+        # `check_overdue` sets `suspect_at` to `_NEVER` once a request is overdue.
         if any(request.broker == broker and request.suspect_at == _NEVER for request in self.requests):
             for queue in queues:
                 epoch = queue.topic.view.partitions[queue.partition].leader_epoch
@@ -123,7 +125,7 @@ class Failover:
             self._watch.found(queue.tp, self._leader_found)
 
     def on_connecting(self, queues: Sequence[PartitionQueue], broker: int) -> None:
-        """Note that queues wait for a connection. The broker is suspected if connecting takes too long."""
+        """Note that queues wait for a connection. If connecting takes too long, look for new leaders."""
         for queue in queues:
             epoch = queue.topic.view.partitions[queue.partition].leader_epoch
             self._awaiting_connection[queue] = (broker, epoch)

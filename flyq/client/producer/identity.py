@@ -17,7 +17,10 @@ _clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """Drop the reusable producer IDs in a forked child. If both processes used one, batches would look duplicated."""
+    """Drop the reusable producer IDs in a forked child.
+
+    If parent and child used the same ID, brokers would discard new batches as duplicates.
+    """
     for cluster in _clusters_with_spares:
         cluster.spare_producer_ids.clear()
 
@@ -82,7 +85,8 @@ class IdentitySource:
         self._on_change(None)
 
     async def _request_identity(self, previous: Identity | None) -> Identity:
-        # Reuse a closed producer's ID only as the first identity: if it is fenced, other reusable IDs probably are too.
+        # Reuse a closed producer's ID only for the first request. A later request may mean that the reused ID was
+        # fenced, and then the other spare IDs probably are too.
         if self._sequencer.identity is None and self._cluster.spare_producer_ids:
             return Identity(*self._cluster.spare_producer_ids.pop())
         request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)

@@ -7,13 +7,14 @@ BURST = 16
 _MIN_SECONDS = 0.005
 _MAX_SECONDS = 0.1
 _SECONDS_PER_PARTITION = 0.0004
-"""The wait per active partition. It is several times the processing cost of a batch, to keep that overhead small."""
+"""The delay added for each partition with undelivered records. It is several times the CPU time that sending a batch
+takes, so that the per-batch overhead stays a small part of the producer's time."""
 
 
 class AdaptiveLinger:
     """Delays batches only while the producer is busy.
 
-    Batches opened during the same *round* become ready at its end, so that they share requests.
+    A *round* is one such delay. All batches opened during it become ready at its end, so that they are sent together.
     """
 
     def __init__(self, buffer_memory: int, delivery_timeout: float) -> None:

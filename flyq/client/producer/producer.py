@@ -96,7 +96,9 @@ class Producer(Generic[K, V]):
         self._yield = CooperativeYield()
         self._yield_at = 0.0
         self._appender: _records.Appender | None = None
-        self._send_appender: _records.Appender | None = None  # `send` has more conditions, so it has its own `now_ms`
+        # An `Appender` is the compiled fast path. It accepts records only during its millisecond `now_ms`. `send` has
+        # a separate one, because it must also disable the fast path while other callers wait for buffer space.
+        self._send_appender: _records.Appender | None = None
         if accelerator.ENABLED and clock is None:
             self._appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
             self._send_appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
@@ -138,6 +140,7 @@ class Producer(Generic[K, V]):
             BufferFull: The buffer has no space for the record.
             FlyqError: See `send`.
         """
+        # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self._owner.verified and not self._closing:
             self._owner.check()
         if timestamp is not None and type(timestamp) is not int:
@@ -184,7 +187,7 @@ class Producer(Generic[K, V]):
         if self._closing:
             raise ClientClosed("the producer is closed")
         queues = self._sender.topics.cached(topic)
-        if queues is not None:  # an idle producer raises the same errors as a busy one
+        if queues is not None:  # validate against cached metadata now, as for a topic that is in active use
             try:
                 self._accumulator.check(queues, message.key, message.value, message.headers)
                 if partition is not None:
@@ -309,7 +312,7 @@ class Producer(Generic[K, V]):
         """Yield once, so that a send loop does not starve the sender and other tasks."""
         yield_at, verified = self._yield_at, self._owner.verified
         await self._yield.take()
-        if self._yield_at == yield_at:  # concurrent send loops share one interval
+        if self._yield_at == yield_at:  # otherwise a concurrent `send` has already started the next interval
             self._yield_at = self._time() + _YIELD_INTERVAL
             if verified and asyncio.get_running_loop() is self._loop:
                 self._owner.verify()
@@ -454,7 +457,8 @@ class Producer(Generic[K, V]):
             except ClientClosed as error:
                 parts.append((positions, error))
                 return
-        if partition is not None and partition >= queues.count:  # recreated during the call: each record fails
+        # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
+        if partition is not None and partition >= queues.count:
             await self._add_each(queues, chunk, positions, partition, parts)
             return
         if (
@@ -463,7 +467,8 @@ class Producer(Generic[K, V]):
             and partition is None
             and type(queues.partitioner) in (StickyKeyHash, KeyHash)
         ):
-            locations = RecordLocations([], [])  # faster than splitting columns by partition
+            # For keyed records, the compiled appender is faster than splitting the columns by partition.
+            locations = RecordLocations([], [])
             self._appender.extend(queues, chunk, None, self._wall_ms(), *locations)
             appended = len(locations.batches)
             parts.append((positions[:appended], locations))
@@ -564,7 +569,8 @@ class Producer(Generic[K, V]):
             if entry in self._space_waiters:  # cancelled
                 self._space_waiters.remove(entry)
             elif not entry[1].cancelled() and entry[1].exception() is None:
-                self._accumulator.buffered -= size  # the caller uses its reserved space before any other task runs
+                # Release the reservation. The caller uses the space before any other task can run.
+                self._accumulator.buffered -= size
             self._loop.call_soon(self._grant_buffer_space)
         if self._closing:  # closed after the space was granted
             raise ClientClosed("the producer is closed")
@@ -690,7 +696,7 @@ def as_message(record: Any) -> Message:
         return Message(record)
     if isinstance(record, tuple) and len(record) in (2, 3):
         return Message(record[1], record[0], record[2] if len(record) == 3 else None)
-    if isinstance(record, InvalidRecord):  # its serializer failed
+    if isinstance(record, InvalidRecord):  # stands for a record whose serializer failed
         raise record
     raise InvalidRecord(
         "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "

@@ -46,10 +46,14 @@ class PartitionQueue:
 class TopicQueues:
     """The partition queues and the partitioner of a topic.
 
-    `run` is the sticky partition's queue, which gets keyless records while its batch is open and has room; if it is
-    None, the partitioner chooses. `users` counts the suspended calls that hold this object. `used` is set by every
-    produce request. After the topic was recreated, `retired` holds the old queues until their records are rerouted.
-    Nothing is sent meanwhile, so that newer records cannot overtake them.
+    Attributes:
+        count: The number of partitions.
+        run: The sticky partition's queue, which gets keyless records while its batch is open and has room. If None, the
+            partitioner chooses.
+        users: The number of suspended calls that are about to add records.
+        used: Whether a produce request has included the topic since the last periodic metadata refresh.
+        retired: The old queues of a recreated topic, until their records have moved to the new ones. Nothing is sent
+            meanwhile, so that newer records cannot overtake them.
     """
 
     __slots__ = (
@@ -91,7 +95,8 @@ class TopicQueues:
     def keyless_queue(self, limit: int) -> PartitionQueue:
         """Choose the queue for a keyless record. An open batch has room for it if its size is at most `limit`."""
         queue = self.queues[self.partitioner.for_keyless(self.count)]
-        if self.partitioner.keyless_run(self.count):
+        if self.partitioner.keyless_run(self.count):  # the partitioner is sticky
+            # Switch partitions if the open batch is full, or if the partition has no open batch and none in flight.
             if not queue.in_flight if queue.open is None else queue.open.size > limit:
                 queue = self.next_sticky_queue()
             self.run = queue

@@ -51,19 +51,19 @@ class InFlightRequests:
         self.waiting: list[PartitionQueue] = []
 
     def wait(self, queues: Sequence[PartitionQueue]) -> None:
-        """Hold queues while the broker is at its in-flight limit."""
+        """Pause these queues, because the broker has the maximum number of requests in flight."""
         hold(queues)
         self.waiting.extend(queues)
 
     def resume(self) -> None:
-        """Release the held queues: a request completed or a leader changed."""
+        """Resume the paused queues, because a request completed or a leader changed."""
         for queue in self.waiting:
             queue.retry_at = 0.0
         self.waiting.clear()
 
 
 def hold(queues: Sequence[PartitionQueue]) -> None:
-    """Keep queues from becoming ready until they are released."""
+    """Keep queues from becoming ready until their `retry_at` is reset."""
     for queue in queues:
         queue.retry_at = float("inf")
 
@@ -80,7 +80,8 @@ class Sender:
         self.topics = Topics(cluster, accumulator, settings.partitioner, lambda: self.schedule_send(0.0))
         self.due = _NEVER
         self.load_interval = 0.0
-        """Seconds between observations of a busy producer; 0 means every loop iteration."""
+        """Seconds between the send rate checks of adaptive batching while the producer is busy. 0 means every loop
+        iteration."""
         self._busy = False
         self._cluster = cluster
         self._accumulator = accumulator
@@ -107,7 +108,7 @@ class Sender:
     # -- scheduling ---------------------------------------------------------------------------------------
 
     def schedule_send(self, when: float) -> None:
-        """Run `_send_ready` no later than `when`. An earlier timer is kept, which only costs an extra pass."""
+        """Run `_send_ready` no later than `when`. If it is already scheduled earlier, nothing changes."""
         if when >= self.due or self._stopped:
             return
         if when <= self._loop.time():  # keep the existing timer, to avoid creating a new one after every single record
@@ -199,7 +200,10 @@ class Sender:
         self._send_ready()
 
     def _release_held_queues(self) -> None:
-        """Release queues held behind requests that may never complete, so that their leader is looked up again."""
+        """Resume the queues that wait for an in-flight slot, so that their leader is looked up again.
+
+        The requests that occupy the slots may never complete.
+        """
         for broker_requests in self._requests_by_broker.values():
             broker_requests.resume()
 
@@ -351,7 +355,7 @@ class Sender:
         future.add_done_callback(functools.partial(self._on_response, broker_requests, request))
 
     def _connect(self, broker_id: int, queues: list[PartitionQueue]) -> None:
-        """Connect to the broker, holding the queues until the attempt succeeds or fails."""
+        """Connect to the broker, pausing the queues until the attempt succeeds or fails."""
         hold(queues)
         self._failover.on_connecting(queues, broker_id)
         task = self._cluster.open_soon(broker_id)

@@ -35,7 +35,7 @@ class Sequencer:
     """Assigns sequence numbers to batches.
 
     `identity` is the newest producer ID and epoch; a partition keeps the identity it started with until it is stale.
-    While `needs_identity` is set, the owner must fetch a new identity and pass it to `set_identity`.
+    While `needs_identity` is set, the `Sender` must fetch a new identity and pass it to `set_identity`.
     While `_closed_to_new_partitions` is set, only partitions that already use the current identity may keep using it.
     """
 
@@ -57,7 +57,7 @@ class Sequencer:
     def release(self) -> Identity | None:
         """Release a closed producer's identity. Return it with the next epoch for another producer to use, or None.
 
-        The next epoch restarts every partition at sequence 0, replaces the state that brokers hold, and fences
+        The next epoch restarts every partition at sequence 0, replaces the brokers' state for this ID, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
         """
         identity, self._closed_to_new_partitions = self.identity_to_bump, True

@@ -29,7 +29,7 @@ _RECHECK_SECONDS = 2.0
 
 
 class Topics:
-    """One producer's topics. Those in `open` accept records immediately; the others must be looked up first.
+    """One producer's topics. An *open* topic accepts records immediately; any other needs a metadata lookup first.
 
     Open topics are refreshed periodically. An unused one is closed instead, so an idle producer does not poll.
     `on_recreated` is called when buffered records have to move to a recreated topic.
@@ -67,7 +67,7 @@ class Topics:
         try:
             async with asyncio.timeout(
                 timeout + _METADATA_WAIT_SECONDS
-            ):  # the error of a last attempt is more informative
+            ):  # longer than the lookup's timeout, whose error is more informative than a plain timeout
                 view = await self._cluster.topic(name, timeout=timeout)
         except TimeoutError:
             raise DeliveryTimeout(

@@ -19,7 +19,7 @@ from flyq.records.message import Message, copy_headers
 
 
 class _Records:
-    """Consecutive records of one topic. Their deliveries refer to the placeholder until they are routed."""
+    """Consecutive records of one topic. Their deliveries refer to a placeholder batch until the metadata arrives."""
 
     __slots__ = ("placeholder", "records", "size")
 
@@ -73,8 +73,8 @@ class Unrouted:
             message = Message(message.value, message.key, copy_headers(message.headers), message.timestamp)
         queues = self._sender.topics.cached(topic)
         if queues is not None and len(last.records) >= queues.count:
-            # Earlier records have reserved a batch header for every partition. Reserve only a share of a header for
-            # this one, since further batches are at least half full on average.
+            # `size` includes a whole batch header, but the earlier records have already reserved one per partition.
+            # Further batches are at least half full on average, so reserve only a proportional fraction of a header.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition))
@@ -101,7 +101,7 @@ class Unrouted:
 
     def _entries(self, topic: str) -> list[_Entry]:
         if topic not in self._pending:
-            self._sender.topics.close(topic)  # later records must not overtake
+            self._sender.topics.close(topic)  # later records must wait here too, to stay in order
             self._pending[topic] = []
             self._tasks[topic] = self._cluster.spawn(self._route(topic), f"flyq-route-{topic}")
         return self._pending[topic]
@@ -113,7 +113,8 @@ class Unrouted:
             self._finish(topic, error)
             return
         queues.users += 1
-        # Waiting tasks resume in the next loop iteration. To keep call order, records are released in that one too.
+        # A task that awaits the lookup resumes in the next loop iteration. Defer the buffered records to that iteration
+        # too, so that all records are appended in call order.
         while not all(isinstance(entry, _Records) for entry in self._pending[topic]):
             entries, self._pending[topic] = self._pending[topic], []
             for entry in entries:
@@ -149,7 +150,8 @@ class Unrouted:
     def _append(self, entry: _Records, queues: TopicQueues) -> None:
         now = self._loop.time()
         failed: list[Batch] = []
-        # Accepted records must not fail with `BufferFull`, even if new metadata needs more batch headers.
+        # These records were already accepted, so they must not fail with `BufferFull` if they need more batch headers
+        # than were reserved. Lower the buffer's byte count temporarily, so that all of them fit.
         credit = self._accumulator.buffered + EMPTY_SIZE * len(entry.records)
         self._accumulator.buffered -= credit
         for delivery, message, partition in entry.records:
