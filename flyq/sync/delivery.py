@@ -298,7 +298,7 @@ class Inbox:
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
         # The compiled fast path for adding and transferring records, if the accelerator is enabled.
         self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
-        producer._sender.load_interval = _LOAD_INTERVAL
+        producer._sender.load_check_interval = _LOAD_INTERVAL
 
     @property
     def waiting_bytes(self) -> int:
@@ -308,9 +308,9 @@ class Inbox:
 
     def expedite(self, delivery: batch.Delivery) -> None:
         """Send a record without waiting for its batch to fill."""
-        machine = self._producer._accumulator
-        machine.expedite(delivery._batch, self.background.loop.time())
-        self._producer._sender.schedule_send(machine.wake_at)
+        accumulator = self._producer._accumulator
+        accumulator.expedite(delivery._batch, self.background.loop.time())
+        self._producer._sender.schedule_send(accumulator.wake_at)
 
     def has_room(self, size: int) -> bool:
         """Whether a record of this size fits now. The result is approximate while other threads are sending."""

@@ -18,7 +18,7 @@ from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, Fet
 from flyq.protocol import apis
 from flyq.records.header import BatchHeader, iter_headers
 
-_FIRST_BYTES = 64 * KIB
+_FIRST_FETCH_BYTES = 64 * KIB
 """The size of the first fetch, small because most callers want few records. Each further fetch doubles it."""
 
 
@@ -32,7 +32,7 @@ class _BackwardReader:
         self._settings = settings
         self._start = start
         self._end = end
-        self._fetch_bytes = min(_FIRST_BYTES, settings.max_partition_fetch_bytes)
+        self._fetch_bytes = min(_FIRST_FETCH_BYTES, settings.max_partition_fetch_bytes)
 
     async def fill(self) -> bool:
         """Fetch until a record is buffered. Return False at the start of the log."""

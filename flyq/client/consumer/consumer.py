@@ -95,7 +95,7 @@ class Consumer(Generic[K, V]):
             raise UsageError("pass either topics or partitions, not both")
         self._discovery = discovery
         self._deserializer = deserializer
-        self._keeps_bytes = False
+        self._skips_deserialization = False
         self._undecodable: _Undecodable | None = None
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
@@ -136,7 +136,7 @@ class Consumer(Generic[K, V]):
         try:
             if self._discovery is not None:
                 self._topics = await self._discovery.initial_topics()
-                self._fetcher.resolver.drops_deleted = True
+                self._fetcher.resolver.unassigns_deleted_topics = True
             if self._topics:
                 partitions = [
                     TopicPartition(topic, partition)
@@ -162,7 +162,7 @@ class Consumer(Generic[K, V]):
         if self._discovery is not None and self._fetcher is not None:
             self._discovery.stop()
             self._discovery = None
-            self._fetcher.resolver.drops_deleted = False
+            self._fetcher.resolver.unassigns_deleted_topics = False
 
     async def aclose(self) -> None:
         """Close the consumer immediately. Iteration ends, and other pending calls raise `ClientClosed`."""
@@ -462,7 +462,7 @@ class Consumer(Generic[K, V]):
                 record = chunk.records[chunk.at]
                 self._mark_returned(chunk, chunk.at + 1, record)
                 if chunk.at < len(chunk.records):
-                    chunk.state.on_settle = partial(self._close_cursor, chunk, cursor)
+                    chunk.state.cursor_closer = partial(self._close_cursor, chunk, cursor)
                 return record, cursor
 
     def _resize_turn(self) -> None:
@@ -531,7 +531,7 @@ class Consumer(Generic[K, V]):
             raise UsageError("max_records must be at least 1 and timeout_ms at least 0")
         self._on_poll()
         collected = PollBuffer()
-        await self._collect(collected, limit, self._loop.time() + timeout_ms / 1000, only_first=True)
+        await self._collect(collected, limit, self._loop.time() + timeout_ms / 1000, wait_for_first_only=True)
         return self._deliver(collected.records)
 
     @checked
@@ -559,9 +559,11 @@ class Consumer(Generic[K, V]):
             self._on_poll()
             collected = PollBuffer()
             try:
-                await self._collect(collected, limit, None, only_first=True)
+                await self._collect(collected, limit, None, wait_for_first_only=True)
                 if timeout_ms:
-                    await self._collect(collected, limit, self._loop.time() + timeout_ms / 1000, only_first=False)
+                    await self._collect(
+                        collected, limit, self._loop.time() + timeout_ms / 1000, wait_for_first_only=False
+                    )
             except ClientClosed:
                 return
             if records := self._deliver(collected.records):
@@ -674,11 +676,13 @@ class Consumer(Generic[K, V]):
 
     # -- collecting and decoding records ------------------------------------------------------------------
 
-    async def _collect(self, collected: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
+    async def _collect(
+        self, collected: PollBuffer, limit: int, deadline: float | None, *, wait_for_first_only: bool
+    ) -> None:
         """Add records to `collected` until it holds `limit` or the deadline passes.
 
-        With `only_first`, wait only for the first record. Cancellation restores the positions. An error is raised only
-        if `collected` is empty; otherwise the collected records are returned, and the next call raises it.
+        With `wait_for_first_only`, return as soon as there are records and no more are buffered. Cancellation restores
+        the positions. An error is raised only if `collected` is empty; otherwise the next call raises it.
         """
         limit = int(min(limit, sys.maxsize))  # the setting may be a float
         # Limit the records per turn, so that one partition does not fill the whole result.
@@ -687,7 +691,7 @@ class Consumer(Generic[K, V]):
         previous, self._collected = self._collected, collected
         try:
             while collected.count < limit:
-                chunk = await self._next_chunk(0.0 if collected.count and only_first else deadline)
+                chunk = await self._next_chunk(0.0 if collected.count and wait_for_first_only else deadline)
                 if chunk is None:
                     return
                 collected.add(chunk, limit - collected.count)
@@ -697,7 +701,7 @@ class Consumer(Generic[K, V]):
         except FlyqError:
             if not collected.count:
                 raise
-            self._withhold_undecodable()
+            self._mark_undecodable_unseen()
         finally:
             self._collected = previous
 
@@ -793,7 +797,7 @@ class Consumer(Generic[K, V]):
             return None
         if state.generation != generation or state.paused:
             return None
-        if self._deserializer is not None and not self._keeps_bytes:
+        if self._deserializer is not None and not self._skips_deserialization:
             records, failure = self._deserializer.until_error(records[:])
             if failure is not None:  # keep the record's batch buffered, so that `skip_corrupt` needs no new fetch
                 self._undecodable = _Undecodable(state, generation, failure)
@@ -804,11 +808,11 @@ class Consumer(Generic[K, V]):
             fetcher.send_fetches()
         if not records:
             # Compaction has emptied these batches. Remember their offsets, so that a commit can move past them.
-            first = state.empty.start if state.empty.stop == state.position else state.position
-            state.empty = range(first, next_offset)
+            first = state.compacted_offsets.start if state.compacted_offsets.stop == state.position else state.position
+            state.compacted_offsets = range(first, next_offset)
             state.position = next_offset
             return None
-        state.empty = range(records[-1].offset + 1, next_offset)
+        state.compacted_offsets = range(records[-1].offset + 1, next_offset)
         return Chunk(state, records, next_offset)
 
     def _current_undecodable(self) -> _Undecodable | None:
@@ -818,7 +822,7 @@ class Consumer(Generic[K, V]):
             return None
         return failed if failed.state.position == failed.error.record.offset else None
 
-    def _withhold_undecodable(self) -> None:
+    def _mark_undecodable_unseen(self) -> None:
         """Mark the deserialization error as not yet seen by the application, because it was caught internally."""
         if self._undecodable is not None:
             self._undecodable = self._undecodable._replace(raised=False)

@@ -1,7 +1,7 @@
 """Iterates over decoded records without updating positions and group offsets for each one.
 
-Code that reads or changes positions or group offsets first calls `PartitionState.settle`, which stops the cursor and
-applies its progress. The consumer then repeats all its checks for the next record and opens another cursor. The cursor
+Code that reads or changes positions or group offsets first calls `PartitionState.close_cursor`, which applies the
+cursor's progress. The consumer then repeats all its checks for the next record and opens another cursor. The cursor
 itself checks only the two things that can change while the event loop is not running: the time, and the snapshot of the
 assignment (`view`) that the heartbeat thread publishes (O3).
 """

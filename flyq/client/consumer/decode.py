@@ -21,10 +21,10 @@ if accelerator.ENABLED:
 Decoded = tuple[Sequence[ConsumerRecord], int, int]
 """The records of consecutive batches, the size of those batches, and the offset after them."""
 
-_MAX_INLINE = 256 * 1024
+_MAX_INLINE_BYTES = 256 * 1024
 """The maximum number of bytes that the event loop decompresses at a time. Larger batches go to a thread."""
-_MIN_COST = 1024
-"""Each batch counts as at least this many bytes towards `_MAX_INLINE`, because decoding it has a fixed cost."""
+_MIN_BYTES_PER_BATCH = 1024
+"""Each batch counts as at least this many bytes towards `_MAX_INLINE_BYTES`, because decoding it has a fixed cost."""
 
 
 def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompressed: int) -> None:
@@ -52,7 +52,7 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
 
 def needs_thread(batch: Buffer, header: BatchHeader) -> bool:
     """Whether the batch should be decompressed in a thread."""
-    return _decompressed_size(batch, header) > _MAX_INLINE
+    return _decompressed_size(batch, header) > _MAX_INLINE_BYTES
 
 
 def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
@@ -66,7 +66,7 @@ def _decompressed_size(batch: Buffer, header: BatchHeader) -> int:
 
 
 def _decompression_budget(data: memoryview, settings: ConsumerSettings) -> int:
-    return min(max(_decompressed_size(data, parse_header(data)), _MAX_INLINE), settings.max_decompressed_bytes)
+    return min(max(_decompressed_size(data, parse_header(data)), _MAX_INLINE_BYTES), settings.max_decompressed_bytes)
 
 
 def python_read_run(
@@ -82,7 +82,7 @@ def python_read_run(
     while position < len(data) and len(records) < max_records:
         header = parse_header(data, position)
         batch = data[position : position + header.size]
-        budget -= max(_decompressed_size(batch, header), _MIN_COST)
+        budget -= max(_decompressed_size(batch, header), _MIN_BYTES_PER_BATCH)
         if position and budget < 0:
             break
         try:

@@ -68,8 +68,9 @@ class PartitionState:
         "_position",
         "attempts",
         "buffered",
+        "compacted_offsets",
+        "cursor_closer",
         "decoded",
-        "empty",
         "error",
         "fetch_from",
         "generation",
@@ -80,7 +81,6 @@ class PartitionState:
         "log_start",
         "moved_to",
         "moves",
-        "on_settle",
         "paused",
         "position_epoch",
         "ready",
@@ -97,11 +97,11 @@ class PartitionState:
         self.tp = tp
         self.topic_id = topic_id
         self._position = -1
-        self.on_settle: Callable[[], None] | None = None
+        self.cursor_closer: Callable[[], None] | None = None
         """Stops the open cursor and applies its progress. None if no cursor is open on this partition."""
         self.moved_to = -1
         self.was_reset = False
-        self.empty = range(0)
+        self.compacted_offsets = range(0)
         """The offsets after the last decoded record that compaction has left without records."""
         self.fetch_from = -1
         self.last_epoch = -1
@@ -127,26 +127,26 @@ class PartitionState:
         self.retry_at = 0.0
         self.last_retriable_error: FlyqError | None = None
 
-    def settle(self) -> None:
+    def close_cursor(self) -> None:
         """Stop the open cursor, if any, and move the position past the records that it has returned."""
-        if (apply := self.on_settle) is not None:
-            self.on_settle = None
+        if (apply := self.cursor_closer) is not None:
+            self.cursor_closer = None
             apply()
 
     @property
     def position(self) -> int:
-        self.settle()
+        self.close_cursor()
         return self._position
 
     @position.setter
     def position(self, offset: int) -> None:
-        self.settle()
+        self.close_cursor()
         self._position = offset
 
     def move(self, offset: int) -> None:
         """Seek to `offset`, discarding prefetched data, in-flight requests and any error."""
         self.moves += 1
-        self.empty = range(0)
+        self.compacted_offsets = range(0)
         self.position = self.moved_to = offset
         self.last_epoch = self.position_epoch = -1
         self.refetch()
@@ -200,8 +200,8 @@ class FetchState:
         self.buffered = 0
         self._settings = settings
         self._backoff = backoff
-        self._fetches: dict[int, int] = {}
-        self._trimmed: set[int] = set()
+        self._in_flight_counts: dict[int, int] = {}
+        self._brokers_with_trimmed_fetch: set[int] = set()
         """Brokers with a trimmed request in flight."""
         self._caught_up_due: dict[int, float] = {}
         self._bytes_per_offset = 0.0
@@ -270,7 +270,7 @@ class FetchState:
         plans = {
             broker: self._plan(broker, states, now)
             for broker, states in by_broker.items()
-            if broker not in self._trimmed and self._has_request_slot(broker, states, leader)
+            if broker not in self._brokers_with_trimmed_fetch and self._has_request_slot(broker, states, leader)
         }
         if plans and excess >= 0:
             self._evict_paused()
@@ -283,16 +283,16 @@ class FetchState:
         the broker's last slot while another partition has a full buffer, because that partition needs a slot as soon
         as its buffer has room. The caught-up partitions are then included in that partition's request.
         """
-        free = FETCHES_PER_BROKER - self._fetches.get(broker, 0)
+        free = FETCHES_PER_BROKER - self._in_flight_counts.get(broker, 0)
         if free != 1 or any(state.fetch_from < state.high_watermark for state, _ in states):
             return free > 0
         partition_limit = self._settings.max_partition_fetch_bytes
-        full = (
+        leaders_of_full_buffers = (
             leader(state.tp)
             for state in self.partitions.values()
             if state.buffered >= partition_limit and not state.paused
         )
-        return not any(view is not None and view.leader == broker for view in full)
+        return not any(view is not None and view.leader == broker for view in leaders_of_full_buffers)
 
     def _can_evict_paused(self, excess: int) -> bool:
         """Whether discarding the data of paused partitions would make room in the prefetch buffer."""
@@ -328,7 +328,7 @@ class FetchState:
     def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
         settings = self._settings
         # An additional request to a broker gets a quarter of the limit, to bound the memory of responses in flight.
-        room = settings.fetch_max_bytes // (4 if self._fetches.get(broker) else 1)
+        room = settings.fetch_max_bytes // (4 if self._in_flight_counts.get(broker) else 1)
         # Request only half of the free buffer space, because a response is copied when it is split by partition.
         room = min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
         states = (
@@ -348,17 +348,17 @@ class FetchState:
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:
-        self._fetches[broker] = self._fetches.get(broker, 0) + 1
+        self._in_flight_counts[broker] = self._in_flight_counts.get(broker, 0) + 1
         if plan.trimmed:
-            self._trimmed.add(broker)
+            self._brokers_with_trimmed_fetch.add(broker)
         for entry in plan.entries:
             entry.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
         """Record that a request has completed or failed. Call this before `received` or `failed`."""
-        self._fetches[broker] -= 1
+        self._in_flight_counts[broker] -= 1
         if plan.trimmed:
-            self._trimmed.discard(broker)
+            self._brokers_with_trimmed_fetch.discard(broker)
         for state, generation in plan.entries:
             if state.generation == generation:
                 state.in_flight -= 1

@@ -62,7 +62,7 @@ class Fetcher:
     def __init__(self, cluster: Cluster, settings: ConsumerSettings) -> None:
         self.state = FetchState(settings, cluster.backoff)
         self._cluster = cluster
-        self._policy = RESET_POLICIES[settings.auto_offset_reset]
+        self._reset_policy = RESET_POLICIES[settings.auto_offset_reset]
         self._watch = cluster.watch
         self._wait_seconds = settings.fetch_max_wait_ms / 1000
         self._fetch_timeout = (settings.fetch_max_wait_ms + cluster.settings.request_timeout_ms) / 1000
@@ -79,7 +79,7 @@ class Fetcher:
         self._failure_logged_at = -_FAILURE_LOG_INTERVAL
         self._closed = False
         self._send_due = False
-        self.resolver = PositionResolver(cluster, self.state, self._policy, self._changed_by_resolver)
+        self.resolver = PositionResolver(cluster, self.state, self._reset_policy, self._changed_by_resolver)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
 

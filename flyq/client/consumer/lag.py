@@ -113,7 +113,7 @@ class _LagQuery:
         self.fetched_bytes = 0
         self.progress = False
         self._cluster = cluster
-        self._times = times
+        self._with_timestamps = times
         self._offsets = dict(offsets)
         self._unresolved = set(offsets)
 
@@ -127,7 +127,7 @@ class _LagQuery:
             FetchPartition(leader.topic_id, leader.tp.partition, self._offsets[leader.tp], 1, leader.leader_epoch)
             for leader in leaders
         ]
-        request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._times else 1)
+        request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._with_timestamps else 1)
         response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
         self.fetched_bytes += len(payload)
         position = 0
@@ -138,23 +138,23 @@ class _LagQuery:
         return response.partitions
 
     def _apply_result(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
-        offset, known = self._offsets[tp], self.results.get(tp)
-        if not isinstance(known, OffsetLag):
+        offset, measured = self._offsets[tp], self.results.get(tp)
+        if not isinstance(measured, OffsetLag):
             lag = max(0, result.high_watermark - offset)
-            known = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
+            measured = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
             self.progress = True
-        if offset >= result.high_watermark or not self._times:
-            self._resolve(tp, known)
+        if offset >= result.high_watermark or not self._with_timestamps:
+            self._resolve(tp, measured)
             return
-        self.results[tp] = known
+        self.results[tp] = measured
         if not data:
             return  # the response was full; a later round fetches this partition
         self.progress = True
         timestamp, next_offset = _first_timestamp(tp, data, offset)
         if timestamp is None and next_offset >= result.high_watermark:  # compaction has removed all the rest
-            self._resolve(tp, msgspec.structs.replace(known, lag=0))
+            self._resolve(tp, msgspec.structs.replace(measured, lag=0))
         elif timestamp is not None or next_offset <= offset:
-            self._resolve(tp, msgspec.structs.replace(known, next_timestamp_ms=timestamp))
+            self._resolve(tp, msgspec.structs.replace(measured, next_timestamp_ms=timestamp))
         self._offsets[tp] = next_offset
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:

@@ -27,7 +27,7 @@ class Chunk:
 
         This also stops any open cursor, which brings `at` up to date.
         """
-        self.state.settle()
+        self.state.close_cursor()
         return self.generation == self.state.generation
 
     def take(self, limit: int) -> list[ConsumerRecord]:
@@ -66,6 +66,7 @@ class PollBuffer:
         start = self._starts.get(tp)
         if start is not None and start.state is not state:
             self.drop(tp)  # read under an earlier assignment
+        # `moves` counts seeks and resets. After one, the position to restore is the new one.
         if start is None or start.state is not state or start.moves != state.moves:
             self._starts[tp] = _StartPosition(state)
         records = chunk.take(limit)

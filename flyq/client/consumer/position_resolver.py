@@ -37,17 +37,17 @@ class PositionResolver:
         self.managed_by_group = False
         """Whether to ignore the deletion and recreation of topics. Set for group members, because the group revokes
         the partitions of a deleted topic and treats a recreated topic as a new one."""
-        self.drops_deleted = False
+        self.unassigns_deleted_topics = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
         self.resumes_at_log_start = False
         """Whether a position below the log start offset is reset to that offset, even if the policy is `latest`."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
-        self._policy = policy
+        self._reset_policy = policy
         self._on_change = on_change
         self._wakeup = asyncio.Event()
-        self._stale: set[str] = set()
+        self._stale_topics: set[str] = set()
         self._task = cluster.spawn(self._run(), "flyq-consumer")
 
     def stop(self) -> None:
@@ -58,7 +58,7 @@ class PositionResolver:
         self._wakeup.set()
 
     def refresh(self, topic: str) -> None:
-        self._stale.add(topic)
+        self._stale_topics.add(topic)
         self._wakeup.set()
 
     def reset(self, state: PartitionState, reset: Reset, reason: str) -> None:
@@ -74,7 +74,7 @@ class PositionResolver:
     def out_of_range(self, state: PartitionState, error: OffsetOutOfRange) -> None:
         """Handle an out-of-range fetch offset. Prefetched records are still valid, and are returned first."""
         reason = f"offset {state.fetch_from} is out of range: {error.message}"
-        if self._policy is None:
+        if self._reset_policy is None:
             reason += "; seek to a valid offset, or set auto_offset_reset"
         state.error = OffsetOutOfRange(f"{state.tp}: {reason}", error.details)
         if state.position == state.fetch_from:
@@ -82,7 +82,9 @@ class PositionResolver:
 
     def truncated(self, state: PartitionState, error: FlyqError) -> None:
         """Handle a log truncation below the fetch offset. Prefetched records are returned first."""
-        advice = "" if self._policy is not None else f"; seek to offset {error.details['divergence']} to skip nothing"
+        advice = (
+            "" if self._reset_policy is not None else f"; seek to offset {error.details['divergence']} to skip nothing"
+        )
         state.error = type(error)(f"{state.tp}: {error.message}{advice}", error.details)
         if state.position == state.fetch_from:
             self.recover(state)
@@ -90,7 +92,7 @@ class PositionResolver:
     def recover(self, state: PartitionState) -> bool:
         """Apply `auto_offset_reset` once the application reaches the partition's error. Return whether it applied."""
         # After a truncation, `divergence` is the offset from which the leader's log differs from the records read.
-        if self._policy is not None and state.error is not None and "divergence" in state.error.details:
+        if self._reset_policy is not None and state.error is not None and "divergence" in state.error.details:
             offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]
             self._cluster.events.emit(
                 "log_truncated",
@@ -103,10 +105,10 @@ class PositionResolver:
             state.was_reset = True
             self._wakeup.set()
             return True
-        if self._policy is None or not isinstance(state.error, OffsetOutOfRange):
+        if self._reset_policy is None or not isinstance(state.error, OffsetOutOfRange):
             return False
         to_start = self.resumes_at_log_start and state.fetch_from < state.error.details.get("start", 0)
-        self.reset(state, Reset(AT_EARLIEST) if to_start else self._policy, state.error.message)
+        self.reset(state, Reset(AT_EARLIEST) if to_start else self._reset_policy, state.error.message)
         return True
 
     def flag_missing_positions(self) -> bool:
@@ -115,7 +117,7 @@ class PositionResolver:
         Reading them would otherwise wait forever. Returns whether any error was set.
         """
         found = False
-        for state in self.state.partitions.values() if self._policy is None else ():
+        for state in self.state.partitions.values() if self._reset_policy is None else ():
             if state.fetch_from < 0 and state.reset is None and state.error is None and not state.paused:
                 state.error = UsageError(f"{state.tp} has no position: call seek() or set auto_offset_reset")
                 found = True
@@ -133,7 +135,7 @@ class PositionResolver:
                 pass  # `Cluster` refreshes the metadata periodically; check it for new partitions below
             self._wakeup.clear()
             try:
-                stale, self._stale = self._stale, set()
+                stale, self._stale_topics = self._stale_topics, set()
                 if stale:
                     await self._cluster.refresh(stale)
                 self._apply_topic_changes()
@@ -143,11 +145,11 @@ class PositionResolver:
                 }
                 needs_retry = await self._look_up()
                 if missing_topics:  # poll with backoff, since the topic may be recreated
-                    self._stale |= missing_topics
+                    self._stale_topics |= missing_topics
                     needs_retry = True
             except FlyqError:
                 needs_retry = True  # `Cluster` has already reported the error as an event
-                self._stale |= stale
+                self._stale_topics |= stale
             attempt = attempt + 1 if needs_retry else 0
             self._on_change()
             if needs_retry:
@@ -157,10 +159,10 @@ class PositionResolver:
     def _apply_topic_changes(self) -> None:
         """Handle the topics that the cached metadata shows as deleted or recreated."""
         cache = self._cluster.cache
-        if self.drops_deleted:
-            kept = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
-            if len(kept) < len(self.state.partitions):
-                self.state.assign(kept, None)
+        if self.unassigns_deleted_topics:
+            existing = [(tp, state.topic_id) for tp, state in self.state.partitions.items() if self._exists(state)]
+            if len(existing) < len(self.state.partitions):
+                self.state.assign(existing, None)
                 self._wakeup.set()  # if the topic was recreated, `_assign_new_partitions` assigns it again
         for state in self.state.partitions.values():
             view = cache.topics.get(state.tp.topic)
@@ -173,7 +175,7 @@ class PositionResolver:
                 self.on_recreated(state)
                 if state.reset is not None:
                     self.state.look_up(state, state.reset)  # repeat the lookup in the new topic
-                elif self._policy is None:
+                elif self._reset_policy is None:
                     self.state.move(state, -1)
                     state.error = UnknownTopicId(
                         f"{state.tp.topic} was deleted and recreated; seek to an offset in the new topic"
@@ -208,15 +210,15 @@ class PositionResolver:
         pending = [
             FetchEntry(state, state.generation) for state in self.state.partitions.values() if state.reset is not None
         ]
-        at = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
+        targets = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
         if not pending:
             return False
-        results = await list_offsets(self._cluster, at, timeout=_LOOKUP_SECONDS)
+        results = await list_offsets(self._cluster, targets, timeout=_LOOKUP_SECONDS)
         ends = [tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0]
         if ends:  # no record at or after the timestamp: continue at the end
             results |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
             # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
-            repeated = await list_offsets(self._cluster, {tp: at[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
+            repeated = await list_offsets(self._cluster, {tp: targets[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
             results |= {
                 tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
             }

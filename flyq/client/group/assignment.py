@@ -108,36 +108,36 @@ class AssignedPartition:
         self.revoked = False
         self.is_removed = False
 
-    def settle(self) -> None:
+    def close_cursor(self) -> None:
         """Stop the partition's open cursor, if any, so that `delivered` and `done` include the records it returned."""
         if self.state is not None:
-            self.state.settle()
+            self.state.close_cursor()
 
     @property
     def delivered(self) -> OffsetAndMetadata | None:
         """The offset after the records that the application is processing, if any."""
-        self.settle()
+        self.close_cursor()
         return self._delivered
 
     @delivered.setter
     def delivered(self, offset: OffsetAndMetadata | None) -> None:
-        self.settle()
+        self.close_cursor()
         self._delivered = offset
 
     @property
     def done(self) -> OffsetAndMetadata | None:
         """The offset after the processed records."""
-        self.settle()
+        self.close_cursor()
         return self._done
 
     @done.setter
     def done(self, offset: OffsetAndMetadata | None) -> None:
-        self.settle()
+        self.close_cursor()
         self._done = offset
 
     def revoke(self) -> None:
         """Stop delivering records of this partition."""
-        self.settle()
+        self.close_cursor()
         self.revoked = True
 
     def start_from_committed(self, committed: OffsetAndMetadata | None, index: int) -> None:
@@ -161,8 +161,8 @@ class AssignedPartition:
             self._record_reset(self.state)
             self._apply_reset_if_idle()
             self.set_default_start(self.state.moved_to)
-            if self.done is not None and self.done.offset in self.state.empty:
-                self.done = OffsetAndMetadata(self.state.empty.stop, self.done.metadata)
+            if self.done is not None and self.done.offset in self.state.compacted_offsets:
+                self.done = OffsetAndMetadata(self.state.compacted_offsets.stop, self.done.metadata)
 
     def _record_reset(self, state: PartitionState) -> None:
         if state.was_reset and state.moved_to >= 0:
@@ -252,7 +252,7 @@ class AssignmentState:
 
     def remove(self, assignments: Iterable[AssignedPartition], *, lost: bool) -> None:
         for owned in assignments:
-            owned.settle()
+            owned.close_cursor()
             if self.by_key.get(owned.key) is owned:
                 del self.by_key[owned.key]
             if owned.tp is not None and self.by_tp.get(owned.tp) is owned:

@@ -110,7 +110,7 @@ class GroupConsumer(Consumer[K, V]):
         self._group_session = GroupSession(
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
         )
-        self._group_session.stores_start &= self.stores_start_offsets
+        self._group_session.should_store_start_offsets &= self.stores_start_offsets
         try:
             if self._discovery is not None:
                 await self._group_session.join(await self._discovery.initial_topics())
@@ -215,8 +215,8 @@ class GroupConsumer(Consumer[K, V]):
         """
         self._require_fetcher()
         rebalance = self._session.rebalance
-        if not partitions and rebalance is not None and (expected := rebalance.expected()):
-            offsets = await self._offsets(dict.fromkeys(expected, reset.at))
+        if not partitions and rebalance is not None and (expected_partitions := rebalance.expected_partitions()):
+            offsets = await self._offsets(dict.fromkeys(expected_partitions, reset.at))
             offsets |= await self.end_offsets([tp for tp, offset in offsets.items() if offset < 0])
             rebalance.seek_on_arrival(offsets)
         if targets := tuple(partitions or self.assignment):
@@ -319,20 +319,20 @@ class GroupConsumer(Consumer[K, V]):
         self._runner = Runner(self._cluster, self._session, self._poll, handler, settings)
         if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
             self._discovery.excluded.add(dead_letter_topic)
-        self._keep_bytes(True)
+        self._set_skip_deserialization(True)
         try:
             await self._runner.run()
         finally:
             self._runner = None
-            self._keep_bytes(False)
+            self._set_skip_deserialization(False)
             self._rewind_to_unfinished()
 
-    def _keep_bytes(self, keep: bool) -> None:
+    def _set_skip_deserialization(self, skip: bool) -> None:
         """Turn deserialization in polls off or on, and refetch any records that were decoded the other way.
 
         `run` needs the raw bytes to order records by key and to write dead letters.
         """
-        self._keeps_bytes, self._undecodable = keep, None
+        self._skips_deserialization, self._undecodable = skip, None
         if self._deserializer and self._fetcher and self._chunk and self._is_partly_consumed(self._chunk.state):
             self._fetcher.state.refetch(self._chunk.state)
 
@@ -349,7 +349,7 @@ class GroupConsumer(Consumer[K, V]):
     async def _poll(self, limit: int) -> dict[AssignedPartition, list[AnyRecord]]:
         """Collect records for `run`, without marking them as delivered."""
         collected = PollBuffer()
-        await self._collect(collected, limit, None, only_first=True)
+        await self._collect(collected, limit, None, wait_for_first_only=True)
         if self._discovery is not None:
             # The dead-letter topic stays assigned until the coordinator has applied the new subscription.
             for state, position in list(collected.starts()):
@@ -408,18 +408,20 @@ class GroupConsumer(Consumer[K, V]):
         if self._session.conflict is not None:
             self._session.check()
 
-    async def _collect(self, collected: PollBuffer, limit: int, deadline: float | None, *, only_first: bool) -> None:
-        await super()._collect(collected, limit, deadline, only_first=only_first)
+    async def _collect(
+        self, collected: PollBuffer, limit: int, deadline: float | None, *, wait_for_first_only: bool
+    ) -> None:
+        await super()._collect(collected, limit, deadline, wait_for_first_only=wait_for_first_only)
         if self._fetcher is not None:  # a deleted topic's offsets must not be committed for the recreated topic
             collected.drop_stale(self._fetcher.state.partitions)
 
     def _deliver(self, collected: _Records) -> _Records:
-        kept: _Records = {}
+        deliverable: _Records = {}
         for owned, records in self._still_assigned(collected).items():
             assert owned.tp is not None
             self._mark_delivered(owned, records[0].offset, records[-1])
-            kept[owned.tp] = records
-        return kept
+            deliverable[owned.tp] = records
+        return deliverable
 
     def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
         session = self._session
@@ -435,17 +437,17 @@ class GroupConsumer(Consumer[K, V]):
 
         The other records are fetched again if their partitions stay assigned.
         """
-        kept: dict[AssignedPartition, list[AnyRecord]] = {}
+        deliverable: dict[AssignedPartition, list[AnyRecord]] = {}
         for tp, records in collected.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is None or owned.state is None:
                 continue
             if self._session.may_deliver(owned):
-                kept[owned] = records
+                deliverable[owned] = records
             elif not owned.is_removed and not owned.revoked and self._fetcher is not None:
                 self._fetcher.state.move(owned.state, records[0].offset)
                 self._fetcher.changed()
-        return kept
+        return deliverable
 
     def _batch(self, collected: _Records) -> ConsumerBatch[K, V]:
         offsets: Offsets = {
@@ -470,7 +472,7 @@ class GroupConsumer(Consumer[K, V]):
                     owned = session.assignments.by_tp.get(TopicPartition(error.record.topic, error.record.partition))
                     if owned is not None and session.may_deliver(owned):
                         raise
-                    self._withhold_undecodable()
+                    self._mark_undecodable_unseen()
                 else:
                     if chunk is None:
                         return None

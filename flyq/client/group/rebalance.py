@@ -58,8 +58,8 @@ class Rebalance:
     ) -> None:
         self.topics: dict[str, TopicView] = {}
         """The subscribed topics, as they were when this consumer subscribed."""
-        self.stores_start = False
-        self.start_times: Mapping[PartitionKey, Reset] = {}
+        self.should_store_start_offsets = False
+        self.fallback_starts: Mapping[PartitionKey, Reset] = {}
         """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
         self.listener_enabled = asyncio.Event()
         """Set once the application's rebalance listener may be called."""
@@ -73,7 +73,7 @@ class Rebalance:
         self._awaiting_start_offset: set[AssignedPartition] = set()
         self._cluster = cluster
         self._fetcher = fetcher
-        self._policy = RESET_POLICIES[settings.auto_offset_reset]
+        self._reset_policy = RESET_POLICIES[settings.auto_offset_reset]
         self._group = group
         self._assignments = assignments
         self._membership = membership
@@ -91,7 +91,7 @@ class Rebalance:
         self._progress = ASSIGNING
 
     @property
-    def is_started(self) -> bool:
+    def has_initial_assignment(self) -> bool:
         """Whether `start` can return: every partition that needs no release by another member is being fetched.
 
         Also true after a failed heartbeat, since joining then continues in the background.
@@ -100,7 +100,7 @@ class Rebalance:
             self._progress != ASSIGNING and not self._not_yet_fetching() and not self._awaiting_start_offset
         )
 
-    def expected(self) -> dict[TopicPartition, PartitionKey]:
+    def expected_partitions(self) -> dict[TopicPartition, PartitionKey]:
         """Return the partitions that may still arrive as part of the first assignment."""
         not_yet_fetching = self._not_yet_fetching()
         if self._progress == ASSIGNED and not not_yet_fetching:
@@ -114,8 +114,8 @@ class Rebalance:
         }
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Start the `expected` partitions at these offsets."""
-        self._seeks = {key: offsets[tp] for tp, key in self.expected().items() if tp in offsets}
+        """Start the `expected_partitions` partitions at these offsets."""
+        self._seeks = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
 
     def _not_yet_fetching(self) -> set[PartitionKey]:
         return {key for key, owned in self._assignments.by_key.items() if owned.tp is None}
@@ -201,10 +201,10 @@ class Rebalance:
         while pending := [owned for owned in new if not owned.is_removed and not owned.revoked and owned.tp is None]:
             attempts += 1
             try:
-                names = await self._names([owned.key for owned in pending])
-                known = [owned for owned in pending if owned.key in names]
+                names = await self._topic_names([owned.key for owned in pending])
+                resolved = [owned for owned in pending if owned.key in names]
                 found = await fetch_committed(
-                    self._cluster, self._group.group_id, [owned.key for owned in known], timeout=_FETCH_SECONDS
+                    self._cluster, self._group.group_id, [owned.key for owned in resolved], timeout=_FETCH_SECONDS
                 )
             except FlyqError as error:
                 if not reported:
@@ -213,13 +213,13 @@ class Rebalance:
                 reported = True
             else:
                 await self._start_partitions(
-                    [owned for owned in known if not owned.is_removed and not owned.revoked], names, found
+                    [owned for owned in resolved if not owned.is_removed and not owned.revoked], names, found
                 )
-                if len(known) == len(pending):
+                if len(resolved) == len(pending):
                     return
             await asyncio.sleep(self._cluster.backoff.delay(attempts))
 
-    async def _names(self, keys: Collection[PartitionKey]) -> dict[PartitionKey, str]:
+    async def _topic_names(self, keys: Collection[PartitionKey]) -> dict[PartitionKey, str]:
         """Return each partition's topic name, leaving out those that are still missing from refreshed metadata."""
         names: dict[PartitionKey, str] = {}
         for refresh in (False, True):
@@ -244,9 +244,11 @@ class Rebalance:
         for owned in new:
             tp = TopicPartition(names[owned.key], owned.key[1])
             self._start_fetching(owned, tp, found[owned.key])
-        if self.stores_start and (without_offset := [owned for owned in new if found[owned.key].offset < 0]):
+        if self.should_store_start_offsets and (
+            without_offset := [owned for owned in new if found[owned.key].offset < 0]
+        ):
             self._awaiting_start_offset.update(without_offset)
-            self.spawn(self._store_start(without_offset))
+            self.spawn(self._store_start_offsets(without_offset))
         self.notify_changed()
         if not new:
             return
@@ -258,7 +260,7 @@ class Rebalance:
             owned.ready = True
         self.notify_changed()
 
-    async def _store_start(self, waiting: list[AssignedPartition]) -> None:
+    async def _store_start_offsets(self, waiting: list[AssignedPartition]) -> None:
         """Store the start offsets that could not be stored when the consumer subscribed."""
         while waiting:
             offsets = {
@@ -269,8 +271,8 @@ class Rebalance:
             if not offsets:
                 await self._fetcher.wait(None)
                 continue
-            known = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
-            if not await store_start_offsets(self._cluster, self._group.group_id, known, _FETCH_SECONDS):
+            resolved = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
+            if not await store_start_offsets(self._cluster, self._group.group_id, resolved, _FETCH_SECONDS):
                 # Older brokers reject start offsets once a group has members. Store them with an ordinary commit.
                 await self.commit_due(offsets)
             waiting = [owned for owned in waiting if owned not in offsets]
@@ -287,9 +289,9 @@ class Rebalance:
         is_new = subscribed_view is not None and (
             subscribed_view.topic_id != owned.key[0] or tp.partition >= len(subscribed_view.partitions)
         )
-        partition_state = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._policy)
+        partition_state = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._reset_policy)
         self._assignments.attach(owned, tp, partition_state)
-        set_position(state, owned, entry, self.start_times.get(owned.key), self._cluster.events)
+        set_position(state, owned, entry, self.fallback_starts.get(owned.key), self._cluster.events)
         if (offset := self._seeks.pop(owned.key, None)) is not None:
             state.move(partition_state, offset)
             owned.record_seek(offset)
@@ -372,9 +374,9 @@ class Rebalance:
 
     async def finish(self, deadline: float) -> None:
         """Revoke all partitions. The listener and the final commit are abandoned at `deadline` (event loop time)."""
-        held = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
-        fetching = [owned for owned in held if owned.tp is not None]
-        for owned in held:
+        not_revoked = [owned for owned in self._assignments.by_key.values() if not owned.revoked]
+        fetching = [owned for owned in not_revoked if owned.tp is not None]
+        for owned in not_revoked:
             owned.revoke()
         try:
             async with asyncio.timeout_at(deadline):

@@ -41,7 +41,7 @@ _RECHECK_SECONDS = 0.05
 _COMMIT_SECONDS = 3.0
 _PASS_SECONDS = 0.002
 """A pass starts no more handlers after this many seconds, so that the event loop can run."""
-_PLAIN_HANDLER = (
+_NOT_ASYNC_WARNING = (
     "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
     "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
 )
@@ -132,14 +132,14 @@ class Runner:
         self._pass_scheduled = False
         self._context = copy_context()
         self._handler_start_times: dict[_Item, float] = {}
-        self._room = asyncio.Event()
+        self._capacity_freed = asyncio.Event()
         self._stopping = asyncio.Event()
         self._ended = asyncio.Event()
         self._error: BaseException | None = None
         self._aborting = False
-        self._abandoned: set[tuple[CommitTracker, Hashable]] = set()
+        self._abandoned_keys: set[tuple[CommitTracker, Hashable]] = set()
         """Ordering keys that have a record which will not finish in this run. Their later records must not start."""
-        self._warn_if_plain = settings.concurrency > 1
+        self._warn_if_not_async = settings.concurrency > 1
         self._recheck_timer: asyncio.TimerHandle | None = None
 
     # -- lifecycle -------------------------------------------------------------------------------------------
@@ -236,8 +236,8 @@ class Runner:
         while True:
             capacity = self._max_outstanding - self._outstanding()
             if capacity <= 0:
-                self._room.clear()
-                await self._room.wait()
+                self._capacity_freed.clear()
+                await self._capacity_freed.wait()
                 continue
             self._report_progress()
             for owned, records in (await self._poll(capacity)).items():
@@ -314,14 +314,14 @@ class Runner:
                 await result
                 if current.registered is not None:
                     return False
-            elif self._warn_if_plain:
-                self._warn_plain()
+            elif self._warn_if_not_async:
+                self._warn_not_async()
             current.running = None
             current.finished_any = True
             owned.running_count -= 1
             tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
-            if tracker is not owned.tracker or task.cancelling() or not _is_current(context):
+            if tracker is not owned.tracker or task.cancelling() or not _context_unchanged(context):
                 return False
         return True
 
@@ -337,13 +337,13 @@ class Runner:
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
-        if not current.finished_any or not _is_current(self._context):
+        if not current.finished_any or not _context_unchanged(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
         self._pass_scheduled = False
         self._report_progress()
-        self._room.set()
+        self._capacity_freed.set()
         self._dispatch()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
@@ -352,9 +352,9 @@ class Runner:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _warn_plain(self) -> None:
-        self._warn_if_plain = False
-        log.warning(_PLAIN_HANDLER, self._settings.concurrency)
+    def _warn_not_async(self) -> None:
+        self._warn_if_not_async = False
+        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
 
     def _order_key(self, record: ConsumerRecord) -> Hashable:
         partition = (record.topic, record.partition)
@@ -369,33 +369,33 @@ class Runner:
         self._end_pass()
         if self._stopping.is_set():
             self._queue_backlog()
-        held: list[tuple[Hashable, _Item]] = []
+        deferred: list[tuple[Hashable, _Item]] = []
         while (found := self._scheduler.take()) is not None:
             order_key, item = found
             owned = item.owned
             draining = self._stopping.is_set() or owned.revoked
             # While stopping, a record still runs if a later one has started, so that the commit can cover both.
             fills_gap = draining and item.record.offset < owned.highest_started
-            if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned)):
+            if item.is_stale or (draining and (not fills_gap or (item.tracker, order_key) in self._abandoned_keys)):
                 self._scheduler.done(order_key)
-                self._room.set()
+                self._capacity_freed.set()
             elif not (self._session.may_finish(owned) if fills_gap else self._session.may_deliver(owned)):
-                held.append(found)
+                deferred.append(found)
             else:
                 owned.running_count += 1
                 owned.highest_started = max(owned.highest_started, item.record.offset)
                 self._spawn(self._handle(order_key, item))
-        for order_key, item in held:
+        for order_key, item in deferred:
             self._scheduler.put_back(order_key, item)
-        if held and self._recheck_timer is None:
-            self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._dispatch_held)
-        if held:
+        if deferred and self._recheck_timer is None:
+            self._recheck_timer = self._loop.call_later(_RECHECK_SECONDS, self._dispatch_deferred)
+        if deferred:
             self._queue_backlog()  # other partitions must not wait for the deferred records
         elif self._backlog and self._scheduler.has_room and not self._pass_scheduled:
             self._pass_scheduled = True
             self._spawn(self._run_pass())
 
-    def _dispatch_held(self) -> None:
+    def _dispatch_deferred(self) -> None:
         self._recheck_timer = None
         self._dispatch()
 
@@ -417,10 +417,10 @@ class Runner:
             if done:
                 item.tracker.finished(item.record.offset, item.record.leader_epoch)
             elif not item.is_stale:  # the run is stopping
-                self._abandoned.add((item.tracker, order_key))
+                self._abandoned_keys.add((item.tracker, order_key))
             self._scheduler.done(order_key)
             self._report_progress()
-            self._room.set()
+            self._capacity_freed.set()
             if item.owned.revoked and self._session.rebalance is not None:
                 self._session.rebalance.notify_changed()
             self._dispatch()
@@ -442,8 +442,8 @@ class Runner:
             handler, replay = replay or self._handler, None
             attempt += 1
             try:
-                if not await user_code.call(handler, item.record) and self._warn_if_plain:
-                    self._warn_plain()
+                if not await user_code.call(handler, item.record) and self._warn_if_not_async:
+                    self._warn_not_async()
                 return
             except user_code.ExecutorFailed:
                 raise  # not the record's fault, so it must not go to the dead-letter topic
@@ -504,7 +504,7 @@ async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None
         raise failures.pop()  # a remaining reference would form a cycle with the traceback
 
 
-def _is_current(context: Context) -> bool:
+def _context_unchanged(context: Context) -> bool:
     """Whether the context variables still have the values in `context`."""
     try:
         return copy_context() == context

@@ -31,7 +31,7 @@ _TOO_MANY_TOPICS = f"a group member can subscribe to at most {MAX_SUBSCRIBED_TOP
 _LISTENER_DELAY = 0.3
 """Seconds from the end of `start` to the first listener call, unless records are requested earlier. The delay lets
 `with ... as consumer` bind its variable before a listener, possibly in another thread, uses it."""
-_COMMIT_SHARE = 0.7
+_COMMIT_FRACTION = 0.7
 """The fraction of the close timeout for the listener and the final commit. The rest is for leaving the group."""
 
 
@@ -57,10 +57,10 @@ class GroupSession:
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
         # None are stored if the application chose "latest" and disabled auto-commit: it wants the end on every start.
-        self.stores_start = settings.auto_offset_reset == "latest" and (
+        self.should_store_start_offsets = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.explicit_reset
         )
-        self._start_times: dict[PartitionKey, Reset] = {}
+        self._fallback_starts: dict[PartitionKey, Reset] = {}
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -103,12 +103,14 @@ class GroupSession:
             self._listener,
         )  # fmt: skip
         self.rebalance.subscribed(views)
-        self.rebalance.stores_start = self.stores_start
-        self.rebalance.start_times = self._start_times
+        self.rebalance.should_store_start_offsets = self.should_store_start_offsets
+        self.rebalance.fallback_starts = self._fallback_starts
         self._fetcher.resolver.managed_by_group = True
         self._start_heartbeats()
         self.start_committing()
-        while views and not self.rebalance.is_started and not self._closing and self._loop.time() < deadline:
+        while (
+            views and not self.rebalance.has_initial_assignment and not self._closing and self._loop.time() < deadline
+        ):
             await self.rebalance.changed(deadline - self._loop.time())
         if self.rebalance.fatal_error is not None:
             raise self.rebalance.fatal_error
@@ -126,7 +128,7 @@ class GroupSession:
             raise UsageError(f"{_TOO_MANY_TOPICS}, not {len(set(topics))}")
         await self.refresh(topics)
         views = {name: await self._cluster.topic(name) for name in topics}
-        await self._store_start(
+        await self._store_start_offsets(
             {
                 TopicPartition(name, n): view.topic_id
                 for name, view in views.items()
@@ -135,9 +137,9 @@ class GroupSession:
         )
         return views
 
-    async def _store_start(self, topic_ids: Mapping[TopicPartition, int]) -> None:
-        if self.stores_start:
-            self._start_times.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
+    async def _store_start_offsets(self, topic_ids: Mapping[TopicPartition, int]) -> None:
+        if self.should_store_start_offsets:
+            self._fallback_starts.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
 
     def _forward_events(self, events: list[Event]) -> None:
         """Forward events from the heartbeat thread to the application's event loop."""
@@ -197,7 +199,7 @@ class GroupSession:
             for tp, owned in new.items()
             if tp not in self.assignments.by_tp or self.assignments.by_tp[tp] in removed
         }
-        await self._store_start({tp: topic_ids[tp] for tp in new})
+        await self._store_start_offsets({tp: topic_ids[tp] for tp in new})
         found = await fetch_committed(self._cluster, self._group.group_id, [owned.key for owned in new.values()])
         self.assignments.remove(removed, lost=False)
         state = self._fetcher.state
@@ -208,7 +210,7 @@ class GroupSession:
             owned.ready = True
             self.assignments.add(owned)
             self.assignments.attach(owned, tp, state.partitions[tp])
-            set_position(state, owned, found[owned.key], self._start_times.get(owned.key), self._cluster.events)
+            set_position(state, owned, found[owned.key], self._fallback_starts.get(owned.key), self._cluster.events)
         self._fetcher.changed()
         self.start_committing()
 
@@ -287,7 +289,7 @@ class GroupSession:
             if isinstance(error, OffsetConflict):
                 self.conflict = error
                 for owned in list(self.assignments.processing):
-                    owned.settle()  # stop any open cursor, which would not check for the conflict
+                    owned.close_cursor()  # an open cursor would not check for the conflict
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
@@ -307,7 +309,7 @@ class GroupSession:
             self._timer.cancel()
         try:
             if self.rebalance is not None and self.membership is not None and self._sends_heartbeats:
-                await self.rebalance.finish(now + (deadline - now) * _COMMIT_SHARE)
+                await self.rebalance.finish(now + (deadline - now) * _COMMIT_FRACTION)
                 self.membership.leave(static=self._group.instance is not None)
                 async with asyncio.timeout_at(deadline):
                     await self.rebalance.left.wait()

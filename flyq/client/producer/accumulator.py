@@ -63,8 +63,8 @@ class Accumulator:
 
     __slots__ = (
         "_active", "_backoff", "_batch_size", "_delivery_timeout", "_expire_at", "_finished_bytes", "_linger", "_loop",
-        "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "compress_later", "recreated",
-        "sequencer", "wake_at",
+        "_max_request", "adaptive", "appended", "buffer_memory", "buffered", "codec", "queue_for_compression",
+        "recreated", "sequencer", "wake_at",
     )  # fmt: skip
 
     def __init__(
@@ -93,7 +93,7 @@ class Accumulator:
         self._delivery_timeout = delivery_timeout
         self._backoff = backoff
         self.codec = codec
-        self.compress_later: Callable[[Batch], None] | None = None  # queues a full batch for compression
+        self.queue_for_compression: Callable[[Batch], None] | None = None  # queues a full batch for compression
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # recreated topics whose records `reroute` must move
@@ -105,7 +105,7 @@ class Accumulator:
 
     def update(self, topic: TopicQueues, view: TopicView) -> None:
         topic.update(view, self._batch_size, self._max_batch_bytes)
-        if topic.retired:
+        if topic.old_queues:
             self.recreated[topic] = None
 
     @property
@@ -192,8 +192,8 @@ class Accumulator:
         full = queue.open
         if full is not None:
             full.seal(NONE, checksum=self.sequencer is None)
-            if self.compress_later is not None:
-                self.compress_later(full)
+            if self.queue_for_compression is not None:
+                self.queue_for_compression(full)
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
@@ -272,7 +272,7 @@ class Accumulator:
         ]
 
     def _can_send(self, queue: PartitionQueue) -> bool:
-        if queue.topic.retired or queue.batches[0].compressing:
+        if queue.topic.old_queues or queue.batches[0].compressing:
             return False
         return self.sequencer is None or not self.sequencer.blocked(queue)
 
@@ -300,7 +300,7 @@ class Accumulator:
             and not (batches and (batches[0].send_alone or queue.batches[0].send_alone))
         ):
             batch = queue.batches[0]
-            if batch.ready_at > now or (batches and self.compress_later is not None and not batch.compressed):
+            if batch.ready_at > now or (batches and self.queue_for_compression is not None and not batch.compressed):
                 break
             uncompressed_room -= batch.size
             if batches and uncompressed_room < 0:
@@ -408,7 +408,7 @@ class Accumulator:
         """
         failed: list[tuple[Batch, FlyqError]] = []
         for topic in list(self.recreated):
-            if not any(queue.in_flight for queue in topic.retired):
+            if not any(queue.in_flight for queue in topic.old_queues):
                 del self.recreated[topic]
                 failed += self._reroute(topic)
         for batch, error in failed:
@@ -416,11 +416,11 @@ class Accumulator:
         return [batch for batch, _ in failed]
 
     def _reroute(self, topic: TopicQueues) -> Iterator[tuple[Batch, FlyqError]]:
-        batches = sorted((batch for queue in topic.retired for batch in queue.batches), key=lambda b: b.deadline)
-        for queue in topic.retired:
+        batches = sorted((batch for queue in topic.old_queues for batch in queue.batches), key=lambda b: b.deadline)
+        for queue in topic.old_queues:
             queue.batches.clear()
             self._deactivate_if_empty(queue)
-        topic.retired = []
+        topic.old_queues = []
         parts: list[Batch] = []
         for batch in batches:
             if batch.unknown:  # consumers may have read it from the deleted topic

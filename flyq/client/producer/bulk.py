@@ -194,8 +194,8 @@ def bulk_room(columns: Columns, topic: TopicQueues) -> int:
     It includes a batch header for each partition they may go to and for each batch they may fill. Any two consecutive
     batches together hold more than `batch_limit`, which bounds the number of full batches.
     """
-    full = 2 * columns.size // max(topic.batch_limit - EMPTY_SIZE, 1)
-    return columns.size + EMPTY_SIZE * (full + min(len(columns.values), topic.count))
+    full_batches = 2 * columns.size // max(topic.batch_limit - EMPTY_SIZE, 1)
+    return columns.size + EMPTY_SIZE * (full_batches + min(len(columns.values), topic.count))
 
 
 def all_fit(columns: Columns, limit: int) -> bool:

@@ -21,8 +21,8 @@ from flyq.records.compression import NONE
 
 _INLINE_BYTES = 64 * KIB
 """The maximum number of bytes that the event loop compresses in one call."""
-_SLICE_SECONDS = 0.001
-_THREAD_BYTES = 4096 * KIB
+_MAX_STEP_SECONDS = 0.001
+_MAX_BYTES_PER_THREAD = 4096 * KIB
 
 
 def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], None]) -> list[PartitionQueue]:
@@ -60,10 +60,10 @@ class Compressor:
             self._loop.call_soon(self._step)
 
     def _step(self) -> None:
-        until = self._loop.time() + _SLICE_SECONDS
+        until = self._loop.time() + _MAX_STEP_SECONDS
         large: dict[Batch, bytearray] = {}
         size = 0
-        while self._batches and size < _THREAD_BYTES and self._loop.time() < until:
+        while self._batches and size < _MAX_BYTES_PER_THREAD and self._loop.time() < until:
             batch = self._batches.popleft()
             if batch.done or batch.moved:
                 continue

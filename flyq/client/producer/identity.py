@@ -13,7 +13,7 @@ from flyq.model.errors import ClientClosed, FlyqError, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.protocol import apis
 
-_clusters_with_spares: weakref.WeakSet[Cluster] = weakref.WeakSet()
+_clusters_with_spare_ids: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
@@ -21,7 +21,7 @@ def _after_fork() -> None:
 
     If parent and child used the same ID, brokers would discard new batches as duplicates.
     """
-    for cluster in _clusters_with_spares:
+    for cluster in _clusters_with_spare_ids:
         cluster.spare_producer_ids.clear()
 
 
@@ -50,7 +50,7 @@ class IdentitySource:
             self._task.cancel()
         if (spare := self._sequencer.release()) is not None and self._pid == os.getpid():
             self._cluster.spare_producer_ids.append(spare)
-            _clusters_with_spares.add(self._cluster)
+            _clusters_with_spare_ids.add(self._cluster)
 
     async def _fetch(self) -> None:
         """Fetch an identity, retrying indefinitely; waiting records fail at their own delivery timeout.

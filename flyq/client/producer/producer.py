@@ -170,13 +170,13 @@ class Producer(Generic[K, V]):
         except _STALE_METADATA_ERRORS:
             self._sender.topics.recheck(topic)
             raise
-        if accumulator.wake_at < self._sender.due:
+        if accumulator.wake_at < self._sender.next_send_at:
             self._sender.schedule_send(accumulator.wake_at)
         return Delivery(batch, len(batch.values) - 1)
 
     def _open_batch(self, queue: PartitionQueue) -> Batch:
         batch = self._accumulator.open_batch(queue, self._time())
-        if self._accumulator.wake_at < self._sender.due:
+        if self._accumulator.wake_at < self._sender.next_send_at:
             self._sender.schedule_send(self._accumulator.wake_at)
         return batch
 
@@ -404,11 +404,11 @@ class Producer(Generic[K, V]):
             raise ClientClosed("the producer is closed")
         check_loop(self._loop)
         queues = self._topics.get(topic) or await self._queues(topic)
-        queues.users += 1
+        queues.pending_calls += 1
         try:
             return await self._send_all(queues, records, partition)
         finally:
-            queues.users -= 1
+            queues.pending_calls -= 1
 
     async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
         if partition is not None and not 0 <= partition < queues.count:
@@ -490,7 +490,7 @@ class Producer(Generic[K, V]):
                 if partition is not None:
                     for span in spans:
                         span.batch.explicit += (span.start, span.start + span.length)
-        if accumulator.wake_at < self._sender.due:
+        if accumulator.wake_at < self._sender.next_send_at:
             self._sender.schedule_send(accumulator.wake_at)
 
     async def _add_each(
@@ -517,7 +517,7 @@ class Producer(Generic[K, V]):
                 batch.finish(-1, error)
             batches.append(batch)
             indexes.append(len(batch.values) - 1)
-            if self._accumulator.wake_at < self._sender.due:
+            if self._accumulator.wake_at < self._sender.next_send_at:
                 self._sender.schedule_send(self._accumulator.wake_at)
 
     async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:

@@ -50,34 +50,34 @@ class TopicQueues:
         count: The number of partitions.
         run: The sticky partition's queue, which gets keyless records while its batch is open and has room. If None, the
             partitioner chooses.
-        users: The number of suspended calls that are about to add records.
-        used: Whether a produce request has included the topic since the last periodic metadata refresh.
-        retired: The old queues of a recreated topic, until their records have moved to the new ones. Nothing is sent
+        pending_calls: The number of suspended calls that are about to add records.
+        recently_used: Whether a produce request has included the topic since the last periodic metadata refresh.
+        old_queues: The queues from before the topic was recreated, until their records have moved. Nothing is sent
             meanwhile, so that newer records cannot overtake them.
     """
 
     __slots__ = (
-        "batch_limit", "count", "name", "partitioner", "partitioner_name", "queues", "record_limit", "retired", "run",
-        "used", "users", "view",
+        "batch_limit", "count", "name", "old_queues", "partitioner", "partitioner_name", "pending_calls", "queues",
+        "recently_used", "record_limit", "run", "view",
     )  # fmt: skip
 
     def __init__(self, view: TopicView, partitioner: Partitioner, batch_size: int, max_batch_bytes: int) -> None:
         self.name = view.name
         self.partitioner = partitioner
         self.queues: list[PartitionQueue] = []
-        self.retired: list[PartitionQueue] = []
+        self.old_queues: list[PartitionQueue] = []
         self.partitioner_name = view.partitioner
         self.view = view
-        self.used = False
+        self.recently_used = False
         self.count = 0
-        self.users = 0
+        self.pending_calls = 0
         self.batch_limit = self.record_limit = 0
         self.update(view, batch_size, max_batch_bytes)
 
     def update(self, view: TopicView, batch_size: int, max_batch_bytes: int) -> None:
         """Apply new metadata. A recreated topic has new logs, so it gets new queues with new sequence numbers."""
         if view.topic_id != self.view.topic_id:
-            self.retired += [queue for queue in self.queues if queue.batches or queue.in_flight]
+            self.old_queues += [queue for queue in self.queues if queue.batches or queue.in_flight]
             self.queues = []
         self.view = view
         while len(self.queues) < len(view.partitions):
@@ -90,7 +90,9 @@ class TopicQueues:
     @property
     def is_idle(self) -> bool:
         """Whether no batch is waiting or in flight, and no call is about to add records."""
-        return not (self.users or self.retired or any(queue.batches or queue.in_flight for queue in self.queues))
+        return not (
+            self.pending_calls or self.old_queues or any(queue.batches or queue.in_flight for queue in self.queues)
+        )
 
     def keyless_queue(self, limit: int) -> PartitionQueue:
         """Choose the queue for a keyless record. An open batch has room for it if its size is at most `limit`."""

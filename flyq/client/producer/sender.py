@@ -38,7 +38,7 @@ from flyq.protocol import apis
 _RESPONSE_GRACE_SECONDS = 1.0
 """Seconds that the client waits for a response beyond the timeout that it sends to the broker."""
 _NEVER = float("inf")
-_MAX_UNSENT = 2 * MIB
+_MAX_UNSENT_BYTES = 2 * MIB
 
 
 class InFlightRequests:
@@ -52,7 +52,7 @@ class InFlightRequests:
 
     def wait(self, queues: Sequence[PartitionQueue]) -> None:
         """Pause these queues, because the broker has the maximum number of requests in flight."""
-        hold(queues)
+        pause_queues(queues)
         self.waiting.extend(queues)
 
     def resume(self) -> None:
@@ -62,7 +62,7 @@ class InFlightRequests:
         self.waiting.clear()
 
 
-def hold(queues: Sequence[PartitionQueue]) -> None:
+def pause_queues(queues: Sequence[PartitionQueue]) -> None:
     """Keep queues from becoming ready until their `retry_at` is reset."""
     for queue in queues:
         queue.retry_at = float("inf")
@@ -71,15 +71,15 @@ def hold(queues: Sequence[PartitionQueue]) -> None:
 class Sender:
     """The sending half of a producer.
 
-    `due` is when `_send_ready` runs next. `on_done` is called after batches complete.
+    `next_send_at` is when `_send_ready` runs next. `on_done` is called after batches complete.
     """
 
     def __init__(
         self, cluster: Cluster, accumulator: Accumulator, settings: ProducerSettings, on_done: Callable[[], None]
     ) -> None:
         self.topics = Topics(cluster, accumulator, settings.partitioner, lambda: self.schedule_send(0.0))
-        self.due = _NEVER
-        self.load_interval = 0.0
+        self.next_send_at = _NEVER
+        self.load_check_interval = 0.0
         """Seconds between the send rate checks of adaptive batching while the producer is busy. 0 means every loop
         iteration."""
         self._busy = False
@@ -95,29 +95,29 @@ class Sender:
         self._failover = Failover(cluster.watch, accumulator, self._report, self._resume)
         self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
-        self._unacknowledged: dict[int, Connection] = {}
+        self._acks0_connections: dict[int, Connection] = {}
         self._loop = asyncio.get_running_loop()
         self._scheduled_send: asyncio.Handle | None = None
         self._timer: asyncio.Handle | None = None
         self._timer_at = _NEVER
         self._stopped = False
         if accumulator.codec:
-            accumulator.compress_later = Compressor(accumulator.codec, lambda: self.schedule_send(0.0)).submit
+            accumulator.queue_for_compression = Compressor(accumulator.codec, lambda: self.schedule_send(0.0)).submit
         cluster.on_replaced.add(self._cluster_replaced)
 
     # -- scheduling ---------------------------------------------------------------------------------------
 
     def schedule_send(self, when: float) -> None:
         """Run `_send_ready` no later than `when`. If it is already scheduled earlier, nothing changes."""
-        if when >= self.due or self._stopped:
+        if when >= self.next_send_at or self._stopped:
             return
         if when <= self._loop.time():  # keep the existing timer, to avoid creating a new one after every single record
-            self.due = -_NEVER
+            self.next_send_at = -_NEVER
             self._scheduled_send = self._loop.call_soon(self._run_scheduled_send)
             return
         if self._timer is not None:
             self._timer.cancel()
-        self.due = self._timer_at = when
+        self.next_send_at = self._timer_at = when
         self._timer = self._loop.call_at(when, self._on_timer)
 
     def _run_scheduled_send(self) -> None:
@@ -136,7 +136,7 @@ class Sender:
 
     async def wait_until_read(self) -> None:
         """Wait until the brokers have read all acks=0 requests, which quota throttling can delay."""
-        for connection in list(self._unacknowledged.values()):
+        for connection in list(self._acks0_connections.values()):
             await connection.wait_until_read()
 
     def stop(self, error: FlyqError) -> None:
@@ -150,7 +150,7 @@ class Sender:
         for handle in (self._scheduled_send, self._timer):
             if handle is not None:
                 handle.cancel()
-        self.due = _NEVER
+        self.next_send_at = _NEVER
         self._report(self._accumulator.abandon(error))
         self._on_done()
 
@@ -159,11 +159,11 @@ class Sender:
         if self._scheduled_send is not None:
             self._scheduled_send.cancel()
             self._scheduled_send = None
-        self.due = self._timer_at
+        self.next_send_at = self._timer_at
         if self._requests:
             self._abort_timed_out(now)
             if self._failover.check_overdue(now):
-                self._release_held_queues()
+                self._resume_paused_queues()
         if self._accumulator.recreated:
             self._report(self._accumulator.reroute())
             self._on_done()
@@ -177,15 +177,15 @@ class Sender:
         if not self._busy:
             self._observe_load(now)
         self._accumulator.wake_at = self._accumulator.next_wakeup()
-        due = self._accumulator.wake_at
+        next_send_at = self._accumulator.wake_at
         for request in self._requests:
-            due = min(due, request.deadline, request.suspect_at)
-        self.schedule_send(due)
+            next_send_at = min(next_send_at, request.deadline, request.suspect_at)
+        self.schedule_send(next_send_at)
 
     def _observe_load(self, now: float) -> None:
         self._busy = self._accumulator.observe_load(now)
-        if self._busy and self.load_interval:
-            self._loop.call_later(self.load_interval, self._observe_again)
+        if self._busy and self.load_check_interval:
+            self._loop.call_later(self.load_check_interval, self._observe_again)
         elif self._busy:
             self._loop.call_soon(self._observe_again)
 
@@ -195,11 +195,11 @@ class Sender:
 
     def _resume(self) -> None:
         """Resume sending after new leaders were found."""
-        self._release_held_queues()
+        self._resume_paused_queues()
         self._on_done()
         self._send_ready()
 
-    def _release_held_queues(self) -> None:
+    def _resume_paused_queues(self) -> None:
         """Resume the queues that wait for an in-flight slot, so that their leader is looked up again.
 
         The requests that occupy the slots may never complete.
@@ -276,12 +276,12 @@ class Sender:
                 queue.retry_at = connection.throttled_until
             return
         broker_requests = self._requests_by_broker.setdefault(broker_id, InFlightRequests())
-        if self._accumulator.compress_later is not None and broker_requests.in_flight < self._max_in_flight:
-            queues = defer_compression(queues, self._accumulator.compress_later)
+        if self._accumulator.queue_for_compression is not None and broker_requests.in_flight < self._max_in_flight:
+            queues = defer_compression(queues, self._accumulator.queue_for_compression)
         index = 0
         while index < len(queues):
             # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
-            backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT
+            backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT_BYTES
             if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[index:])
                 self._failover.on_in_flight_limit(queues[index:], broker_id)
@@ -305,7 +305,7 @@ class Sender:
         topics = self._cluster.cache.topics
         while index < len(queues) and len(included) < MAX_PARTITIONS_PER_REQUEST:
             queue = queues[index]
-            queue.topic.used = True
+            queue.topic.recently_used = True
             if not included and queue.batches and queue.batches[0].size > room:  # a large record gets its own request
                 room = min(queue.batches[0].size, connection.hello.max_payload)
             batches = self._accumulator.take(queue, room, now)
@@ -347,7 +347,7 @@ class Sender:
         future = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
         broker_requests.in_flight += 1
         if self._acks == 0:
-            self._unacknowledged[request.broker] = connection
+            self._acks0_connections[request.broker] = connection
             drained = self._cluster.spawn(connection.drain(), "flyq-drain")
             drained.add_done_callback(functools.partial(self._on_sent, broker_requests, request))
             return
@@ -356,7 +356,7 @@ class Sender:
 
     def _connect(self, broker_id: int, queues: list[PartitionQueue]) -> None:
         """Connect to the broker, pausing the queues until the attempt succeeds or fails."""
-        hold(queues)
+        pause_queues(queues)
         self._failover.on_connecting(queues, broker_id)
         task = self._cluster.open_soon(broker_id)
         task.add_done_callback(functools.partial(self._on_connect_finished, broker_id, queues))

@@ -118,11 +118,11 @@ class Topics:
     def _refresh(self) -> None:
         self._timer = None
         for name, queues in list(self.open.items()):
-            if not queues.used and queues.is_idle:
+            if not queues.recently_used and queues.is_idle:
                 self.close(name)
             elif self._is_stale(name):
                 self._cluster.refresh_soon((name,))
-            queues.used = False
+            queues.recently_used = False
         self._schedule()
 
     def _changed(self, name: str) -> None:
@@ -137,7 +137,7 @@ class Topics:
 
     def _update(self, queues: TopicQueues, view: TopicView) -> None:
         self._accumulator.update(queues, view)
-        if queues.retired:
+        if queues.old_queues:
             self._on_recreated()
         if not self._partitioner and view.partitioner != queues.partitioner_name:
             queues.partitioner = self._new_partitioner(view)
@@ -153,8 +153,8 @@ class Topics:
 
     def _evict_unused(self) -> None:
         """Discard idle topics that are not in the metadata. If used again, they start under a new producer ID."""
-        known = self._cluster.cache.topics
-        unused = [name for name, queues in self._all.items() if name not in known and queues.is_idle]
+        cached_topics = self._cluster.cache.topics
+        unused = [name for name, queues in self._all.items() if name not in cached_topics and queues.is_idle]
         for name in unused:
             del self._all[name]
             self._rechecks.pop(name, None)

@@ -112,7 +112,7 @@ class Unrouted:
         except FlyqError as error:
             self._finish(topic, error)
             return
-        queues.users += 1
+        queues.pending_calls += 1
         # A task that awaits the lookup resumes in the next loop iteration. Defer the buffered records to that iteration
         # too, so that all records are appended in call order.
         while not all(isinstance(entry, _Records) for entry in self._pending[topic]):
@@ -123,7 +123,7 @@ class Unrouted:
                 else:
                     self._release(entry, queues)
             await asyncio.sleep(0)
-        queues.users -= 1
+        queues.pending_calls -= 1
         self._sender.topics.activate(queues)
         self._finish(topic, queues)
 
