@@ -47,14 +47,14 @@ from flyq.version import __version__
 _log = logging.getLogger("flyq.gateway")
 
 MAX_HTTP_BODY = 64 * KIB
-"""The size limit of the login form. Produce requests have their own limit."""
+"""The size limit of a submitted login form. Produce requests have a separate limit."""
 HOME = "/ui/"
 """The page shown after a login."""
 
 _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-_HANDSHAKE_LABELS = (("done",), ("failed",), ("cut",))
+_HANDSHAKE_LABELS = (("done",), ("failed",), ("cut",))  # "cut": evicted to free a slot for a newer connection
 
 
 class Gateway:
@@ -169,7 +169,7 @@ class Gateway:
         transport = request.transport
         local = transport.get_extra_info("sockname") if transport is not None else None
         headers = request.headers
-        # Following a link to the dashboard is a cross-site request. It is allowed, because the page holds no data.
+        # Following a link to the dashboard is a cross-site request. It is allowed, because the page contains no data.
         is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
         is_navigation = is_navigation and request.path in (*PAGES, "/login")
         reason = rejection_reason(

@@ -16,7 +16,7 @@ COOKIE = "flyq_login"
 
 
 class HttpAuthenticator:
-    """Authenticates each request separately. Only an upgraded connection keeps its session."""
+    """Authenticates each request separately. A session outlives its request only on an upgraded connection."""
 
     def __init__(self, logins: Logins) -> None:
         self._logins = logins

@@ -17,7 +17,7 @@ _POLICY = ("default-src 'none'", "style-src 'unsafe-inline'", "form-action 'self
 _HEADERS = {
     "Cache-Control": "no-store",
     "Content-Security-Policy": "; ".join(_POLICY),
-    "Referrer-Policy": "same-origin",  # with no-referrer the form comes with `Origin: null`, and is refused
+    "Referrer-Policy": "same-origin",  # with no-referrer, browsers post `Origin: null`, which is refused
     "X-Content-Type-Options": "nosniff",
 }
 _PAGE = """<!doctype html>
@@ -81,9 +81,8 @@ class LoginPage:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        async with (
-            self._password_check
-        ):  # one check at a time limits CPU use, and stops concurrent guesses evading the backoff
+        # Check one password at a time. This limits CPU use, and stops concurrent guesses from evading the backoff.
+        async with self._password_check:
             logins.check_pause(remote, user)
             credential = await asyncio.to_thread(logins.check_password, user, password)
             if credential is None:

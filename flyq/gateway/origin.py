@@ -47,7 +47,7 @@ def rejection_reason(
     if parsed is None:
         return f"the Host header {host[:200]!r} is not a host and a port"
     name = parsed[0].removesuffix(".")
-    wildcard = "*." + name.partition(".")[2]  # one label, as in certificates
+    wildcard = "*." + name.partition(".")[2]  # `*` matches exactly one label, as in certificates
     if name not in allowed and wildcard not in allowed and name != local_address.lower():
         return (
             f"the host name {name[:200]!r} is not allowed (allowed: {', '.join(sorted(allowed))[:500]}); "

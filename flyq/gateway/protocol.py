@@ -34,7 +34,7 @@ MAX_HEADERS = 64
 MAX_REQUEST_BYTES = 64 * KIB
 """The size limit of a request's head and body together. The body of a produce request is exempt."""
 MAX_EARLY_BYTES = 64 * KIB
-"""Reading pauses once this many bytes of frames sent before the 101 response are buffered."""
+"""Early bytes are frames that a client sends before the 101 response. Reading pauses once this many are buffered."""
 
 _UPGRADE_PATH = "/v1/binary"
 _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
@@ -163,7 +163,7 @@ class GatewayProtocol(RequestHandler):
             self._unread = None
 
     def data_received(self, data: bytes) -> None:
-        """Hold back the bytes that follow an upgrade request, which aiohttp would discard or parse as HTTP."""
+        """Pass HTTP to aiohttp, but buffer the bytes after an upgrade request, which it would discard or misparse."""
         if self._state is _State.HTTP:
             self._find_upgrade(data)
         elif self._state is _State.EARLY:
@@ -236,7 +236,7 @@ class GatewayProtocol(RequestHandler):
         length = end + len(_HEAD_END) - len(self._previous_tail)
         self._previous_tail = b""
         self._pass_http(data[:length])
-        # Ask the parser: the same text can occur in a header or body of another request.
+        # Confirm the upgrade with aiohttp's parser: its request line can occur in another request's header or body.
         if self._messages and getattr(self._messages[-1][0], "path", "") == _UPGRADE_PATH:
             self._state = _State.EARLY
             self._buffer_early_bytes(data[length:])
@@ -262,7 +262,8 @@ class GatewayProtocol(RequestHandler):
                 return
             if self._produce_body is body:
                 self._counts.bad_requests += 1
-                if body is None:  # with a produce in flight, the client would take this error for its response
+                # Send no error while a produce request is in flight: the client would mistake it for that response.
+                if body is None:
                     self._refuse(InvalidRequest(f"an HTTP request can have at most {MAX_REQUEST_BYTES} bytes"), 431)
                 self.force_close()
 
@@ -302,7 +303,7 @@ class GatewayProtocol(RequestHandler):
         self.force_close()
 
     def _refuse_kafka(self) -> None:
-        """Disconnect a Kafka client. The warning is rate limited, because they reconnect several times a second."""
+        """Disconnect a Kafka client. The warning is rate limited, because such clients reconnect constantly."""
         self._counts.bad_requests += 1
         now = self._loop.time()
         if self.transport is not None and now - self._counts.kafka_warned_at >= _KAFKA_WARNING_SECONDS:

@@ -14,7 +14,7 @@ from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
 
 UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
-"""Paths exempt from quotas. Health checks and logins must always work, and the native protocol meters itself."""
+"""Paths exempt from quotas. Health checks and logins must always work, and native requests are charged later."""
 
 
 async def metered(

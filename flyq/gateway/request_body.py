@@ -19,7 +19,7 @@ from flyq.net.registry import ConnectionRegistry
 MAX_BODY_BYTES = 8 * MIB
 """The size limit of a body after decompression. Processing that much takes most of the request memory budget."""
 MAX_WAITING = 64
-"""The limit on requests waiting for memory. Each holds the start of its body, which the budget does not count."""
+"""The limit on requests waiting for memory. Each has buffered the start of its body, outside the memory budget."""
 _SMALL_BODY = 64 * KIB
 _DISCARD_SECONDS = 2.0
 
@@ -49,13 +49,13 @@ class BodyReader:
         if request.version == HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
             with suppress(ConnectionError):
                 await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-            request.writer.output_size = 0  # otherwise aiohttp takes the response as started
+            request.writer.output_size = 0  # otherwise aiohttp assumes that the final response has started
         body, size = Body(), request.content_length
         deadline = asyncio.get_running_loop().time() + FRAME_TIMEOUT_MS / 1000
         if size is None or "Content-Encoding" in request.headers:
             await self._fill(request, peer, body.data, _SMALL_BODY, deadline)
             size = len(body.data) if request.content.at_eof() else MAX_BODY_BYTES
-        # The body, the parsed records and their batches, plus the overhead of many small objects.
+        # Reserve memory for the body, the parsed records and their batches, plus the overhead of many small objects.
         cost = 3 * size + min(32 * size, 8 * MIB)
         budget = self._registry.budget
         await self._reserve(cost)

@@ -15,7 +15,7 @@ from flyq.protocol.request import Peer
 _log = logging.getLogger("flyq.gateway")
 
 _ALWAYS_ALLOWED_BYTES = 64 * KIB
-"""The minimum response allowance: responses up to this size are never refused."""
+"""Responses up to this size are sent even when response memory is exhausted."""
 
 
 class UnreadResponse:
@@ -49,7 +49,7 @@ class UnreadResponse:
         self._transport.abort()
 
     def release(self) -> None:
-        """Stop tracking the connection, and release its share of the budget."""
+        """Stop tracking the connection, and stop counting its unsent bytes against the budget."""
         self._registry.unsent -= self._counted
         self._counted = 0
         self._registry.held.discard(self)

@@ -62,7 +62,7 @@ class Upgrade:
         transport.set_protocol(connection)
         connection.connection_made(transport)
         if not transport.is_reading() and not transport.is_closing():
-            transport.resume_reading()  # aiohttp paused it while early bytes piled up
+            transport.resume_reading()  # reading was paused if many bytes followed the upgrade request
         try:
             connection.feed(early)
             await connection.closed

@@ -42,7 +42,7 @@ _JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
-"""How often an idle connection sends a heartbeat. It is closed if nothing arrives before the next one is due."""
+"""How often an idle connection sends a heartbeat. It closes if nothing arrives before the next one is due."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
@@ -55,7 +55,7 @@ class ClientConnection(FrameConnection):
 
     def __init__(self, host: str, port: int) -> None:
         loop = asyncio.get_running_loop()
-        # The client's own requests bound the responses, so this budget only guards against a faulty broker.
+        # The client's requests already limit the size of responses, so this budget only guards against a faulty broker.
         self._budget = ByteBudget(GIB)
         super().__init__(
             FrameAssembler(
@@ -362,7 +362,7 @@ class ClientConnection(FrameConnection):
             self._heartbeat_timer.cancel()
         if not self._upgraded.done():
             self._upgraded.set_exception(self._close_error)
-            self._upgraded.exception()  # `open` may no longer be waiting for the upgrade
+            self._upgraded.exception()  # mark the exception as retrieved: `open` may no longer be waiting
         self._wake_writers()
         calls, self._calls = self._calls, {}
         for _, future in calls.values():

@@ -28,7 +28,7 @@ class Deadlines:
         """Whether the first complete frame has arrived."""
         self.frame_started_at: float | None = None
         self.memory_wait_since: float | None = None
-        """When a frame began to wait for memory."""
+        """When a frame began to wait for room in the request memory budget."""
         self.paused_at: float | None = None
         """When writing was paused because the peer is not reading its responses."""
         self.closing_since: float | None = None

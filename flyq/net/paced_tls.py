@@ -1,7 +1,7 @@
 """Flow control for writes to a TLS connection.
 
-The event loop encrypts each write at once into a buffer that it does not count, so a peer that does not read could hold
-unlimited memory. Data that the socket cannot accept is therefore queued and counted here.
+The event loop encrypts each write at once into a buffer that it does not count, so a peer that does not read could make
+this process buffer unlimited data. Data that the socket cannot accept is therefore queued and counted here.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 
 CHUNK_BYTES = 64 * KIB
-"""The largest single write, and the loop's default buffer limit. About twice this can be buffered below TLS."""
+"""The largest single write, and the loop's default buffer limit. The loop may buffer about twice this, encrypted."""
 
 
 def paced(transport: asyncio.Transport) -> PacedTls | None:

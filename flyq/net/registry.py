@@ -21,7 +21,7 @@ that, when clients send in rotation, the sample does not always fall on the same
 
 
 class ResponseBuffer(Protocol):
-    """A connection that may hold responses which its client has not read."""
+    """A connection that may have buffered responses which its client has not read."""
 
     peer: Peer
 
@@ -188,7 +188,7 @@ class ConnectionRegistry:
         self._begin_sweeping()
 
     def hold(self, holder: ResponseBuffer) -> None:
-        """Check the deadlines of `holder` until the caller removes it from `held`."""
+        """Check the deadlines of `holder` until the caller removes it from `slow_readers`."""
         self.held.add(holder)
         self._begin_sweeping()
 
@@ -250,7 +250,7 @@ class ConnectionRegistry:
             self._sweeper = asyncio.get_running_loop().call_later(1.0, self._sweep)
 
     def _sweep(self) -> None:
-        """Sweep once a second, so that connections need no timers of their own."""
+        """Check all deadlines once a second, so that connections need no separate timers."""
         loop = asyncio.get_running_loop()
         self.sweep(loop.time())
         self._sweeper = loop.call_later(1.0, self._sweep) if self.connections or self.held else None

@@ -4,8 +4,8 @@ Reading pauses while too many requests are in flight, the client is not reading 
 unavailable. A large frame that has already reserved memory is read to its end.
 
 Closing must neither duplicate nor lose writes. Writes in flight get their responses first, or the client would resend
-them. Writes with acks=0 are never resent, so they are still read and appended during the close if the client is
-"trusted": the close is due to a shutdown, a quota or an expired session, rather than an error or a revoked login.
+them. Writes with acks=0 are never resent, so they are still read and appended ("drained") if the connection closes
+because of a shutdown, a quota or an expired session. They are dropped after an error or a revoked login.
 """
 
 from __future__ import annotations
@@ -54,13 +54,14 @@ TURN_SECONDS = 0.005
 _UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
 _POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
 _KEEPALIVE_SECONDS = 20.0
-"""A client that is waiting behind its own writes gets a heartbeat this often. It may close after 22.5 s of silence."""
+"""How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
+receiving data, and their heartbeats are not echoed while they are queued behind the backlog."""
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
 _HandlerResult: TypeAlias = "Reply | Exception | None"
 
 _MAX_OUTBOX_BYTES = 64 * KIB
-"""An `Outbox` that holds more than this is sent at once."""
+"""An `Outbox` that contains more than this is sent at once."""
 
 
 class Outbox:
@@ -112,7 +113,7 @@ class BaseServerConnection(FrameConnection):
         self._unsent = 0
         self._serving = False
         self._failed = False  # the connection is closing
-        self._failure: FlyqError | None = None  # the reason; once set, only writes get responses
+        self._failure: FlyqError | None = None  # why it is closing; once set, only writes get responses
         self._draining = False  # closing, but writes with acks=0 are still read and appended
         self._lingering: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
         self._eof = False
@@ -276,8 +277,8 @@ class BaseServerConnection(FrameConnection):
         if self._failed:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
-            # Deferred, because consecutive responses would otherwise recurse inside a handler's stack. Waiting requests
-            # also start during shutdown, so that each gets a response, even if it is an error (B4).
+            # Serve the next request later, or consecutive responses would recurse inside a handler's stack. Waiting
+            # requests also start during shutdown, so that each gets a response, even if it is an error (B4).
             self._loop.call_soon(self._serve)
 
     def _write(self, data: bytes) -> None:
@@ -293,7 +294,7 @@ class BaseServerConnection(FrameConnection):
             self._loop.call_later(limits.SHUTDOWN_CLOSE_TIMEOUT_MS / 1000, self.abort)
 
     def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
-        """Respond to the writes in flight, report `error` and close. If `trusted`, still append acks=0 writes."""
+        """Respond to the writes in flight, report `error` and close. With `drain`, still append acks=0 writes."""
         if self._failure is None:
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()
@@ -330,12 +331,13 @@ class BaseServerConnection(FrameConnection):
             return
         self._outbox.send()
         self._deadlines.closing_since = self._loop.time()
-        if failure is not None and not self._draining:  # on an error frame, a client discards its unsent acks=0 writes
+        # Send no error frame while draining, because it would make the client discard its unsent acks=0 writes.
+        if failure is not None and not self._draining:
             self._report(failure)
         if self._eof or not (self._draining or (self._has_written and self._paced is None)):
             self.close()
             return
-        # Closing a socket with unread data resets it, and the client may then miss the last responses.
+        # Delay the close. Closing a socket with unread data resets it, and the client may then miss the last responses.
         self._lingering = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
         if self._paced is None:
             with suppress(OSError):
@@ -390,7 +392,7 @@ class BaseServerConnection(FrameConnection):
         if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
-            self._session_expired()  # not during a backlog, which may contain the reauthentication request
+            self._session_expired()  # postponed during a backlog, which may contain the client's new login
 
     def _session_expired(self) -> None:
         self._fail(AuthenticationFailed("the session has expired: log in again"), trusted=True)
@@ -439,7 +441,7 @@ class ServerConnection(BaseServerConnection):
         backlogged = (self._has_unacknowledged or self._waiting) and (
             not self._reading or self._throttle.is_backlogged(now)
         )
-        # Sending to a closed socket resets the connection, which discards the unread writes.
+        # Send nothing if the client has closed: that would reset the connection and discard its unread writes.
         if backlogged and now - self._last_sent >= _KEEPALIVE_SECONDS and not self._client_has_closed():
             self._write(pack_frame(Kind.HEARTBEAT, 0, 0, 0, b""))
 
@@ -505,7 +507,7 @@ class ServerConnection(BaseServerConnection):
         except Exception as error:
             self._finish(api, frame, arrived, stages, error)
             if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
-                self.shut_down()  # each password guess costs a new connection
+                self.shut_down()  # close, so that each password guess needs a new connection
             elif self._throttle.refused_writes > limits.MAX_PIPELINED_REQUESTS:
                 self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), trusted=True)
             return
@@ -553,7 +555,7 @@ class ServerConnection(BaseServerConnection):
                 self._count_unsent()
         else:
             frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
-            send_now = self._in_flight == 1 and not self._serving  # no other response could share the write
+            send_now = self._in_flight == 1 and not self._serving  # no other response can be sent together with it
             self._outbox.add(frame, self._serving or send_now)
             if send_now:
                 self._outbox.send()

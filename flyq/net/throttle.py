@@ -23,7 +23,7 @@ from flyq.security.quotas import RATES, REQUESTS
 MAX_HOLD_SECONDS = 10.0
 """The longest that a request is held before it is refused. Well below the 30 s after which clients abandon it."""
 BACKLOG_SECONDS = 2.0
-"""A request this soon after a held or refused one was probably sent before the client learned of the throttling."""
+"""A request this soon after a held or refused request was probably sent before the client learned of the throttling."""
 MAX_REQUEST_THROTTLE_SECONDS = 1.0
 """Kafka's longest throttle time for a request quota."""
 _POLL_SECONDS = 1.0
@@ -160,7 +160,7 @@ class ConnectionThrottle:
             self._held_since = now
         self._held_at = now
         budget = self._budget
-        # A throttled client must not occupy the memory that others need.
+        # A held request occupies request memory. If other clients need that memory, refuse or start the request now.
         contended = budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
         remaining = self._held_since + MAX_HOLD_SECONDS - now if refusable else math.inf
         if refusable and (contended or behind_refusal or remaining <= 0):
@@ -181,7 +181,7 @@ class ConnectionThrottle:
         is_write = header.api_key == self._policy.produce
         if self._refuse:
             self._refuse = False
-            if is_write:  # the writes pipelined behind it are read and refused too, or they would overtake its retry
+            if is_write:  # also read and refuse the writes pipelined behind it, or they would overtake its retry
                 self.refused_writes += 1
                 self._refuses_writes_until = now + BACKLOG_SECONDS
                 self.reads_paused = False
@@ -208,7 +208,7 @@ class ConnectionThrottle:
             self._timer = None
 
     def _delay(self, now: float) -> float:
-        """Seconds for which the connection stays muted. Raising the quota shortens them."""
+        """Return the seconds for which the connection stays muted. Raising the quota shortens this time."""
         return min(self._muted_until - now, self._quota.wait(now)) if now < self._muted_until else 0.0
 
     def _throttle_time(self, now: float) -> float:

@@ -21,7 +21,7 @@ from flyq.net.listen import listen_addresses
 _log = logging.getLogger("flyq.net")
 
 BURST_SECONDS = 0.5
-"""After an idle period, a burst may use this many seconds' worth of the rate."""
+"""After an idle period, the rate limiter allows a burst of as many events as it normally allows in this time."""
 MAX_QUEUED_HANDSHAKES = 32
 """No connections are accepted while this many are queued for their handshake."""
 _ACCEPT_RETRY_SECONDS = 0.1

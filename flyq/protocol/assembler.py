@@ -1,12 +1,12 @@
 """Assemble frames from received bytes, without I/O and with little copying.
 
 The caller reads into `get_buffer()` and then calls `received(n)`. Small frames use a buffer shared by all connections
-of a loop, so idle connections hold no memory. Large frames are read directly into their own buffers.
+of a loop, so idle connections use no buffer memory. Large frames are read directly into their own buffers.
 
 A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full, `wanted` is set, and
 the caller pauses reading until the budget has granted that many bytes, and then calls `granted`. While memory is short
 (`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved bytes, so that many partial frames
-hold little memory.
+use little memory.
 """
 
 from __future__ import annotations

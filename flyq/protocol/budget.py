@@ -3,9 +3,9 @@
 Large and small frames wait in separate FIFO queues. A fifth of the budget is reserved for small frames, and they use
 only that fifth while a large frame waits, so neither kind starves.
 
-A waiting connection already holds the first bytes of its frame. These `_parked` bytes count in `used`, but are ignored
-when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock. Parked bytes stay
-bounded because connections read only a little at a time while `is_contended` is true.
+A waiting connection has already buffered the first bytes of its frame. These bytes (`_waiter_bytes`) count in `used`,
+but are ignored when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock.
+They stay bounded because connections read only a little at a time while `is_contended` is true.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ RECEIVE_BUFFER = 256 * KIB
 
 
 class _Waiter(NamedTuple):
-    """A queued request for `size` bytes, from a connection that already holds `held` bytes of the frame."""
+    """A queued request for `size` bytes, from a connection that has received `buffered` bytes of the frame."""
 
     size: int
     held: int
@@ -29,10 +29,10 @@ class _Waiter(NamedTuple):
 
 
 class ByteBudget:
-    """Limits the memory that all connections together hold for partly received and in-flight requests.
+    """Limits the memory that all connections together use for partly received and in-flight requests.
 
     `try_take` and the queues keep the total within `limit`, with two exceptions that guarantee progress. A large frame
-    of any size is granted if no other large frame holds memory and small frames are within their fifth. Small frames
+    of any size is granted if no other large frame has memory and small frames are within their fifth. Small frames
     can always use that fifth. `try_take_remainder` may exceed the limit by an eighth.
     """
 
@@ -114,7 +114,7 @@ class ByteBudget:
     def wait(self, size: int, granted: Callable[[], None], held: int = 0) -> Callable[[], None]:
         """Queue for `size` bytes, and call `granted` once they have been taken on the caller's behalf.
 
-        `held` is the part of the frame that the caller already holds. Returns a function that cancels the wait.
+        `buffered` is the size of the part that is already received. Returns a function that cancels the wait.
         """
         waiter = _Waiter(size, held, granted)
         queue = self._large_queue if size > self._large_threshold else self._small_queue
@@ -146,7 +146,7 @@ class ByteBudget:
 
     def _grant_waiters(self) -> None:
         if self._serving:
-            return  # re-entered because a granted waiter returned its held bytes; the running loop will see them
+            return  # re-entered because a granted waiter released bytes; the running loop will see them
         self._serving = True
         try:
             while (waiter := self._next()) is not None:

@@ -1,7 +1,7 @@
 """Track per-user and per-address quotas on this broker. The caller supplies the time.
 
 Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
-connections) is an error. A user's own quota overrides `User:*`. Each rate limit comes from the most specific subject
+connections) is an error. A named user's quota overrides `User:*`. Each rate limit comes from the most specific subject
 (user, client id or both) that sets it, in Kafka's order of precedence. A request also counts against the quota of its
 source address, which is that of the most specific network containing the address.
 """

@@ -20,7 +20,7 @@ from flyq.records.slices import full_bytes, open_slices
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
 _DECODED_BYTES = 8 * MIB
-"""Filling a page pauses after this many decoded bytes, so that the memory budget is released soon."""
+"""Filling a page pauses after this many decoded bytes, so that other requests get decompression memory soon."""
 _MAX_HEADER_BYTES = MIB
 
 
@@ -56,7 +56,7 @@ class Filter(NamedTuple):
 
 
 class PageRequest(NamedTuple):
-    """Requests at most `limit` records, with keys and values truncated to `cut` bytes."""
+    """Requests at most `limit` records, with keys and values truncated to `max_field_bytes`."""
 
     limit: int
     cut: int
@@ -144,7 +144,7 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
 
 
 def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
-    """Format a record like `flyq consume -f json`, truncating its fields to `cut` bytes.
+    """Format a record like `flyq consume -f json`, truncating its fields to `max_field_bytes`.
 
     The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
     omitted.

@@ -100,7 +100,7 @@ class RestCluster:
             message.after = page.next_page
 
     async def brokers(self, request: web.Request) -> web.Response:
-        """List the brokers, each with its own report of its process and Raft state, or the error in getting that."""
+        """List the brokers, each with the process and Raft state that it reports, or with the error if it does not."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         responses, nodes = await asyncio.gather(
@@ -142,6 +142,7 @@ class RestCluster:
         rows: dict[Any, dict[str, Any]] = {}
         for broker, response in responses.items():
             for position, event in enumerate(response.events):
+                # Only metadata events have a Raft index. Every broker reports them, so merge the duplicates.
                 key = (event.index, event.text) if event.index else (broker, position, "")
                 row = rows.setdefault(key, {**message_to_dict(event), "broker_id": None if event.index else broker})
                 row["at_ms"] = min(row["at_ms"], event.at_ms)  # a broker that lagged saw the change later

@@ -26,7 +26,7 @@ from flyq.records.header import ALL_FORMATS
 from flyq.records.slices import find_first_timestamp
 
 MAX_CONCURRENT_LOOKUPS = 16
-"""The limit on concurrent lag lookups for one response. Each may hold a batch in memory."""
+"""The limit on concurrent lag lookups for one response. Each may load a record batch into memory."""
 
 
 class RestGroups:
@@ -66,7 +66,7 @@ class RestGroups:
                 break
             message = o.ListGroupsRequest(page.groups[-1].group)
             await asyncio.sleep(0)
-        # Sort by whole minutes: brokers measure at different moments, so rows would otherwise keep changing places.
+        # Sort by whole minutes: brokers measure at different moments, so an exact order would keep changing.
         listings.sort(key=lambda listing: (-lags[listing.group].lag_ms // 60_000, -lags[listing.group].lag))
         return [_summary(listing) | _total_lag(listing, lags[listing.group]) for listing in listings]
 
@@ -245,7 +245,7 @@ def _member(member: o.MemberInfo, names: dict[int, str]) -> dict[str, Any]:
         "client_id": member.client_id,
         "host": member.host,
         "instance": None if member.instance is None else group_text(member.instance),
-        "away": member.away,
+        "away": member.away,  # a static member that has left temporarily
         "topics": member.topics,
         "assigned": [
             {"topic": names.get(topic_id), "topic_id": topic_id, "partition": number}

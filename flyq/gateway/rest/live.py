@@ -48,7 +48,7 @@ _UNSTREAMABLE_PATHS = ("/v1/live", "/v1/binary")
 class LiveStreams:
     """Serves live streams. Their responses count towards the quotas of `registry`.
 
-    `who` authenticates the request again for every update, because a stream can outlive its login. It raises
+    `authenticate` is called again for every update, because a stream can outlive its login. It raises
     `FlyqError` once the login is invalid.
     """
 

@@ -162,5 +162,6 @@ def _exceeds_page(record: StoredRecord) -> bool:
         data = full_bytes(field or b"")
         if len(data) > bytes_left:
             return True
+        # Count 100 bytes of overhead per field, 6 per control character and 1 per other byte.
         bytes_left -= 100 + 6 * len(data) - 5 * len(bytes(data).translate(None, _CONTROL))
     return bytes_left < 0

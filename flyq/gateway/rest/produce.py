@@ -42,7 +42,7 @@ class RestProduce:
         self._wall_ms = wall_ms
         self._dispatch = RequestDispatcher(registry.handler)
         self._bodies = BodyReader(registry)
-        self._parser = asyncio.Lock()  # more threads would only compete with the event loop for the GIL
+        self._parser = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post("/v1/topics/{name}/records", self.produce, expect_handler=defer_continue)]
@@ -64,7 +64,7 @@ class RestProduce:
             else:
                 async with self._parser:
                     writes, warning = await asyncio.to_thread(self._plan, body, topic)
-                # Checked now, because the response to a write must not be replaced by an error.
+                # Check response memory before writing: after the write, an error must not replace its response.
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
                     raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             results: list[m.ProduceResult] = []
@@ -97,7 +97,7 @@ class RestProduce:
             return [m.ProduceResult(**m.error_fields(error))] * len(writes)
         self._registry.observe(apis.PRODUCE, stopwatch() - started, 0, None)
         assert reply is not None, "only acks=0 has no response"
-        if reply.settled is not None:
+        if reply.settled is not None:  # the append is still using the payload, so its memory must stay reserved
             body.in_use.append(reply.settled)
         return reply.message.partitions
 
@@ -133,9 +133,8 @@ def _response(
             errors.append(error := error_from_code(result.error, result.message, result.details))
             rows.update(_failed_rows(write, error))
         else:
-            append_time = (
-                {"timestamp": result.append_times[0]} if result.append_times else {}
-            )  # the same for all batches
+            # All batches of one write have the same log append time.
+            append_time = {"timestamp": result.append_times[0]} if result.append_times else {}
             for offset, position in enumerate(write.positions, result.base_offset):
                 rows[position] = {"partition": write.partition, "offset": offset, "outcome": "written", **append_time}
     body = {"topic": topic, "records": [rows[position] for position in range(len(rows))]}
@@ -147,7 +146,8 @@ def _response(
     counts = Counter(row["outcome"] for row in rows.values())
     if counts["not written"] == len(rows):
         return json_response(error_body(cause) | body, status_of(cause))
-    # Use 409: HTTP clients take 207 for success, and many retry after a 5xx, which would duplicate records.
+    # Report a partial or uncertain write as 409. HTTP clients treat 207 as success, and many retry after a 5xx, which
+    # would duplicate records.
     message = f"{counts['written']} of {len(rows)} records were written, and {counts['unknown']} more may have been"
     summary = error_body(cause)["error"] | {"message": f"{message}: {cause.message}", "retriable": False}
     return json_response({"error": summary} | body, 409)

@@ -55,6 +55,7 @@ class PartitionWrite(NamedTuple):
 
 
 class _Record(msgspec.Struct, forbid_unknown_fields=True):
+    # `offset`, `topic` and `cut` (the marker of a truncated record) occur in records copied from consumer output.
     value: Raw
     key: Raw = _NULL
     headers: Raw = _NULL
@@ -66,6 +67,7 @@ class _Record(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Page(msgspec.Struct, forbid_unknown_fields=True):
+    # The fields after `records` are ignored. They allow a page from a GET request to be posted unchanged.
     records: Raw
     topic: Raw = _ABSENT
     partitions: Raw = _ABSENT

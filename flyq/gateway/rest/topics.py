@@ -155,6 +155,7 @@ class Rest:
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
     ) -> None:
         """Replace each row of `page` with the one from the partition's leader, if that is remote and responds."""
+        # The high watermark is -1 in the rows of partitions that another broker leads.
         leaders = sorted(
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )

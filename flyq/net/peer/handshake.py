@@ -61,7 +61,7 @@ async def verify_hello(link: Link, local: Identity, members: Collection[int], pe
     try:
         hello = await link.receive_hello()
     except DuplicateNode as error:
-        # Retried soon: the other process may be about to exit.
+        # Marked transient so that the dialer retries soon: the other process with this id may be about to exit.
         raise RefusedError(Refusal.DUPLICATE, error.message, transient=True) from None
     except WrongVersion as error:
         raise RefusedError(Refusal.VERSION, error.message) from None

@@ -95,7 +95,7 @@ class Link(asyncio.BufferedProtocol):
     def _receive_ciphertext(self, pipe: TlsPipe, data: Buffer) -> None:
         try:
             pipe.feed(data)
-            self._flush_tls()  # handshake messages
+            self._flush_tls()  # send any handshake messages
             if pipe.established and not self._secured.done():
                 self._secured.set_result(None)
             self._decrypt_frames(pipe)
@@ -255,7 +255,7 @@ class Link(asyncio.BufferedProtocol):
             if size < len(buffer):
                 break
         self._flush_tls()  # reading may have produced TLS protocol messages
-        if pipe.ended and self._can_parse():  # otherwise frames that preceded the close still wait for `open`
+        if pipe.ended and self._can_parse():  # before `open`, stay connected so that buffered frames are delivered
             self.abort()
 
     def _deliver(self) -> None:

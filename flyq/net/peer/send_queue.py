@@ -48,7 +48,7 @@ class SendQueue:
         self._size += size
         if self._flush_scheduled or self._paused:
             return
-        # Larger writes are deferred, so that they do not delay the caller.
+        # Even with `flush`, a large write is deferred, so that it does not delay the caller.
         if flush and self._size <= _MAX_JOINED_BYTES:
             self._flush()
         else:

@@ -246,12 +246,12 @@ class TlsTransport:
                 await link.close(0.5)  # an abort would discard the hello
                 return
             link.send_hello(self._own_hello())
-            self._check_voters(hello)  # after the hello, so that both sides can log the reason
+            self._check_voters(hello)  # only after sending the hello, so that the peer also logs a mismatch
             self._unauthenticated.pop(link, None)
             self._accepted.add(peer)
             await self._run(link, peer, hello)
         except RefusedError as error:
-            if not (link.silent and link.closed.done()):  # an empty connection is only a probe
+            if not (link.silent and link.closed.done()):  # a peer that sent nothing was only probing the port
                 self._record_refusal(error, peer, "accepted")
         finally:
             self._unauthenticated.pop(link, None)
@@ -259,7 +259,7 @@ class TlsTransport:
 
     async def _dial_forever(self, peer: int) -> None:
         backoff = MIN_BACKOFF
-        first = 0  # which address of the peer's name is tried first
+        first = 0  # the index of the IP address to try first, if the peer's host name has several
         while not self._stopped and peer in self._peers:
             if (link := self._links.get(peer)) is not None:  # the peer connected to this node instead (`announce`)
                 await asyncio.shield(link.closed)
@@ -305,7 +305,8 @@ class TlsTransport:
             await self._run(link, peer, hello)
             return True
         except RefusedError:
-            self._peers.get(peer, []).reverse()  # another process may have taken over an outdated address
+            # Try the peer's other address first next time: this one may be outdated and now used by another process.
+            self._peers.get(peer, []).reverse()
             raise
         finally:
             link.abort()
@@ -319,7 +320,7 @@ class TlsTransport:
             except OSError as error:
                 refusals += isinstance(error, ConnectionRefusedError)
             else:
-                addresses.sort(key=address.__ne__)
+                addresses.sort(key=address.__ne__)  # move the working address to the front
                 return True
         if 0 < refusals == len(addresses) and self._on_refused is not None and peer not in self._links:
             self._on_refused(peer)

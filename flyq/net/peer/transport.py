@@ -38,7 +38,7 @@ class Hello(msgspec.Struct, frozen=True):
     process_id: bytes
     rejoin: bool = False
     voters: tuple[int, ...] = ()
-    """The Raft voter ids, or empty if the cluster has never been grown. Both sides must send the same value (RF21)."""
+    """The Raft voter ids, or empty if no voter was ever added. Both sides must send the same value (RF21)."""
     duplicate: bool = False
     """Set in a reply to refuse the dialer because another process has its id. Older versions see a malformed hello."""
 

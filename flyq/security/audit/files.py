@@ -1,6 +1,6 @@
 """Write `audit/<first line number>.jsonl` files on a background thread. Dropped events are counted and logged.
 
-The newest `FILES` files of `FILE_BYTES` each are kept, and at most `MAX_QUEUED` events are queued.
+The newest `FILES` files of `FILE_BYTES` each are retained, and at most `MAX_QUEUED` events are queued.
 """
 
 from __future__ import annotations

@@ -21,15 +21,15 @@ from flyq.security.authn.attempts import source_network
 INITIAL_HASH = "0" * 64
 """The `prev` value of line 1."""
 MAX_TEXT = 1_000
-"""Fields are truncated to this many characters. Only a deliberately long name exceeds it."""
+"""Fields are truncated to this many characters. Only a deliberately long user or resource name is longer."""
 DEDUPLICATION_MS = 60_000
 """Repeats of an event within this window are logged as one count."""
 MAX_REPEATED = 5_000
 """The most events tracked for repeats. Beyond that, the count of the oldest is logged early."""
 MAX_DISTINCT_REFUSALS = 100
 """The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
-and principal for denials. Further ones are merged. Otherwise an attacker could try new names until file rotation
-removes the record of earlier actions."""
+and principal for denials. Further refusals are logged as one count. Otherwise an attacker could try new names
+until file rotation removes the record of earlier actions."""
 
 LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"
@@ -88,7 +88,7 @@ class Chain:
 class EventDeduplicator:
     """Logs a repeated login or denial once, and the number of repeats a minute later.
 
-    A flood of refusals therefore cannot rotate earlier lines out of the log, whatever names it uses.
+    A flood of refusals therefore cannot rotate earlier lines out of the log, even if each refusal has a different name.
     """
 
     def __init__(self) -> None:

@@ -46,7 +46,7 @@ class Logins:
         wall_ms: The wall clock, in milliseconds.
         now: A monotonic clock, in seconds.
         nonce: Returns a fresh random string at each call.
-        rules: Map client certificates to users.
+        rules: The rules that map client certificates to users.
         session_ms: How long a password login lasts before the connection must reauthenticate.
         observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password), `token`,
             `certificate`, `refused` or `paused` (rate-limited); `metrics` reports a denied request for metrics.

@@ -1,4 +1,4 @@
-"""SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013); the server also has SHA-512. No I/O, clock or randomness.
+"""SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013); SHA-512 is server-side only. No I/O, clock or randomness.
 
 Use each object for one login, call its methods in order, and pass a fresh random nonce. The password never leaves the
 client. An unknown user gets the same response as a wrong password, at the same cost, with a stable salt derived from a

@@ -143,9 +143,9 @@ def _alter_topic_needs(topic: m.TopicAlteration) -> Iterable[Need]:
 def _group_member_needs(message: Any) -> Iterable[Need]:
     """Require READ on the group and subscribed topics. Leaving the group needs no topic permission.
 
-    Without READ on a topic, a member would be assigned partitions that neither it nor any other member then consumes.
+    Without READ on a topic, a member could not consume the partitions assigned to it, and no other member would.
     """
-    wanted = message.topics or () if message.epoch >= 0 else ()
+    wanted = message.topics or () if message.epoch >= 0 else ()  # a negative epoch means that the member is leaving
     topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in wanted]
     return [(Operation.READ, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
@@ -178,7 +178,7 @@ def _describe_configs_needs(resource: ConfigResource) -> Iterable[Need]:
 
 
 FILTERED_BY_HANDLER = Permission()
-"""For listings whose handler omits what `RequestAuthorizer.can_describe` denies."""
+"""For listings whose handler removes the items that `RequestAuthorizer.can_describe` denies."""
 WRITE_ANY_TOPIC = Permission(on_any_resource=(Operation.WRITE, ResourceKind.TOPIC))
 DESCRIBE_TOPIC = Permission(_by_id(Operation.DESCRIBE))
 CREATE_TOPICS = per_topic(lambda topic: ((Operation.CREATE, ResourceKind.TOPIC, topic.name),), lambda topic: topic.name)

@@ -101,7 +101,7 @@ class TlsPipe:
         filled = 0
         try:
             while filled < len(buffer):
-                size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # typed as bytes
+                size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # the stub says bytes
                 if not size:  # close_notify; `SSLZeroReturnError` is raised only if this end has closed too
                     self.ended = True
                     break
@@ -137,7 +137,7 @@ class TlsPipe:
 def _context(protocol: int, files: PeerTlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the name is a node id, which the caller compares
+    context.check_hostname = False  # the caller checks the node id in the certificate instead
     context.verify_mode = ssl.CERT_REQUIRED
     try:
         context.load_verify_locations(cafile=files.authority)

@@ -27,8 +27,8 @@ _HASHES = {
 class PortFiles(NamedTuple):
     """Paths of the client port's PEM files.
 
-    `certificate` includes any intermediate certificates. `client_authority` is the CA of client certificates; if it is
-    empty, they are not requested.
+    `certificate` includes any intermediate certificates. `client_authority` is the CA of client certificates; if that
+    path is "", clients are not asked for certificates.
     """
 
     certificate: str
@@ -52,7 +52,7 @@ def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
 
     Blocks on file I/O. Raises `ConfigError`, naming the unusable file.
     """
-    from flyq.security.tls.certificates import host_names  # clients do not load cryptography
+    from flyq.security.tls.certificates import host_names  # imported late: clients must not load cryptography
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -1,4 +1,4 @@
-"""A thread pool that serves per-owner queues in round-robin order. No owner can occupy all threads."""
+"""A thread pool with one queue per owner (a topic), served in round-robin order. No owner can occupy all threads."""
 
 from __future__ import annotations
 

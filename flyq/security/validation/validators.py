@@ -188,7 +188,7 @@ class ValidatorChain:
         view = memoryview(data)
         for position, header in batches:
             batch = ProducedBatch(view[position : position + header.size], header)
-            if self.isolated:  # in a process with its own memory limit
+            if self.isolated:  # the worker process has a memory limit, so the whole batch can be decoded at once
                 for rule in self.rules:
                     self._run(rule, topic, batch)
             else:
@@ -221,7 +221,7 @@ class ValidatorChain:
 
 @lru_cache(maxsize=1024)
 def chain_of(validators: str) -> ValidatorChain | None:
-    """Return the chain for a topic's comma-separated `validators` setting, or None if it is empty.
+    """Return the chain for a topic's comma-separated `validators` setting, or None if it lists no rules.
 
     Rules are not checked here: an unknown rule rejects every batch.
     """

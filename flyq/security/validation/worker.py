@@ -44,7 +44,7 @@ class _Loaded(NamedTuple):
 
 
 class Library:
-    """Loads and caches validators of every kind. `directory` holds the validator files, and is empty if not set."""
+    """Loads and caches validators of every kind. `directory` contains the validator files, or is "" if not set."""
 
     def __init__(self, directory: str, fs: FileSystem | None = None) -> None:
         self._directory = directory
