@@ -159,7 +159,7 @@ def check_validator_names(validators: str) -> None:
             if not _FILE_NAME.match(argument):
                 raise InvalidConfig(f"{name} needs a file name without its extension, like {name}:orders")
             if name == JSON_SCHEMA and find_spec("jsonschema_rs") is None:
-                raise InvalidConfig("json-schema needs a library on every broker: pip install 'flyq[schema]'")
+                raise InvalidConfig("json-schema needs a library on every broker: pip install jsonschema-rs")
         elif name in RULES:
             built_in(rule)
         else:
