@@ -79,7 +79,7 @@ class Gateway:
         self._clock = clock or SystemClock()
         self._facts = facts
         self._metrics = metrics
-        self._allowed = allowed_names(names)
+        self._allowed_hosts = allowed_names(names)
         self.counts = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
@@ -146,7 +146,7 @@ class Gateway:
     # -- the application ----------------------------------------------------------------------------------
 
     def _application(self) -> web.Application:
-        application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._guard])
+        application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
         application.add_routes(
             [
                 web.get("/v1/binary", Upgrade(self._registry).serve),
@@ -164,7 +164,7 @@ class Gateway:
         return application
 
     @web.middleware
-    async def _guard(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
+    async def _middleware(self, request: web.Request, handler: _Handler) -> web.StreamResponse:
         """Check `Host` and `Origin`, authenticate, apply quotas, and convert errors to responses."""
         transport = request.transport
         local = transport.get_extra_info("sockname") if transport is not None else None
@@ -176,7 +176,7 @@ class Gateway:
             headers.get("Host"),
             headers.get("Origin"),
             None if is_navigation else headers.get("Sec-Fetch-Site"),
-            self._allowed if self._tls is None else self._allowed | self._tls().names,
+            self._allowed_hosts if self._tls is None else self._allowed_hosts | self._tls().names,
             local[0] if local else "",
         )
         if reason is not None:

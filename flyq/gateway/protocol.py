@@ -72,16 +72,16 @@ class GatewayProtocol(RequestHandler):
 
     __slots__ = (
         "_buffered",
-        "_counted",
         "_counts",
+        "_is_counted_as_open",
         "_paced",
         "_previous_tail",
         "_produce_body",
         "_registry",
+        "_request_bytes",
         "_seen_requests",
         "_state",
-        "_unparsed",
-        "_unread",
+        "_unread_response",
         "binding",
         "session",
     )  # fmt: skip
@@ -113,12 +113,12 @@ class GatewayProtocol(RequestHandler):
         self._counts = counts
         self._registry = registry
         self._paced: PacedTls | None = None
-        self._unread: UnreadResponse | None = None
-        self._counted = False
+        self._unread_response: UnreadResponse | None = None
+        self._is_counted_as_open = False
         self._state = _State.START
         self._buffered = bytearray()
         self._previous_tail = b""
-        self._unparsed = 0
+        self._request_bytes = 0
         self._seen_requests = 0
         self._produce_body: StreamReader | None = None
         """The body of the latest produce request, until its response is sent."""
@@ -128,14 +128,14 @@ class GatewayProtocol(RequestHandler):
         self._paced = paced(raw_transport)
         super().connection_made(self._paced or raw_transport)
         self._counts.open += 1
-        self._counted = True
+        self._is_counted_as_open = True
         if self._counts.open > self._counts.limit:
             self._counts.refused += 1
             self._refuse(BrokerBusy(f"the broker has reached its limit of {self._counts.limit} connections"), 503)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        if self._counted:
-            self._counted = False
+        if self._is_counted_as_open:
+            self._is_counted_as_open = False
             self._counts.open -= 1
         self._on_drained()
         self._paced = None
@@ -146,8 +146,8 @@ class GatewayProtocol(RequestHandler):
             self._paced.pause()
         if not self._paused:
             super().pause_writing()
-        if self._unread is None and self.transport is not None:
-            self._unread = UnreadResponse(self._registry, self.transport, self._loop.time())
+        if self._unread_response is None and self.transport is not None:
+            self._unread_response = UnreadResponse(self._registry, self.transport, self._loop.time())
 
     def resume_writing(self) -> None:
         if self._paced is not None:
@@ -158,9 +158,9 @@ class GatewayProtocol(RequestHandler):
         super().resume_writing()
 
     def _on_drained(self) -> None:
-        if self._unread is not None:
-            self._unread.release()
-            self._unread = None
+        if self._unread_response is not None:
+            self._unread_response.release()
+            self._unread_response = None
 
     def data_received(self, data: bytes) -> None:
         """Pass HTTP to aiohttp, but buffer the bytes after an upgrade request, which it would discard or misparse."""
@@ -175,7 +175,7 @@ class GatewayProtocol(RequestHandler):
 
     def take_early_bytes(self) -> bytes | None:
         """Return the bytes received after the upgrade request, or None if the connection cannot be upgraded."""
-        if self._state is not _State.EARLY or self._unread is not None:
+        if self._state is not _State.EARLY or self._unread_response is not None:
             return None
         early, self._buffered = bytes(self._buffered), bytearray()
         self.keep_alive(False)
@@ -253,10 +253,10 @@ class GatewayProtocol(RequestHandler):
                 return
             if self._seen_requests != self._request_count:
                 self._seen_requests = self._request_count
-                self._unparsed = 0
-            remaining = MAX_REQUEST_BYTES - self._unparsed
+                self._request_bytes = 0
+            remaining = MAX_REQUEST_BYTES - self._request_bytes
             allowed, data = data[:remaining], data[remaining:]
-            self._unparsed += len(allowed)
+            self._request_bytes += len(allowed)
             self._feed(allowed)
             if not data:
                 return

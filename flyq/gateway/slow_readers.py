@@ -25,9 +25,9 @@ class UnreadResponse:
         self.peer = Peer(remote=str(transport.get_extra_info("peername")))
         self._registry = registry
         self._transport = transport
-        self._counted = 0
-        self._since = now
-        registry.hold(self)
+        self._counted_bytes = 0
+        self._last_progress_at = now
+        registry.add_slow_reader(self)
         self.check_deadlines(now)
 
     @property
@@ -37,11 +37,11 @@ class UnreadResponse:
     def check_deadlines(self, now: float) -> None:
         """Update the count of unsent bytes, and close the connection if the client has read nothing for a minute."""
         unsent = self.unsent
-        if unsent < self._counted:
-            self._since = now
-        self._registry.unsent += unsent - self._counted
-        self._counted = unsent
-        if now - self._since > 6 * STALL_TIMEOUT_MS / 1000:
+        if unsent < self._counted_bytes:
+            self._last_progress_at = now
+        self._registry.unsent += unsent - self._counted_bytes
+        self._counted_bytes = unsent
+        if now - self._last_progress_at > 6 * STALL_TIMEOUT_MS / 1000:
             _log.warning("connection from %s closed: the client is not reading responses", self.peer.remote)
             self.abort()
 
@@ -50,8 +50,8 @@ class UnreadResponse:
 
     def release(self) -> None:
         """Stop tracking the connection, and stop counting its unsent bytes against the budget."""
-        self._registry.unsent -= self._counted
-        self._counted = 0
+        self._registry.unsent -= self._counted_bytes
+        self._counted_bytes = 0
         self._registry.held.discard(self)
 
 

@@ -49,14 +49,16 @@ class Upgrade:
         """Upgrade the connection and wait until it closes. Respond with 426 unless the upgrade is supported."""
         requested = request.headers.get("Upgrade", "")
         if UPGRADE_PROTOCOL not in [token.strip().lower() for token in requested.split(",")]:
-            return _declined(f"send `Connection: Upgrade` and `Upgrade: {UPGRADE_PROTOCOL}`, not {requested[:100]!r}")
+            return _upgrade_refusal(
+                f"send `Connection: Upgrade` and `Upgrade: {UPGRADE_PROTOCOL}`, not {requested[:100]!r}"
+            )
         transport = request.transport
         if transport is None:
             return _NoResponse()
         protocol = cast(GatewayProtocol, request.protocol)
         early = protocol.take_early_bytes()
         if early is None:
-            return _declined("read all earlier responses, then send `GET /v1/binary` without a query")
+            return _upgrade_refusal("read all earlier responses, then send `GET /v1/binary` without a query")
         connection = ServerConnection(self._registry, peer_of(request))
         transport.write(_SWITCHING)
         transport.set_protocol(connection)
@@ -74,7 +76,7 @@ class Upgrade:
         return _NoResponse()
 
 
-def _declined(reason: str) -> web.Response:
+def _upgrade_refusal(reason: str) -> web.Response:
     response = error_response(NotUpgraded(reason))
     response.headers["Upgrade"] = UPGRADE_PROTOCOL
     return response

@@ -75,8 +75,8 @@ class ClientConnection(FrameConnection):
         self._heartbeat_timer: asyncio.TimerHandle | None = None
         self._received_before_heartbeat: float | None = None
         self._close_error: FlyqError | None = None
-        self._sent_unacknowledged = False
-        self._echoes: dict[int, asyncio.Future[None]] = {}
+        self._sent_acks0_write = False
+        self._heartbeat_echoes: dict[int, asyncio.Future[None]] = {}
         self.throttled_until = 0.0
         """The event loop time until which the broker wants no requests, because a quota is exceeded."""
         self.on_refusal: Callable[[FlyqError], None] | None = None
@@ -155,7 +155,7 @@ class ClientConnection(FrameConnection):
         if expect_reply:
             self._calls[correlation_id] = (api, future)
         else:
-            self._sent_unacknowledged = True
+            self._sent_acks0_write = True
             future.set_result((message, memoryview(b"")))
         self.send_frame(Kind.REQUEST, api.key, api.max_version, correlation_id, encode_message(message), payload)
         return future
@@ -189,13 +189,13 @@ class ClientConnection(FrameConnection):
         """
         if self.is_closing:
             return
-        if self._sent_unacknowledged:
-            self._sent_unacknowledged = False
+        if self._sent_acks0_write:
+            self._sent_acks0_write = False
             correlation_id = next(self._ids) & 0xFFFFFFFF
-            self._echoes[correlation_id] = self._loop.create_future()
+            self._heartbeat_echoes[correlation_id] = self._loop.create_future()
             self.send_frame(Kind.HEARTBEAT, 0, 0, correlation_id, b"")
-        if self._echoes:
-            newest = next(reversed(self._echoes.values()))
+        if self._heartbeat_echoes:
+            newest = next(reversed(self._heartbeat_echoes.values()))
             await asyncio.wait((newest, self.closed), return_when=asyncio.FIRST_COMPLETED)
 
     @property
@@ -245,7 +245,7 @@ class ClientConnection(FrameConnection):
     def _handle_frame(self, frame: Frame) -> None:
         header = frame.header
         if header.kind == Kind.HEARTBEAT:
-            if (echo := self._echoes.pop(header.correlation_id, None)) is not None:
+            if (echo := self._heartbeat_echoes.pop(header.correlation_id, None)) is not None:
                 echo.set_result(None)
             return
         call = self._calls.pop(header.correlation_id, None)

@@ -57,7 +57,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
         self._paced: PacedTls | None = None
         self._loop = asyncio.get_running_loop()
-        self._joins_writes = False
+        self._uses_writelines = False
         self.is_closed = False
         self.closed: asyncio.Future[None] = self._loop.create_future()
         self._writing_paused = False
@@ -69,11 +69,11 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._paced = paced(stream)
         self._transport = self._paced or stream
         if self._paced is not None:
-            self._joins_writes = True
+            self._uses_writelines = True
             return
         stream.set_write_buffer_limits(high=WRITE_BUFFER_HIGH)
         # uvloop sends a list of buffers with one system call; asyncio before 3.12 would copy them together first
-        self._joins_writes = type(transport).__module__.startswith("uvloop")
+        self._uses_writelines = type(transport).__module__.startswith("uvloop")
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._assembler.get_buffer()
@@ -103,7 +103,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         transport = self._transport
         if transport is None:
             return
-        if self._joins_writes:
+        if self._uses_writelines:
             transport.writelines(buffers)
         else:
             for buffer in _join_small(buffers):

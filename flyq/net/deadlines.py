@@ -36,7 +36,7 @@ class Deadlines:
         self.failed_at: float | None = None
         """When the connection failed. It closes once its writes in flight have finished."""
 
-    def granted(self, now: float) -> float:
+    def end_memory_wait(self, now: float) -> float:
         """End a frame's wait for memory, and return how long it waited."""
         since, self.memory_wait_since = self.memory_wait_since, None
         return now - since if since is not None else 0.0

@@ -187,16 +187,16 @@ class ConnectionRegistry:
         self.connections.add(connection)
         self._begin_sweeping()
 
-    def hold(self, holder: ResponseBuffer) -> None:
-        """Check the deadlines of `holder` until the caller removes it from `slow_readers`."""
-        self.held.add(holder)
+    def add_slow_reader(self, slow_reader: ResponseBuffer) -> None:
+        """Check the deadlines of `slow_reader` until the caller removes it from `slow_readers`."""
+        self.held.add(slow_reader)
         self._begin_sweeping()
 
     def remove(self, connection: TrackedConnection) -> None:
         self.connections.discard(connection)
 
     @contextmanager
-    def http_write(self) -> Iterator[None]:
+    def track_http_write(self) -> Iterator[None]:
         """Make `close` wait for a write that arrived over HTTP. Raises `BrokerShuttingDown` if `close` was called."""
         if self._closing:
             raise BrokerShuttingDown("the broker is stopping; nothing was written")
@@ -242,8 +242,8 @@ class ConnectionRegistry:
             self._contended_since = None
         elif self._contended_since is None:
             self._contended_since = now
-        for holder in (*self.connections, *self.held):
-            holder.check_deadlines(now)
+        for connection in (*self.connections, *self.held):
+            connection.check_deadlines(now)
 
     def _begin_sweeping(self) -> None:
         if self._sweeper is None:

@@ -184,7 +184,7 @@ class BaseServerConnection(FrameConnection):
         self._cancel_wait = None
         self._assembler.granted()
         self._deadlines.frame_started_at = self.last_received = self._loop.time()
-        self._registry.record_memory_wait(self._deadlines.granted(self.last_received))
+        self._registry.record_memory_wait(self._deadlines.end_memory_wait(self.last_received))
         self._process_early_data()
         self._update_reading()
 
@@ -197,7 +197,7 @@ class BaseServerConnection(FrameConnection):
             should_read = True  # the input is discarded
         elif assembler.wanted or self._early_data:
             should_read = False
-        elif assembler.is_direct:
+        elif assembler.reads_into_frame_buffer:
             should_read = True  # finish the frame that has reserved memory, so that the memory is released soon
         else:
             should_read = not (
@@ -294,7 +294,7 @@ class BaseServerConnection(FrameConnection):
             self._loop.call_later(limits.SHUTDOWN_CLOSE_TIMEOUT_MS / 1000, self.abort)
 
     def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
-        """Respond to the writes in flight, report `error` and close. With `drain`, still append acks=0 writes."""
+        """Respond to the writes in flight, report `error` and close. With `trusted`, still append acks=0 writes."""
         if self._failure is None:
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()

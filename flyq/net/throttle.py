@@ -64,9 +64,9 @@ class ThrottlePolicy(NamedTuple):
     Attributes:
         produce: The API key of writes.
         rates: For each API key, the rate quotas that mute the connection when exceeded. Other APIs are never held.
-        refuses: If True, a muted connection is still read, because it also carries exempt requests such as heartbeats.
-            A held request that expects a response is refused after `MAX_HOLD_SECONDS`, before the client times out and
-            resends it. If False, a muted connection is not read and no request is refused.
+        refuses_held_requests: If True, a muted connection is still read, because it also carries exempt requests such
+            as heartbeats. A held request that expects a response is refused after `MAX_HOLD_SECONDS`, before the client
+            times out and resends it. If False, a muted connection is not read and no request is refused.
     """
 
     produce: int
@@ -91,14 +91,14 @@ class ConnectionThrottle:
         "_budget",
         "_cached_quota",
         "_find_quota",
-        "_held_at",
         "_held_since",
+        "_last_held_at",
         "_loop",
         "_muted_until",
         "_peer",
         "_policy",
         "_reads_paused_until",
-        "_refuse",
+        "_refuse_next_request",
         "_refuses_writes_until",
         "_resume",
         "_seen_apis",
@@ -125,8 +125,8 @@ class ConnectionThrottle:
         self._loop = asyncio.get_running_loop()
         self._seen_apis: set[int] = set()
         self._muted_until = self._reads_paused_until = self._refuses_writes_until = -math.inf
-        self._held_since = self._held_at = -math.inf
-        self._refuse = False
+        self._held_since = self._last_held_at = -math.inf
+        self._refuse_next_request = False
         self._timer: asyncio.TimerHandle | None = None
         self.reads_paused = False
         self.refused_writes = 0
@@ -139,12 +139,12 @@ class ConnectionThrottle:
 
     def is_backlogged(self, now: float) -> bool:
         """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
-        return self._timer is not None or now - self._held_at < BACKLOG_SECONDS
+        return self._timer is not None or now - self._last_held_at < BACKLOG_SECONDS
 
     def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
         """Return whether the next frame must wait. For a request that need not, call `charge_request` next."""
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
-        rates, self._refuse = policy.rates.get(key), False
+        rates, self._refuse_next_request = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
             return False
         if key not in self._seen_apis:  # apply the client's existing debt, or reconnecting would escape the quota
@@ -152,19 +152,19 @@ class ConnectionThrottle:
             debt = bounded_throttle_time(self._quota.wait(now, 0, rates), rates)
             self._mute(now, debt if policy.refuses else min(debt, MAX_HOLD_SECONDS))
         delay = self._delay(now)
-        behind_refusal = key == policy.produce and now < self._refuses_writes_until
-        if delay <= 0 and not behind_refusal:
+        follows_refused_write = key == policy.produce and now < self._refuses_writes_until
+        if delay <= 0 and not follows_refused_write:
             return False
         refusable = policy.refuses and not is_unacknowledged(frame)
         if not self.is_backlogged(now):
             self._held_since = now
-        self._held_at = now
+        self._last_held_at = now
         budget = self._budget
         # A held request occupies request memory. If other clients need that memory, refuse or start the request now.
         contended = budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
         remaining = self._held_since + MAX_HOLD_SECONDS - now if refusable else math.inf
-        if refusable and (contended or behind_refusal or remaining <= 0):
-            self._refuse = True
+        if refusable and (contended or follows_refused_write or remaining <= 0):
+            self._refuse_next_request = True
             return False
         if contended:
             self._pause_reads(now, math.inf)
@@ -179,8 +179,8 @@ class ConnectionThrottle:
         """Charge a request as it starts. Raises `BrokerBusy` if `holds` decided to refuse it."""
         now = self._loop.time()
         is_write = header.api_key == self._policy.produce
-        if self._refuse:
-            self._refuse = False
+        if self._refuse_next_request:
+            self._refuse_next_request = False
             if is_write:  # also read and refuse the writes pipelined behind it, or they would overtake its retry
                 self.refused_writes += 1
                 self._refuses_writes_until = now + BACKLOG_SECONDS
@@ -202,7 +202,7 @@ class ConnectionThrottle:
         return math.ceil(self._throttle_time(now) * 1000)
 
     def close(self) -> None:
-        self.reads_paused = self._refuse = False
+        self.reads_paused = self._refuse_next_request = False
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -234,7 +234,7 @@ class ConnectionThrottle:
 
     def _wake(self) -> None:
         self._timer = None
-        self._held_at = now = self._loop.time()
+        self._last_held_at = now = self._loop.time()
         if self.reads_paused:
             remaining = min(self._delay(now), self._reads_paused_until - now)
             self.reads_paused = remaining > 0

@@ -170,8 +170,8 @@ async def start_tls_acceptor(host: str, port: int, backlog: int, get_options: Op
     try:
         for address in await listen_addresses(host):
             family = socket.AF_INET6 if ":" in address else socket.AF_INET
-            wanted = port or (listening[0].getsockname()[1] if listening else 0)
-            sock = socket.create_server((address, wanted), family=family, backlog=backlog)
+            bind_port = port or (listening[0].getsockname()[1] if listening else 0)
+            sock = socket.create_server((address, bind_port), family=family, backlog=backlog)
             sock.setblocking(False)
             listening.append(sock)
     except BaseException:

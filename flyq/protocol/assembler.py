@@ -3,10 +3,10 @@
 The caller reads into `get_buffer()` and then calls `received(n)`. Small frames use a buffer shared by all connections
 of a loop, so idle connections use no buffer memory. Large frames are read directly into their own buffers.
 
-A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full, `wanted` is set, and
-the caller pauses reading until the budget has granted that many bytes, and then calls `granted`. While memory is short
-(`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved bytes, so that many partial frames
-use little memory.
+A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full,
+`wanted` is set. The caller then pauses reading until the budget has granted that many bytes, and calls
+`granted`. While memory is short (`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved
+bytes, so that many partial frames use little memory.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ class FrameAssembler:
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
         self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None
-        self._charged = 0  # bytes taken from the budget: for the whole frame once reserved, else only for `_partial`
+        self._charged_bytes = (
+            0  # bytes taken from the budget: for the whole frame once reserved, else only for `_partial`
+        )
 
     @property
     def is_idle(self) -> bool:
@@ -67,29 +69,31 @@ class FrameAssembler:
         return not self._partial and self._view is None
 
     @property
-    def is_direct(self) -> bool:
+    def reads_into_frame_buffer(self) -> bool:
         """Whether the next read goes directly into a frame's own buffer, and so cannot go past the frame's end."""
         return self._view is not None
 
     @property
     def reserved(self) -> int:
         """The bytes reserved in the budget for the whole of a partly received frame, or 0."""
-        return self._charged if self._view is not None or self._charged > len(self._partial) else 0
+        return self._charged_bytes if self._view is not None or self._charged_bytes > len(self._partial) else 0
 
     @property
     def held(self) -> int:
         """While `wanted` is set, the bytes of the budget that the start of the frame occupies."""
-        return self._charged
+        return self._charged_bytes
 
     def get_buffer(self) -> memoryview:
-        """Return the buffer for the next read, which is never empty. Must not be called while `wanted` is set."""
+        """Return a non-empty buffer for the next read. Must not be called while `wanted` is set."""
         if self._view is not None:
             return self._view[self._filled :]
         partial = len(self._partial)
         if partial:
             self._shared[:partial] = self._partial
         if self._budget.is_contended:
-            return self._shared[partial : self._charged if self._charged > partial else partial + _CONTENDED_READ_BYTES]
+            return self._shared[
+                partial : self._charged_bytes if self._charged_bytes > partial else partial + _CONTENDED_READ_BYTES
+            ]
         return self._shared[partial:]
 
     def received(self, count: int) -> list[Frame]:
@@ -103,10 +107,10 @@ class FrameAssembler:
         end = len(self._partial) + count
         frames: list[Frame] = []
         position, header = self._split_frames(frames, end)
-        if not position and header is not None and self._charged == header.size:
+        if not position and header is not None and self._charged_bytes == header.size:
             self._partial = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
             return frames
-        before, self._charged, self._partial = self._charged, 0, b""
+        before, self._charged_bytes, self._partial = self._charged_bytes, 0, b""
         if position:
             self._budget.take(position)
         if before:
@@ -118,13 +122,13 @@ class FrameAssembler:
     def granted(self) -> None:
         """Continue the waiting frame, now that `wanted` bytes have been taken from the budget for it."""
         size, self.wanted = self.wanted, 0
-        partial, held = self._partial, self._charged
+        partial, held = self._partial, self._charged_bytes
         self._partial = b""
         self._begin(size, partial)
         self._budget.release(held)
 
     def close(self) -> None:
-        charged, self._charged = self._charged, 0
+        charged, self._charged_bytes = self._charged_bytes, 0
         self._view = None
         self._partial = b""
         self.wanted = 0
@@ -153,7 +157,7 @@ class FrameAssembler:
         return position, None
 
     def _keep_partial(self, header: FrameHeader | None, start: memoryview) -> None:
-        """Keep the start of a frame and reserve memory for all of it. Set `wanted` if the budget has no room."""
+        """Keep the start of a frame and reserve memory for all of it. Set `wanted` if there is no room."""
         if header is None:
             charged = len(start)
             self._budget.take(charged)
@@ -173,10 +177,10 @@ class FrameAssembler:
                 charged = len(start)
                 self._budget.take(charged)
         self._partial = bytes(start)
-        self._charged = charged
+        self._charged_bytes = charged
 
     def _begin(self, size: int, start: Buffer) -> None:
-        self._charged = size
+        self._charged_bytes = size
         self._view = memoryview(bytearray(size))
         self._filled = len(start)
         self._view[: self._filled] = start
@@ -185,7 +189,7 @@ class FrameAssembler:
         assert self._header is not None
         frame = self._frame(self._header, view)
         self._view = self._header = None
-        self._charged = 0
+        self._charged_bytes = 0
         return frame
 
     def _frame(self, header: FrameHeader, view: memoryview) -> Frame:

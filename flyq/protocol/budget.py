@@ -39,8 +39,8 @@ class ByteBudget:
     def __init__(self, limit: int = CONNECTION_BYTE_BUDGET) -> None:
         self.limit = limit
         self.used = 0
-        self._parked = 0
-        self._large = 0
+        self._waiter_bytes = 0
+        self._large_frame_bytes = 0
         self._large_queue: deque[_Waiter] = deque()
         self._small_queue: deque[_Waiter] = deque()
         self._serving = False
@@ -55,7 +55,7 @@ class ByteBudget:
     def limit(self, limit: int) -> None:
         self._limit = limit
         self._hard_limit = limit + limit // 8
-        self._small_share = limit // 5
+        self._small_frame_reserve = limit // 5
         # One socket read must never count as a large frame.
         self._large_threshold = max(limit // 32, 2 * RECEIVE_BUFFER)
 
@@ -67,18 +67,18 @@ class ByteBudget:
     @property
     def is_contended(self) -> bool:
         """Whether a connection waits or the limit is exceeded. Reads should then be small."""
-        return bool(self._large_queue or self._small_queue) or self.used - self._parked > self._limit
+        return bool(self._large_queue or self._small_queue) or self.used - self._waiter_bytes > self._limit
 
     @property
     def is_overcommitted(self) -> bool:
         """Whether usage exceeds the limit by more than an eighth. Nothing new should then be read."""
-        return self.used - self._parked > self._hard_limit
+        return self.used - self._waiter_bytes > self._hard_limit
 
     def take(self, size: int) -> None:
         """Count bytes without checking for room, such as those already read into the shared buffer."""
         self.used += size
         if size > self._large_threshold:
-            self._large += size
+            self._large_frame_bytes += size
 
     def try_take(self, size: int) -> bool:
         """Take `size` bytes for a frame if there is room and its queue is empty.
@@ -93,7 +93,7 @@ class ByteBudget:
 
     def try_take_remainder(self, size: int) -> bool:
         """Like `try_take`, for an almost complete frame. It may skip the queues and exceed the limit by an eighth."""
-        if self.used - self._parked + size > self._hard_limit:
+        if self.used - self._waiter_bytes + size > self._hard_limit:
             return self.try_take(size)
         self.take(size)
         return True
@@ -102,7 +102,7 @@ class ByteBudget:
         """Return bytes, and grant waiting frames that now fit. Return each amount exactly as it was taken."""
         self.used -= size
         if size > self._large_threshold:
-            self._large -= size
+            self._large_frame_bytes -= size
         assert self.used >= 0
         if self._large_queue or self._small_queue:
             self._grant_waiters()
@@ -119,12 +119,12 @@ class ByteBudget:
         waiter = _Waiter(size, held, granted)
         queue = self._large_queue if size > self._large_threshold else self._small_queue
         queue.append(waiter)
-        self._parked += held
+        self._waiter_bytes += held
 
         def cancel() -> None:
             if waiter in queue:
                 queue.remove(waiter)
-                self._parked -= held
+                self._waiter_bytes -= held
                 self._grant_waiters()
 
         return cancel
@@ -134,13 +134,13 @@ class ByteBudget:
         self._available_callbacks.append(callback)
 
     def _fits(self, size: int) -> bool:
-        large = self._large
-        small = self.used - self._parked - large
+        large = self._large_frame_bytes
+        small = self.used - self._waiter_bytes - large
         if size > self._large_threshold:
-            if not large and small <= self._small_share:
+            if not large and small <= self._small_frame_reserve:
                 return True
-            return large + size <= self._limit - self._small_share and small + large + size <= self._limit
-        if not small or small + size <= self._small_share:
+            return large + size <= self._limit - self._small_frame_reserve and small + large + size <= self._limit
+        if not small or small + size <= self._small_frame_reserve:
             return True
         return not self._large_queue and small + large + size <= self._limit
 
@@ -150,7 +150,7 @@ class ByteBudget:
         self._serving = True
         try:
             while (waiter := self._next()) is not None:
-                self._parked -= waiter.held
+                self._waiter_bytes -= waiter.held
                 self.take(waiter.size)
                 waiter.granted()
         finally:

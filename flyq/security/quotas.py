@@ -46,13 +46,13 @@ class _AccountSpec(NamedTuple):
 class Account:
     """The limits and usage of one quota subject: a user, a client id, both, or an address."""
 
-    __slots__ = ("counted", "groups", "limits", "rates", "subject")
+    __slots__ = ("groups", "hourly", "limits", "rates", "subject")
 
     def __init__(self, subject: str, limits: Mapping[str, int], now: float) -> None:
         self.subject = subject
         self.limits = limits
         self.rates = {name: TokenBucket(limits[name], limits[name], now) for name in RATES if name in limits}
-        self.counted = {name: TokenBucket(limits[name] / HOUR, limits[name], now) for name in HOURLY if name in limits}
+        self.hourly = {name: TokenBucket(limits[name] / HOUR, limits[name], now) for name in HOURLY if name in limits}
         self.groups: dict[bytes, float] = {}
 
 
@@ -144,13 +144,13 @@ class Quotas:
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
         """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `charge` afterwards."""
         for account in self.accounts(peer, now):
-            bucket = account.counted.get(limit)
+            bucket = account.hourly.get(limit)
             if bucket is not None and not bucket.has(amount, now):
                 raise _exceeded(account, limit, HOURLY[limit])
 
     def charge(self, peer: Peer, limit: str, amount: int, now: float) -> None:
         for account in self.accounts(peer, now):
-            bucket = account.counted.get(limit)
+            bucket = account.hourly.get(limit)
             if bucket is not None:
                 bucket.take(amount, now)
 
@@ -209,20 +209,20 @@ class Quotas:
 def _account_specs(quotas: Mapping[str, Quota], principal: str, client_id: str) -> list[_AccountSpec]:
     """Find a client's limits. Under a default quota, each principal or client id still gets a separate account."""
     client = escape_client_id(client_id)
-    both, client_only = join_subject(principal, client), join_subject(None, client)
-    own = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)
+    user_and_client, client_only = join_subject(principal, client), join_subject(None, client)
+    user_quota = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)
     candidates = (
-        (both, quotas.get(both)),
-        (both, quotas.get(join_subject(principal, EVERY_CLIENT))),
-        (principal, own if principal in quotas else None),
-        (both, quotas.get(join_subject(DEFAULT, client))),
-        (both, quotas.get(join_subject(DEFAULT, EVERY_CLIENT))),
-        (principal, own),
+        (user_and_client, quotas.get(user_and_client)),
+        (user_and_client, quotas.get(join_subject(principal, EVERY_CLIENT))),
+        (principal, user_quota if principal in quotas else None),
+        (user_and_client, quotas.get(join_subject(DEFAULT, client))),
+        (user_and_client, quotas.get(join_subject(DEFAULT, EVERY_CLIENT))),
+        (principal, user_quota),
         (principal, quotas.get(DEFAULT)),
         (client_only, quotas.get(client_only)),
         (client_only, quotas.get(join_subject(None, EVERY_CLIENT))),
     )
-    counts = {name: limit for name, limit in own.limits.items() if name not in RATES} if own else {}
+    counts = {name: limit for name, limit in user_quota.limits.items() if name not in RATES} if user_quota else {}
     specs = [_AccountSpec(principal, "", counts)] if counts else []
     for rate in RATES:
         for subject, quota in candidates:

@@ -59,7 +59,7 @@ class PageRequest(NamedTuple):
     """Requests at most `limit` records, with keys and values truncated to `max_field_bytes`."""
 
     limit: int
-    cut: int
+    max_field_bytes: int
     filter: Filter = Filter()
 
 
@@ -94,16 +94,19 @@ def fill_page(data: Buffer, page: Page, page_request: PageRequest, end: int) -> 
     position = decoded = 0
     while position < len(data) and decoded < _DECODED_BYTES:
         header = check_batch(data, position, len(data) - position)
-        with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
-            for record in found:
+        with _open_records(memoryview(data)[position : position + header.size], header) as (
+            records_in_batch,
+            decoded_size,
+        ):
+            for record in records_in_batch:
                 if not next_offset <= record.offset < end:
                     continue
                 if len(records) >= page_request.limit or size >= PAGE_BYTES:
                     return Page(records, record.offset, size)
                 if page_request.filter.matches(record):
-                    records.append(format_record(record, page_request.cut))
+                    records.append(format_record(record, page_request.max_field_bytes))
                     size += json_size(records[-1])
-        position, decoded = position + header.size, decoded + plain_size
+        position, decoded = position + header.size, decoded + decoded_size
         next_offset = max(next_offset, min(header.next_offset, end))
     return Page(records, next_offset, size)
 
@@ -116,10 +119,13 @@ def fill_page_backwards(data: Buffer, page: Page, page_request: PageRequest, low
         start = begin = min(max(low, header.base_offset), page.next)
         newest: deque[tuple[dict[str, Any], int]] = deque()
         size = 0
-        with _open_records(memoryview(data)[position : position + header.size], header) as (found, plain_size):
-            for record in found:
+        with _open_records(memoryview(data)[position : position + header.size], header) as (
+            records_in_batch,
+            decoded_size,
+        ):
+            for record in records_in_batch:
                 if start <= record.offset < page.next and page_request.filter.matches(record):
-                    formatted = format_record(record, page_request.cut)
+                    formatted = format_record(record, page_request.max_field_bytes)
                     newest.append((formatted, json_size(formatted)))
                     size += newest[-1][1]
                     while len(newest) > 1 and (len(newest) > page_request.limit or size > 2 * PAGE_BYTES):
@@ -127,7 +133,7 @@ def fill_page_backwards(data: Buffer, page: Page, page_request: PageRequest, low
                         begin, size = formatted["offset"] + 1, size - dropped
         page, decoded = (
             page.with_older([formatted for formatted, _ in newest], begin, page_request),
-            decoded + plain_size,
+            decoded + decoded_size,
         )
         if page.next > start or decoded >= _DECODED_BYTES:
             break
@@ -143,7 +149,7 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
         yield slices.records(), slices.size
 
 
-def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
+def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `max_field_bytes`.
 
     The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
@@ -152,27 +158,26 @@ def format_record(record: StoredRecord, cut: int) -> dict[str, Any]:
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
     sizes: dict[str, int] = {}
     for name, data in (("key", record.key), ("value", record.value)):
-        found[name] = json_bytes(_truncate_field(data, cut))
-        if data is not None and len(full_bytes(data)) > cut:
+        found[name] = json_bytes(_truncate_field(data, max_field_bytes))
+        if data is not None and len(full_bytes(data)) > max_field_bytes:
             sizes[name] = len(full_bytes(data))
-    found["headers"], header_budget = [], max(cut, _MAX_HEADER_BYTES)
+    found["headers"], header_budget = [], max(max_field_bytes, _MAX_HEADER_BYTES)
     for name, value in record.headers:
         if header_budget <= 0:
             sizes["headers"] = len(record.headers)
             break
-        value = _truncate_field(value, cut)
+        value = _truncate_field(value, max_field_bytes)
         found["headers"].append([name, json_bytes(value)])
         header_budget -= 100 + len(name) + len(value or b"")
     return {**found, "cut": sizes} if sizes else found
 
 
-def _contains(field: bytes, page_request: bytes) -> bool:
+def _contains(field: bytes, substring: bytes) -> bool:
     data = full_bytes(field)
     if isinstance(data, bytes):
-        return page_request in data
+        return substring in data
     return any(
-        page_request in bytes(data[position : position + MIB + len(page_request)])
-        for position in range(0, len(data), MIB)
+        substring in bytes(data[position : position + MIB + len(substring)]) for position in range(0, len(data), MIB)
     )
 
 

@@ -61,31 +61,31 @@ class RestCluster:
         with_lag = request.query.get("lag") in ("1", "true")
         responses, unhealthy, groups = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
-            asyncio.gather(*(self._unhealthy(request, broker) for broker in (None, *ids))),
-            self._lagging(request, with_lag),
+            asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
+            self._lagging_groups(request, with_lag),
         )
-        found: list[tuple[str, str, str]] = []
+        problems: list[tuple[str, str, str]] = []
         if cluster.controller is None:
             explanation = "no controller is elected: metadata changes and leader elections are unavailable"
-            found.append(("cluster", codes.NO_CONTROLLER, explanation))
-        found += _broker_problems(cluster, responses)
+            problems.append(("cluster", codes.NO_CONTROLLER, explanation))
+        problems += _broker_problems(cluster, responses)
         states = {(state.topic, state.partition): state for described in unhealthy for state in described}
         for (topic, partition), state in sorted(states.items()):
-            found += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
+            problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
         explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
-        found += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
+        problems += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
         extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
             {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
-            for subject, code, reason in found[:MAX_REASONS]
+            for subject, code, reason in problems[:MAX_REASONS]
         ]
-        counts = Counter(code for _, code, _ in found)
-        return json_response({"healthy": not found, "reasons": reasons, "counts": dict(counts), **extra})
+        counts = Counter(code for _, code, _ in problems)
+        return json_response({"healthy": not problems, "reasons": reasons, "counts": dict(counts), **extra})
 
-    async def _lagging(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
+    async def _lagging_groups(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
         return await self._groups.lagging(request) if enabled else []
 
-    async def _unhealthy(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
+    async def _unhealthy_partitions(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
         """Return the unhealthy partitions that `leader` leads. With None, return all that this broker knows of."""
         message = c.DescribePartitionsRequest(led_only=leader is not None, unhealthy_only=True)
         found: list[c.PartitionDescription] = []
@@ -153,18 +153,18 @@ class RestCluster:
 def _broker_problems(
     cluster: c.DescribeClusterResponse, responses: dict[int, b.DescribeBrokerResponse | FlyqError]
 ) -> list[tuple[str, str, str]]:
-    found = []
+    problems = []
     for broker in cluster.brokers:
         name, response = f"broker {broker.broker_id}", responses[broker.broker_id]
         if broker.fenced:
             explanation = "it is fenced after missing heartbeats and leads no partitions"
-            found.append((name, codes.BROKER_FENCED, explanation))
+            problems.append((name, codes.BROKER_FENCED, explanation))
         if isinstance(response, FlyqError):
             broker_reasons = [(codes.BROKER_UNREACHABLE, response.message)]
         else:
             broker_reasons = [(reason.code, reason.text) for reason in response.reasons]
-        found += [(name, *reason) for reason in (*broker_reasons, *disk_reasons(broker, dict(broker_reasons)))]
-    return found
+        problems += [(name, *reason) for reason in (*broker_reasons, *disk_reasons(broker, dict(broker_reasons)))]
+    return problems
 
 
 def _response_or_error(response: b.DescribeBrokerResponse | c.DescribeRaftResponse | FlyqError) -> dict[str, Any]:

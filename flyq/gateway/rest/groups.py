@@ -99,7 +99,7 @@ class RestGroups:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
         offsets = await self._offsets(request, info.offsets, names)
-        known = all(row["lag"] is not None for row in offsets)
+        lag_is_known = all(row["lag"] is not None for row in offsets)
         lags, trend_ms = await self._group_lags(request)
         group_lag = lags.get(group_id, GroupTrend(group_id))
         return json_response(
@@ -111,8 +111,10 @@ class RestGroups:
                 "configs": info.configs,
                 "members": [_member(member, names) for member in info.members],
                 "offsets": offsets,
-                "lag": sum(row["lag"] for row in offsets) if known else None,
-                "lag_seconds": max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0) if known else None,
+                "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
+                "lag_seconds": max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0)
+                if lag_is_known
+                else None,
                 "trend": group_lag.trend if group_lag.partitions >= len(offsets) else [],
                 "trend_ms": trend_ms,
             }
@@ -210,22 +212,22 @@ def _summary(listing: o.GroupListing) -> dict[str, Any]:
 
 
 def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
-    known, seconds = lags.partitions >= listing.partitions, max(0, lags.lag_ms) / 1000
+    lag_is_known, seconds = lags.partitions >= listing.partitions, max(0, lags.lag_ms) / 1000
     return {
-        "lag": lags.lag if known else None,
-        "lag_seconds": seconds if known else None,
+        "lag": lags.lag if lag_is_known else None,
+        "lag_seconds": seconds if lag_is_known else None,
         "late": is_lagging(seconds),
-        "trend": lags.trend if known else [],
+        "trend": lags.trend if lag_is_known else [],
     }
 
 
 def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
-    known = bool(offsets) and all(row["lag"] is not None for row in offsets)
+    lag_is_known = bool(offsets) and all(row["lag"] is not None for row in offsets)
     seconds = max((row["lag_seconds"] or 0.0 for row in offsets), default=0.0)
     return {
         "partitions": len(offsets),
-        "lag": sum(row["lag"] for row in offsets) if known else None,
-        "lag_seconds": seconds if known else None,
+        "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
+        "lag_seconds": seconds if lag_is_known else None,
         "late": is_lagging(seconds),
     }
 

@@ -34,7 +34,7 @@ MAX_STREAMS_PER_USER = 8
 MAX_PATHS = 8
 MAX_EVENT = 2 * MIB
 """A larger response is replaced by an error."""
-MAX_WAITING = 16 * MIB
+MAX_QUEUED_BYTES = 16 * MIB
 """The limit on queued response bytes, over all streams."""
 WRITE_TIMEOUT_SECONDS = 10.0
 """A stream is aborted if the client takes longer than this to read an event."""
@@ -112,15 +112,15 @@ class _Stream:
         self._live = live
         self._request = request
         self._paths = paths
-        self._every = interval
-        self._newest: dict[int, bytes] = {}
+        self._poll_interval = interval
+        self._queued_responses: dict[int, bytes] = {}
         self._wake = asyncio.Event()
         self._ended = False
 
     @property
     def waiting(self) -> int:
         """The bytes of queued responses."""
-        return sum(map(len, self._newest.values()))
+        return sum(map(len, self._queued_responses.values()))
 
     def end(self) -> None:
         self._ended = True
@@ -150,7 +150,7 @@ class _Stream:
             for task in pollers:
                 task.cancel()
             await asyncio.gather(*pollers, return_exceptions=True)
-            self._newest.clear()
+            self._queued_responses.clear()
         return response
 
     async def _poll(self, path_index: int) -> None:
@@ -161,27 +161,27 @@ class _Stream:
             if digest != last:
                 last = digest
                 self._put(path_index, body)
-            await asyncio.sleep(self._every)
+            await asyncio.sleep(self._poll_interval)
 
     def _put(self, path_index: int, body: bytes) -> None:
-        self._newest[path_index] = body
+        self._queued_responses[path_index] = body
         self._wake.set()
         streams = self._live.streams
-        if sum(stream.waiting for stream in streams) > MAX_WAITING:
+        if sum(stream.waiting for stream in streams) > MAX_QUEUED_BYTES:
             max(streams, key=lambda stream: stream.waiting).end()  # evict the stream with the largest backlog
 
     async def _send(self, response: web.StreamResponse) -> None:
         """Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects."""
         await response.write(b"retry: 1000\n\n")
         while not self._ended:
-            if not self._newest:
+            if not self._queued_responses:
                 self._wake.clear()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(HEARTBEAT_SECONDS):
                         await self._wake.wait()
-            if self._newest:
-                path_index = next(iter(self._newest))
-                body = self._newest.pop(path_index)
+            if self._queued_responses:
+                path_index = next(iter(self._queued_responses))
+                body = self._queued_responses.pop(path_index)
                 event = b"event: %d\ndata: %b\n\n" % (path_index, body.rstrip())
             else:
                 event = b":\n\n"

@@ -42,7 +42,7 @@ class RestProduce:
         self._wall_ms = wall_ms
         self._dispatch = RequestDispatcher(registry.handler)
         self._bodies = BodyReader(registry)
-        self._parser = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
+        self._parser_lock = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post("/v1/topics/{name}/records", self.produce, expect_handler=defer_continue)]
@@ -62,13 +62,13 @@ class RestProduce:
             if len(body.data) <= _INLINE_BYTES:
                 writes, warning = self._plan(body, topic)
             else:
-                async with self._parser:
+                async with self._parser_lock:
                     writes, warning = await asyncio.to_thread(self._plan, body, topic)
                 # Check response memory before writing: after the write, an error must not replace its response.
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
                     raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             results: list[m.ProduceResult] = []
-            with self._registry.http_write():
+            with self._registry.track_http_write():
                 for start in range(0, len(writes), limits.MAX_PARTITIONS_PER_REQUEST):
                     part = writes[start : start + limits.MAX_PARTITIONS_PER_REQUEST]
                     results += await self._write(peer, topic, part, body)

@@ -70,8 +70,8 @@ class RestRecords:
         """
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
-        cut = number(query.get("cut", str(MAX_FIELD_BYTES)), "cut", 0, MAX_FIELD_BYTES)
-        page_request = PageRequest(limit, cut, Filter.of(query))
+        max_field_bytes = number(query.get("cut", str(MAX_FIELD_BYTES)), "cut", 0, MAX_FIELD_BYTES)
+        page_request = PageRequest(limit, max_field_bytes, Filter.of(query))
         backwards = query.get("backwards") in ("1", "true")
         ranges = await self._read_ranges(request, query.get("from", "end" if backwards else "start"))
         async with self._slots:
@@ -140,21 +140,23 @@ class RestRecords:
         if topic.error:
             raise error_from_code(topic.error, topic.message, topic.details)
         cursor = _cursor(request.query.get("cursor", ""), len(topic.partitions))
-        chosen = [*cursor] or _partitions(request.query.get("partition", ""), name, len(topic.partitions))
+        partition_ids = [*cursor] or _partitions(request.query.get("partition", ""), name, len(topic.partitions))
         timestamps = [m.AT_EARLIEST, m.AT_LATEST]
         if start.startswith("@"):
             timestamps.append(_time(start[1:], self._wall_ms()))
-        message = m.ListOffsetsRequest([m.OffsetQuery(topic.topic_id, p, time) for p in chosen for time in timestamps])
+        message = m.ListOffsetsRequest(
+            [m.OffsetQuery(topic.topic_id, p, time) for p in partition_ids for time in timestamps]
+        )
         offsets, _ = await self._dispatch(request, apis.LIST_OFFSETS, message)
         for result in offsets.partitions:
             if result.error:
                 raise error_from_code(result.error, result.message, result.details)
         ranges = []
-        for index, partition in enumerate(chosen):
-            low, high, *more = (
+        for index, partition in enumerate(partition_ids):
+            low, high, *offsets_by_time = (
                 r.offset for r in offsets.partitions[index * len(timestamps) : (index + 1) * len(timestamps)]
             )
-            begin = cursor[partition] if cursor else _offset(start, low, high, more)
+            begin = cursor[partition] if cursor else _offset(start, low, high, offsets_by_time)
             ranges.append(_ReadRange(topic.topic_id, partition, low, high, min(max(begin, low), high)))
         return ranges
 
@@ -181,10 +183,12 @@ def _offset(text: str, low: int, high: int, by_time: list[int]) -> int:
 
 def _partitions(text: str, topic: str, count: int) -> list[int]:
     """Parse a comma-separated list of partitions. An empty list selects all."""
-    chosen = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
-    if len(chosen) > MAX_PAGE_PARTITIONS:
-        raise InvalidRequest(f"{len(chosen)} partitions are too many for one page; select some with `partition=0,1`")
-    return list(dict.fromkeys(chosen))
+    partition_ids = [partition_of(part, topic, count) for part in text.split(",") if part] or list(range(count))
+    if len(partition_ids) > MAX_PAGE_PARTITIONS:
+        raise InvalidRequest(
+            f"{len(partition_ids)} partitions are too many for one page; select some with `partition=0,1`"
+        )
+    return list(dict.fromkeys(partition_ids))
 
 
 def _cursor(text: str, count: int) -> dict[int, int]:

@@ -93,7 +93,7 @@ class Rest:
         found = await self._dispatch(request, apis.DESCRIBE_INDEXES, message, broker=broker_of(request))
         indexes = [message_to_dict(index) for index in found.indexes if index.error != NotLeader.code]
         next_page = [topic.name, refs[-1].partition] if len(partition_ids) > _INDEX_PAGE else None
-        return json_response({"indexes": indexes, "next_page": _page(next_page)})
+        return json_response({"indexes": indexes, "next_page": _format_next_page(next_page)})
 
     async def topic_partitions(self, request: web.Request) -> web.Response:
         """Watermarks, segments, bytes and index state of one topic's partitions."""
@@ -128,7 +128,7 @@ class Rest:
             {
                 "bytes_per_second": found.bytes_per_second,
                 "partitions": partitions,
-                "next_page": _page(found.next_page),
+                "next_page": _format_next_page(found.next_page),
             }
         )
 
@@ -149,7 +149,9 @@ class Rest:
         if _flag(request, "leaders"):
             await self._update_from_leaders(request, message, found)
         partitions = [{**message_to_dict(state), "healthy": not state.problems} for state in found.partitions]
-        return json_response({"index": found.index, "partitions": partitions, "next_page": _page(found.next_page)})
+        return json_response(
+            {"index": found.index, "partitions": partitions, "next_page": _format_next_page(found.next_page)}
+        )
 
     async def _update_from_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
@@ -159,8 +161,8 @@ class Rest:
         leaders = sorted(
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}
         )
-        led = msgspec.structs.replace(message, led_only=True)
-        responses = await self._dispatcher.broadcast(request, apis.DESCRIBE_PARTITIONS, led, leaders)
+        leader_request = msgspec.structs.replace(message, led_only=True)
+        responses = await self._dispatcher.broadcast(request, apis.DESCRIBE_PARTITIONS, leader_request, leaders)
         leader_rows = {
             (state.topic_id, state.partition): state
             for response in responses.values()
@@ -178,7 +180,7 @@ class Rest:
         )
         found = await self._dispatch(request, apis.DESCRIBE_LOGS, message)
         return json_response(
-            {"partitions": [_log(info) for info in found.partitions], "next_page": _page(found.next_page)}
+            {"partitions": [_log(info) for info in found.partitions], "next_page": _format_next_page(found.next_page)}
         )
 
     async def _dispatch(self, request: web.Request, api: Api[Q, R], message: Q, *, broker: int | None = None) -> R:
@@ -199,7 +201,7 @@ def _topics(request: web.Request) -> list[str] | None:
     return found
 
 
-def _page(after: list[Any] | None) -> str:
+def _format_next_page(after: list[Any] | None) -> str:
     return "" if after is None else f"{after[0]}:{after[1]}"
 
 

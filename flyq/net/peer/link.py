@@ -34,7 +34,7 @@ from flyq.security.tls.peer_tls import TlsPipe
 T = TypeVar("T")
 
 _MAX_CONTROL_BYTES = 16 * 1024
-"""Messages up to this size may use `LinkSettings.reserve`, so that acks get through when data fills the send queue."""
+"""Messages up to this size may use the send queue's reserve, so that acks get through when data fills the queue."""
 
 
 class Link(asyncio.BufferedProtocol):
@@ -59,7 +59,7 @@ class Link(asyncio.BufferedProtocol):
         self._on_message: Callable[[Any], None] | None = None
         self._on_protocol_error: Callable[[FlyqError], None] | None = None
         self._last_sent = self._last_received = self._loop.time()
-        self.silent = True
+        self.received_nothing = True
         """Whether no bytes have been received yet."""
         self.hello: Hello | None = None
         self.closed: asyncio.Future[None] = self._loop.create_future()
@@ -81,7 +81,7 @@ class Link(asyncio.BufferedProtocol):
 
     def buffer_updated(self, size: int) -> None:
         self._last_received = self._loop.time()
-        self.silent = False
+        self.received_nothing = False
         if self._ping_waiter is not None and not self._ping_waiter.done():
             self._ping_waiter.set_result(None)
         if self._pipe is None:

@@ -96,9 +96,9 @@ class TlsTransport:
         self._insecure = insecure
         self._on_refused = on_refused
         self._listen = listen
-        self._configured = dict(peers)
+        self._configured_addresses = dict(peers)
         self._peers = {peer: [address] for peer, address in peers.items()}  # the address that last worked is first
-        self._accepted: set[int] = set()
+        self._accepted_peers: set[int] = set()
         self._tls = tls
         self._rng = rng or random.Random()
         self._receiver: Receiver | None = None
@@ -146,13 +146,15 @@ class TlsTransport:
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
         """Add or update a peer. Both `address` and its configured address are tried, as either may be outdated."""
-        known = self._peers.get(node_id)
+        current_addresses = self._peers.get(node_id)
         addresses = [
-            candidate for candidate in dict.fromkeys((address, self._configured.get(node_id))) if candidate is not None
+            candidate
+            for candidate in dict.fromkeys((address, self._configured_addresses.get(node_id)))
+            if candidate is not None
         ]
-        if known is None or set(known) != set(addresses):
+        if current_addresses is None or set(current_addresses) != set(addresses):
             self._peers[node_id] = addresses
-        if known is None and self._ticker is not None and not self._stopped:
+        if current_addresses is None and self._ticker is not None and not self._stopped:
             self._start_peer_tasks(node_id)
 
     def remove_peer(self, node_id: int) -> None:
@@ -242,16 +244,16 @@ class TlsTransport:
                 await self._resolve_duplicate(peer, hello)
             except RefusedError as error:
                 self._record_refusal(error, peer, "accepted")
-                link.send_hello(msgspec.structs.replace(self._own_hello(), duplicate=True))
+                link.send_hello(msgspec.structs.replace(self._local_hello(), duplicate=True))
                 await link.close(0.5)  # an abort would discard the hello
                 return
-            link.send_hello(self._own_hello())
+            link.send_hello(self._local_hello())
             self._check_voters(hello)  # only after sending the hello, so that the peer also logs a mismatch
             self._unauthenticated.pop(link, None)
-            self._accepted.add(peer)
+            self._accepted_peers.add(peer)
             await self._run(link, peer, hello)
         except RefusedError as error:
-            if not (link.silent and link.closed.done()):  # a peer that sent nothing was only probing the port
+            if not (link.received_nothing and link.closed.done()):  # a peer that sent nothing was only probing the port
                 self._record_refusal(error, peer, "accepted")
         finally:
             self._unauthenticated.pop(link, None)
@@ -277,7 +279,7 @@ class TlsTransport:
     async def _announce_to(self, peer: int) -> None:
         failures = 0
         await asyncio.sleep(ANNOUNCE_SECONDS)
-        while not self._stopped and peer in self._peers and peer not in self._accepted:
+        while not self._stopped and peer in self._peers and peer not in self._accepted_peers:
             try:
                 await self._dial(peer, failures)
             except RefusedError as error:
@@ -298,7 +300,7 @@ class TlsTransport:
             ):
                 raise RefusedError(Refusal.IDENTITY, f"found node {actual_id} at the address of node {peer}")
             link.trust()
-            link.send_hello(self._own_hello())
+            link.send_hello(self._local_hello())
             hello = await verify_hello(link, self.identity, self._peers, peer)
             self._check_voters(hello)
             await self._resolve_duplicate(peer, hello)
@@ -378,7 +380,7 @@ class TlsTransport:
                 del self._links[peer]
                 self._receiver.peer_lost(peer)
 
-    def _own_hello(self) -> Hello:
+    def _local_hello(self) -> Hello:
         assert self._receiver is not None
         return msgspec.structs.replace(self._receiver.own_hello(), voters=self._voters)
 

@@ -194,9 +194,11 @@ def verify(files: Iterable[tuple[str, bytes]]) -> VerificationResult:
                 continue
             if not first:
                 first = line.n
-                named = name.rpartition("/")[2].partition(".")[0]
-                if named.isdecimal() and int(named) != line.n:
-                    faults.append(Fault(name, number, f"the file starts at line {line.n} instead of {int(named)}"))
+                number_in_name = name.rpartition("/")[2].partition(".")[0]
+                if number_in_name.isdecimal() and int(number_in_name) != line.n:
+                    faults.append(
+                        Fault(name, number, f"the file starts at line {line.n} instead of {int(number_in_name)}")
+                    )
                 expected_prev = INITIAL_HASH if line.n == 1 else line.prev
             else:
                 expected_prev = head

@@ -32,8 +32,8 @@ MAX_ENTRIES = 10_000
 
 class _Failures(NamedTuple):
     times: int
-    until: float  # attempts are refused until then
-    repaid: float  # when the debt will have drained to zero
+    refused_until: float  # attempts are refused until then
+    repaid_at: float  # when the debt will have drained to zero
 
 
 class LoginBackoff:
@@ -47,8 +47,8 @@ class LoginBackoff:
         """Return the seconds until the next attempt is allowed, or 0 if it is allowed now."""
         network = source_network(remote)
         keys = ((network, name),) if (network, name) in self._logged_in else ((network, name), (network, None))
-        until = max((self._failures[key].until for key in keys if key in self._failures), default=now)
-        return max(0.0, until - now)
+        refused_until = max((self._failures[key].refused_until for key in keys if key in self._failures), default=now)
+        return max(0.0, refused_until - now)
 
     def failed(self, remote: str, name: str, now: float) -> None:
         network = source_network(remote)
@@ -60,13 +60,13 @@ class LoginBackoff:
     def penalty(self, remote: str, name: str, now: float) -> float:
         """Return the seconds by which to delay a failure response, to slow down a client that retries at once."""
         failures = self._failures.get((source_network(remote), name))
-        return PENALTY if failures is not None and failures.repaid - now > 2 * INTERVAL else 0.0
+        return PENALTY if failures is not None and failures.repaid_at - now > 2 * INTERVAL else 0.0
 
     def _add(self, key: tuple[str, str | None], burst: int, interval: float, now: float) -> int:
         before = self._failures.pop(key, None)
-        times = 1 if before is None or now - before.repaid > RESET_SECONDS else before.times + 1
-        repaid = max(now, now if before is None else before.repaid) + interval
-        self._failures[key] = _Failures(times, repaid - (burst - 1) * interval, repaid)
+        times = 1 if before is None or now - before.repaid_at > RESET_SECONDS else before.times + 1
+        repaid_at = max(now, now if before is None else before.repaid_at) + interval
+        self._failures[key] = _Failures(times, repaid_at - (burst - 1) * interval, repaid_at)
         return times
 
     def succeeded(self, remote: str, name: str) -> None:

@@ -97,11 +97,11 @@ class ScramClient:
         self._nonce = _checked_nonce(nonce)
         self._binding = binding
         self._header = f"p={binding.name},," if binding else "n,,"
-        self._bare = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
+        self._client_first_bare = f"n={user.replace('=', '=3D').replace(',', '=2C')},r={nonce}"
         self._server_signature = b""
 
     def first(self) -> bytes:
-        return (self._header + self._bare).encode()
+        return (self._header + self._client_first_bare).encode()
 
     def final(self, server_first: bytes) -> bytes:
         """Return the client-final message, which contains the proof. Takes milliseconds of CPU."""
@@ -117,9 +117,9 @@ class ScramClient:
                 f"{MAX_SCRAM_ITERATIONS}"
             )
         salted = _salted(self._password, salt, iterations)
-        bound = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
-        without_proof = f"c={bound},r={nonce}"
-        auth_message = f"{self._bare},{text},{without_proof}".encode()
+        encoded_binding = _encoded(self._header.encode() + (self._binding.data if self._binding else b""))
+        without_proof = f"c={encoded_binding},r={nonce}"
+        auth_message = f"{self._client_first_bare},{text},{without_proof}".encode()
         key = _mac(salted, b"Client Key")
         proof = _xor(key, _mac(hashlib.sha256(key).digest(), auth_message))
         self._server_signature = _mac(_mac(salted, b"Server Key"), auth_message)
@@ -158,7 +158,7 @@ class ScramServer:
         self._binding = binding
         self._header = b""
         self._client_nonce = ""
-        self._bound = False
+        self._uses_binding = False
         self._auth_message = ""
         self._stored_credential: ScramCredential | None = None
         self._user_exists = False
@@ -174,13 +174,13 @@ class ScramServer:
         found = re.fullmatch(r"((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=([^,]+),r=([!-+\--~]+))", _text(client_first))
         if found is None:
             raise AuthenticationFailed("invalid SCRAM client-first message")
-        header, binding, bare, user, nonce = found.groups()
+        header, binding, client_first_bare, user, nonce = found.groups()
         self._check_binding(header, binding)
         if len(nonce) < _MIN_NONCE_LENGTH:
             raise AuthenticationFailed(
                 f"the client's nonce has {len(nonce)} characters; at least {_MIN_NONCE_LENGTH} are required"
             )
-        self._header, self._bound = header.encode(), binding is not None
+        self._header, self._uses_binding = header.encode(), binding is not None
         self.user = _unescaped(user)
         self._client_nonce, self._nonce = nonce, nonce + self._nonce
         stored_credential, fake = (
@@ -192,7 +192,7 @@ class ScramServer:
         server_first = (
             f"r={self._nonce},s={_encoded(self._stored_credential.salt)},i={self._stored_credential.iterations}"
         )
-        self._auth_message = f"{bare},{server_first}"
+        self._auth_message = f"{client_first_bare},{server_first}"
         return server_first.encode()
 
     def _check_binding(self, header: str, binding: str | None) -> None:
@@ -212,9 +212,9 @@ class ScramServer:
         if stored_credential is None:
             raise AuthenticationFailed("no login is in progress")
         text = _text(client_final)
-        bound, nonce, proof_text = _fields(text, "c", "r", "p")
-        data = self._binding.data if self._binding and self._bound else b""
-        if not hmac.compare_digest(_decoded(bound), self._header + data):
+        encoded_binding, nonce, proof_text = _fields(text, "c", "r", "p")
+        data = self._binding.data if self._binding and self._uses_binding else b""
+        if not hmac.compare_digest(_decoded(encoded_binding), self._header + data):
             raise AuthenticationFailed("channel binding mismatch: the TLS connection may be intercepted")
         if nonce != self._nonce and not (repeated_nonce and nonce == self._client_nonce + self._nonce):
             raise AuthenticationFailed("the nonce does not match this login")
@@ -243,8 +243,8 @@ def _mac(key: bytes, data: bytes, algorithm: ScramHash = ScramHash.SHA_256) -> b
     return hmac.digest(key, data, algorithm)
 
 
-def _xor(left: bytes, is_valid: bytes) -> bytes:
-    return bytes(a ^ b for a, b in zip(left, is_valid, strict=True))
+def _xor(left: bytes, right: bytes) -> bytes:
+    return bytes(a ^ b for a, b in zip(left, right, strict=True))
 
 
 def _encoded(data: bytes) -> str:

@@ -121,9 +121,9 @@ class Authorizer:
         return any(rule.allow for kind in ResourceKind for rule in self._view().rules(ANONYMOUS, kind))
 
 
-def covers(allowed: Operation, wanted: Operation) -> bool:
-    """Return whether permission for `allowed` includes `wanted`."""
-    return allowed in (wanted, Operation.ALL) or wanted in _IMPLIED.get(allowed, ())
+def covers(allowed: Operation, requested: Operation) -> bool:
+    """Return whether permission for `allowed` includes `requested`."""
+    return allowed in (requested, Operation.ALL) or requested in _IMPLIED.get(allowed, ())
 
 
 def _matches(rule: Acl, name: str) -> bool:

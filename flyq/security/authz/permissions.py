@@ -145,8 +145,9 @@ def _group_member_needs(message: Any) -> Iterable[Need]:
 
     Without READ on a topic, a member could not consume the partitions assigned to it, and no other member would.
     """
-    wanted = message.topics or () if message.epoch >= 0 else ()  # a negative epoch means that the member is leaving
-    topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in wanted]
+    # A negative epoch means that the member is leaving.
+    topic_names = message.topics or () if message.epoch >= 0 else ()
+    topics = [(Operation.READ, ResourceKind.TOPIC, name) for name in topic_names]
     return [(Operation.READ, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 

@@ -16,7 +16,7 @@ _CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 
 _CHANNEL_BINDING = "tls-server-end-point"
 
-_HASHES = {
+_HASH_BY_SIGNATURE_OID = {
     bytes.fromhex("2a864886f70d01010c"): "sha384",  # RSA
     bytes.fromhex("2a864886f70d01010d"): "sha512",
     bytes.fromhex("2a8648ce3d040303"): "sha384",  # ECDSA
@@ -133,15 +133,16 @@ def endpoint_binding(certificate: bytes) -> ChannelBinding:
     binding type is used because Python does not offer `tls-exporter`, the one defined for TLS 1.3.
     """
     return ChannelBinding(
-        _CHANNEL_BINDING, hashlib.new(_HASHES.get(_signature_algorithm(certificate), "sha256"), certificate).digest()
+        _CHANNEL_BINDING,
+        hashlib.new(_HASH_BY_SIGNATURE_OID.get(_signature_algorithm(certificate), "sha256"), certificate).digest(),
     )
 
 
 def _signature_algorithm(certificate: bytes) -> bytes:
     """Return the OID of a DER certificate's signature algorithm, or meaningless bytes for malformed input."""
     content, _ = _der_item(certificate, 0)
-    _, signed = _der_item(certificate, content)
-    algorithm, _ = _der_item(certificate, signed)
+    _, tbs_certificate_end = _der_item(certificate, content)
+    algorithm, _ = _der_item(certificate, tbs_certificate_end)
     start, end = _der_item(certificate, algorithm)
     return certificate[start:end]
 

@@ -163,9 +163,9 @@ def check_validator_names(validators: str) -> None:
         elif name in RULES:
             built_in(rule)
         else:
-            known = {point.name for point in entry_points(group=PLUG_INS)}
-            if rule not in known:
-                suggestion = did_you_mean(name, [*RULES, *FILES, *known])
+            plugin_names = {point.name for point in entry_points(group=PLUG_INS)}
+            if rule not in plugin_names:
+                suggestion = did_you_mean(name, [*RULES, *FILES, *plugin_names])
                 raise InvalidConfig(f"there is no validator {name[:100]!r}{suggestion}")
 
 
