@@ -30,8 +30,8 @@ def reuse_freed_memory() -> None:
 def use_one_heap() -> None:
     """Make new threads share glibc's main heap, unless `MALLOC_ARENA_MAX` is set.
 
-    Each further heap retains up to 62 MiB that `release_freed_memory` cannot return. Because of the GIL, threads seldom
-    contend for a heap.
+    Each additional per-thread heap would retain up to 62 MiB that `release_freed_memory` cannot return. Because of the
+    GIL, threads seldom contend for a heap.
     """
     if "MALLOC_ARENA_MAX" not in os.environ and (libc := _glibc()):
         libc.mallopt(_M_ARENA_MAX, 1)

@@ -12,7 +12,8 @@ _TAIL_BYTES = 64 * 1024
 _POLL_SECONDS = 0.02
 
 # The watchdog reads the child's PID from a pipe and kills the child when that pipe closes, however the parent exits.
-# It is a separate process because the child may be suspended. The child writes its PID itself, before it starts.
+# The watchdog is a separate process because a suspended child could not watch the pipe itself.
+# The launcher shell writes its own PID to the pipe, and then becomes the child program through `exec`.
 _WATCHDOG = 'read pid || exit; read end; kill -9 "$pid"'
 _LAUNCHER = 'echo $$ >&0 && exec "$@" </dev/null'
 _pipes: set[IO[bytes]] = set()

@@ -15,11 +15,14 @@ class DescriptorBudget(NamedTuple):
     """The maximum number of descriptors for each use."""
 
     reading: int
+    """For segment files that are open for reading."""
     appending: int
+    """For active segment files, which are open for appending."""
     connections: int
     handshakes: int
     accept_batch: int
-    """Connections accepted per event loop iteration. A refused one holds its descriptor for about four iterations."""
+    """The most connections to accept per event loop iteration. It is limited because even a rejected connection uses a
+    descriptor for about four iterations."""
 
 
 def descriptor_budget(open_segment_files: int = MAX_OPEN_SEGMENT_FILES) -> DescriptorBudget:
@@ -28,7 +31,7 @@ def descriptor_budget(open_segment_files: int = MAX_OPEN_SEGMENT_FILES) -> Descr
     if limit < 0:
         limit = sys.maxsize
     reading, appending = min(open_segment_files, limit // 8), limit // 4
-    # For Raft, peers, temporary files, and connections that are not counted yet.
+    # Reserved for Raft, peer connections, temporary files, and accepted connections that are not counted yet.
     reserve = min(limit // 4, _MAX_RESERVE)
     return DescriptorBudget(
         reading=reading,

@@ -15,13 +15,17 @@ def module_command(module: str) -> list[str]:
 
 
 def module_environment() -> dict[str, str]:
-    """Return the child's environment: no `FLYQ_*` variables (secrets), and no `PYTHON*` ones if Python ignores them."""
+    """Return the environment for the child process.
+
+    `FLYQ_*` variables are removed because they may hold secrets. `PYTHON*` variables are removed if this interpreter
+    was started with an option that ignores them (-E or -I).
+    """
     dropped = (_SECRET_PREFIX, "PYTHON") if sys.flags.ignore_environment else (_SECRET_PREFIX,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
     # An empty entry, as `PYTHONPATH=$PYTHONPATH:x` can leave, stands for the working directory.
     path = [entry for entry in environment.pop("PYTHONPATH", "").split(os.pathsep) if entry]
     if not sys.flags.safe_path and sys.path[:1] == [_PACKAGE_PARENT]:
-        path.insert(0, _PACKAGE_PARENT)  # FlyQ itself was loaded from the entry that -P removes
+        path.insert(0, _PACKAGE_PARENT)  # FlyQ was imported from sys.path[0], which -P omits in the child
     if path:
         environment["PYTHONPATH"] = os.pathsep.join(path)
     return environment

@@ -13,7 +13,8 @@ _log = logging.getLogger("flyq.client")
 
 _REPEATED_GROUP = re.compile(r"\)\s*[*+{]")
 _MAX_REPETITIONS = 3
-"""Without a repeated group, `re` needs about length ** repetitions steps at worst."""
+"""The most repetition operators (`*`, `+`, `{`) in a pattern that is matched directly with `re`. If no group is
+repeated, `re` needs about len(name) ** repetitions steps at worst."""
 
 
 class NamePattern:

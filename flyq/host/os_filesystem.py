@@ -103,7 +103,7 @@ class OsFile:
             self._fd = -1
 
     def __del__(self) -> None:
-        # A reader may be the last one to hold a segment that retention has dropped.
+        # The file of a deleted segment is not closed explicitly, because a reader may still be using it.
         with contextlib.suppress(OSError, AttributeError):
             self.close()
 

@@ -28,7 +28,10 @@ _RESPONSE_SECONDS = 30.0
 
 
 class Progress(NamedTuple):
-    """The result for the first `done` names of a request. `error` says why the pattern is invalid."""
+    """The result for the first `done` names of a request.
+
+    `matched` and `too_slow` are indexes into the request's names. `error` is set if the pattern is invalid.
+    """
 
     done: int = 0
     matched: Sequence[int] = ()

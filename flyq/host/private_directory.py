@@ -62,7 +62,10 @@ class PrivateDirectory:
         return OsFile(self.path_of(name), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_EXCL, 0o600)
 
     def replace(self, name: str, data: bytes) -> None:
-        """Write a file atomically and durably. The directory is synced first, so earlier files' names are durable."""
+        """Write a file atomically and durably.
+
+        The directory is also synced before the rename, so that a crash cannot keep this file but lose earlier ones.
+        """
         temporary = f"{name}.tmp"
         self.remove(temporary)
         with contextlib.closing(self.open_new(temporary)) as file:

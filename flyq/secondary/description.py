@@ -17,7 +17,7 @@ class FieldDescription(msgspec.Struct, frozen=True):
     """Statistics of one field's index.
 
     Attributes:
-        entries: The number of terms found.
+        entries: The number of terms (indexed values) found.
         records: The number of records read.
         failures: The number of unreadable records.
         size: The bytes in index files.
@@ -25,8 +25,8 @@ class FieldDescription(msgspec.Struct, frozen=True):
         indexed_to: The offset below which all records are indexed.
         gaps: The unindexed ranges below the high watermark.
         stale_segments: The number of sealed segments that overlap a gap.
-        stale_seconds: The age of the latest high watermark that the index is known to have reached (or of the index
-            object, if it has reached none), or 0 if there are no gaps.
+        stale_seconds: How far the index lags in time: it covers the records that were committed this long ago. If it
+            has never caught up, the time since it was opened. 0 if there are no gaps.
         built_ms: The wall-clock time at which the last file was built, or 0.
         build_ms: The duration of that build.
     """
@@ -58,7 +58,7 @@ class FieldDescription(msgspec.Struct, frozen=True):
 
 
 def describe(field_index: FieldIndex, log: Log, now: float) -> FieldDescription:
-    """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock: `parts` is immutable."""
+    """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock."""
     end = log.high_watermark
     parts = field_index.current(log)
     files = [part.footer for part in parts if isinstance(part, IndexFile)]

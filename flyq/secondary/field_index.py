@@ -29,8 +29,8 @@ class FieldIndex:
         self.last_build_ms = max((file.footer.build_ms for file in files), default=0)
         self.last_built_at_ms = max((file.footer.built_ms for file in files), default=0)
         self.caught_up_at = now
-        """The latest monotonic time (s) such that the index now reaches the high watermark observed at that time.
-        Initially the creation time."""
+        """The index covers all records that were committed at this monotonic time (s). Used to report the lag, and
+        initially the creation time."""
         self._target = now, 0
         """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
 

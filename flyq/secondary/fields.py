@@ -31,7 +31,7 @@ MAX_DOCUMENT = 256 * KIB
 MAX_DEPTH = 64
 MAX_JSON_DEPTH = 400
 """The deepest JSON nesting that is indexed. It is well below the decoder's own limit, which varies with the caller's
-stack depth. It is high enough that a short document cannot exceed it, and so needs no depth check."""
+stack depth. Documents too short to be nested this deeply skip the depth check."""
 MAX_TERMS_PER_RECORD = 1_000
 """Keeps one record's array from filling the index."""
 MAX_BATCH_TERM_BYTES = 16 * MIB

@@ -53,7 +53,8 @@ def write_index(
 ) -> None:
     """Write an index file atomically and durably. Raises `OSError`; a partly written file is removed.
 
-    `chunks` are chunks of postings in term order. `pace` is called with the bytes written, and may raise.
+    `chunks` yields the postings (terms and their offsets) in term order. `pace` is a throttling callback: it receives
+    the number of bytes written, and may raise to cancel.
     """
     temporary = path + TEMPORARY_SUFFIX
     fs.unlink(temporary)

@@ -99,8 +99,9 @@ class MemoryPart:
     def chunks(self, pace: Callable[[int], None]) -> Iterator[Postings]:
         """Yield the postings in term order, in chunks.
 
-        One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, with `pace`
-        called between them. Sampled terms then serve as boundaries: each chunk merges the runs' terms between two.
+        One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, and the
+        throttling callback `pace` is called after each run. Terms sampled from the runs then serve as chunk boundaries.
+        Each chunk contains the terms of all runs that lie between two consecutive boundaries.
         """
         terms, runs, bounds = iter(self._offsets_by_term), [], []
         while run := sorted(islice(terms, SORT_RUN_TERMS)):

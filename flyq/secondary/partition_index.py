@@ -1,7 +1,7 @@
 """The secondary indexes of one partition. One thread builds them incrementally while others search.
 
-Only offsets below the high watermark are indexed. Lookups scan unindexed ranges, so an index never hides a record (see
-`part`). Indexing is not on the append path.
+Only offsets below the high watermark are indexed. Lookups scan unindexed ranges, so a lagging index never hides a
+record. Indexing is not on the append path. An index consists of parts, each of which covers an offset range.
 """
 
 from __future__ import annotations
@@ -220,7 +220,7 @@ class PartitionIndex:
                     if part not in field_index.parts:
                         field_index.put(part)
             pace(header.size)
-            if any(part.size >= MAX_PART_BYTES for part in parts):  # a small read can hold many compressed terms
+            if any(part.size >= MAX_PART_BYTES for part in parts):  # a compressed batch can have many terms
                 return
 
     def _extractor(self, field_indexes: Sequence[FieldIndex]) -> Extractor:
@@ -253,6 +253,7 @@ class PartitionIndex:
         return None
 
     def _is_complete(self, field_index: FieldIndex, part: MemoryPart, sealed: int | None, end: int) -> bool:
+        """Return whether an in-memory part should now be written to a file."""
         offset = part.next_offset
         if part.size >= MAX_PART_BYTES or any(other.base == offset for other in field_index.parts):
             return True
@@ -347,5 +348,5 @@ class PartitionIndex:
 
 def _remove(part: AnyPart) -> None:
     if isinstance(part, IndexFile):
-        with contextlib.suppress(OSError):  # the next startup finds the file again
+        with contextlib.suppress(OSError):  # a file that remains is checked again at the next startup
             part.remove()

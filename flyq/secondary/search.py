@@ -109,7 +109,7 @@ class _Search:
         self.found = SearchResult([], [], DEFAULT_START, watermark, start, min(indexed_to, watermark), 0)
 
     def run(self) -> None:
-        """Fill `found`. Invariant: [low, high) is the range that remains to be searched."""
+        """Store the result in `self.found`. Invariant: [low, high) is the range that remains to be searched."""
         try:
             while self._low < self._high:
                 self._check_limits()
@@ -171,7 +171,10 @@ class _Search:
                 self._low = end if self._log.log_start_offset <= before else max(before, self._log.log_start_offset)
 
     def _read(self, offset: int, size: int) -> Iterator[tuple[memoryview, BatchHeader]]:
-        """Yield batches from the one that contains `offset`, or nothing if the log start offset has passed it."""
+        """Yield about `size` bytes of batches, but at least one, starting with the batch that contains `offset`.
+
+        Yields nothing if the log start offset has passed `offset`.
+        """
         try:
             read = self._log.read(offset, size, self.found.high_watermark)
         except OffsetOutOfRange:
@@ -227,6 +230,7 @@ class _Search:
         try:
             covered, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
             if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
+                # Batches with too many terms are indexed only under the placeholder `UNINDEXED`, so read them too.
                 unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)
                 covered = min(covered, unindexed_end)
                 candidates = None if unindexed is None else sorted({*candidates, *unindexed})

@@ -73,7 +73,8 @@ def _check_chunk(
             (found,) = extractor.extract_batch(data[position : position + header.size], header)
             bases.append(header.base_offset)
             missing.update((term[:MAX_TERM], header.base_offset) for term in found.terms)
-            missing.discard((UNINDEXED, header.base_offset))  # older releases indexed every term instead
+            # Do not require the placeholder term of an oversized batch: files written by older FlyQ versions lack it.
+            missing.discard((UNINDEXED, header.base_offset))
             next_to_check = header.next_offset
             pace(header.size)
     if not bases:

@@ -1,6 +1,7 @@
 """Decides when to flush a log and when appends must wait (S2). No I/O; time is an argument.
 
 The topic's flush.policy decides when a flush is due:
+- `group`: as soon as any append is unflushed.
 - `interval`: flush.ms after the oldest unflushed append, at flush.messages records, or at half of
   flush.max.unflushed.bytes, so that appends rarely reach that limit.
 - `os`: never; the kernel decides, and appends do not wait.
@@ -17,7 +18,8 @@ import msgspec
 from flyq.model.topic_config import TopicConfig
 
 MAX_MARKS = 256
-"""The most appends tracked individually. Later ones are merged, so their bytes count as unflushed for longer."""
+"""The most unflushed appends that are tracked individually, each with a `_Mark`. Later appends are merged into the last
+mark, so their bytes count as unflushed for longer."""
 
 
 class _Mark(msgspec.Struct, frozen=True, gc=False):

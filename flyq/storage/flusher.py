@@ -1,8 +1,9 @@
 """Group commit: threads that fsync logs off the event loop (S2).
 
 Requests submitted during a log's fsync share the next one, so no request waits for more than two fsyncs of its log.
-When many logs are dirty, the whole file system is written back first. Each log is still synced, because only a file's
-own fsync reliably reports its write errors. A failed sync is never retried (S3): the flusher stops and reports it once.
+When many logs are dirty, the whole file system is first written back with syncfs. Each log is still synced, because
+only an fsync of the file reliably reports its write errors.
+A failed sync is never retried (S3): the flusher stops and reports it once.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from flyq.model.errors import LogClosed, StorageFailed
 
 WRITE_BACK_THRESHOLD = 24
 """Number of dirty logs from which writing back the whole file system first saves time: 36 ms instead of 88 ms for 500
-logs on ext4. It also writes other programs' data."""
+logs on ext4. The drawback is that other programs' dirty data is written too."""
 
 FlushCallback = Callable[[int], None]
 
@@ -162,7 +163,7 @@ class Flusher:
             _sync(requests[0])
             return
         self._fs.write_back(self._data_dir)
-        with self._changed:  # all threads share the syncs that follow
+        with self._changed:  # spread the per-log syncs over all threads
             self._written_back.extend(requests)
             self._changed.notify_all()
 
@@ -202,7 +203,7 @@ class Flusher:
 def _sync(request: _Request) -> None:
     try:
         end = request.log.sync()
-    except LogClosed:  # for example deleted, which is not a disk failure
+    except LogClosed:  # for example, the log was deleted; this is not a disk failure
         return
     for callback in request.callbacks:
         callback(end)

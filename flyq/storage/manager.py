@@ -341,7 +341,7 @@ class LogManager:
         return pending + list_quarantined(self._fs, self._data_dir)
 
     def record_creation_times(self, created_ms: Mapping[int, int], threads: int = 4) -> None:
-        """Add the topic's creation time, given by topic id, to each `partition.meta` that was written without it."""
+        """Add the topic's creation time to each `partition.meta` that lacks it. `created_ms` is keyed by topic id."""
 
         def record(identity: PartitionIdentity) -> None:
             updated = msgspec.structs.replace(identity, created_ms=created_ms[identity.topic_id])
@@ -379,7 +379,7 @@ class LogManager:
         with self._lock:
             if (directory := self._directories.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
-            if (log := self._logs.pop(partition, None)) is not None:  # open if recovery did not detect the damage
+            if (log := self._logs.pop(partition, None)) is not None:  # it is open if recovery missed the damage
                 self._points.keep(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
@@ -493,7 +493,7 @@ class OpenReport(msgspec.Struct):
         absent: Assigned partitions that were never created here. Call `create`.
         unwanted: This cluster's partitions that the metadata does not place on this broker. Call `remove` once the
             metadata is current (B1).
-        foreign: Directories that were moved to `set-aside/`.
+        set_aside: Directories that were moved to `set-aside/`.
         notes: Messages for the operator.
     """
 

@@ -40,6 +40,7 @@ class PassSource(msgspec.Struct, frozen=True):
 
     Attributes:
         segments: The segments that may be compacted.
+        generation: The log's generation, which changes when the log is truncated or reset.
         expired: Tombstones below this offset are removed.
         protected: The base offsets of each producer's last batches, whose headers must be kept (P2).
         free_bytes: The disk space that must remain free.
@@ -96,8 +97,8 @@ class CompactionPass:
     Call `build_key_map`, then swap in each result of `rewrite` before requesting the next, then call `Log.compacted`.
 
     `budget` limits the key map's size in bytes. If the keys do not fit, the pass covers part of the dirty section and
-    the next pass continues from there. `pace` is called with the bytes read or written, and may block or raise
-    `CompactionAborted`.
+    the next pass continues from there. `pace` is a throttling callback: it receives the number of bytes read or
+    written, and may block or raise `CompactionAborted`.
 
     Methods raise `CompactionAborted`, `CorruptLog`, `StorageFull`, `StorageFailed`, `RecordTooLarge`.
     """

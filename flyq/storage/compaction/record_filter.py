@@ -3,7 +3,7 @@
 - A record is removed if its key has a newer record, or if it is an expired tombstone.
 - A batch keeps its offsets, leader epoch and producer fields. An emptied batch becomes a hole: a batch with no records
   and no producer. Adjacent holes of one epoch are merged. Every offset therefore stays covered by a batch.
-- The last batches of a known producer are kept even when empty (P2).
+- The headers of each unexpired producer's last batches are kept even if no record remains (P2).
 - Records without a key and batches that cannot be decoded are unchanged.
 """
 

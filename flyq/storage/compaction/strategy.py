@@ -2,7 +2,8 @@
 
 Keys are unique in the clean section, below `compacted_to`. A pass maps the keys of the dirty section and rewrites both.
 A tombstone expires `delete.retention.ms` after the pass that removed its key's older records. This gives a consumer
-that read those records time to reach the tombstone. `Marks` record when each offset range was first compacted.
+that read those records time to reach the tombstone. `Marks` are (offset, time) pairs that record when each offset
+range was first compacted.
 """
 
 from __future__ import annotations

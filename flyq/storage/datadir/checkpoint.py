@@ -1,6 +1,6 @@
 """The broker's checkpoint file: the recovery point and high watermark of every log, open or not.
 
-Each log also stores its own state, so a missing, damaged or stale checkpoint only lengthens recovery. A log ignores a
+Each log also has a `log.state` file, so a missing, damaged or stale checkpoint only lengthens recovery. A log ignores a
 recovery point from another generation, that is, from before a truncation.
 """
 

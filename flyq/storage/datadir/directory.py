@@ -25,7 +25,8 @@ SET_ASIDE_DIRECTORY = "set-aside"
 FORMAT_VERSION = 1
 """The format of the whole data directory. An unsupported newer format is refused before any data is changed."""
 GROWN_FORMAT_VERSION = 2
-"""Set by `cluster grow`, so that releases that ignore the `voters` file refuse the directory (RF21)."""
+"""Set by `flyq admin cluster grow`, so that older FlyQ versions, which would ignore the `voters` file, refuse to open
+the directory (RF21)."""
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
@@ -156,7 +157,7 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
     for name in filter(TEMPORARY_NAME.match, fs.list_dir(data_dir)):
         path = f"{data_dir}/{name}"
         try:
-            # The broker never writes records to a `.new` directory, so one that has any is an operator's copy.
+            # The broker never writes records to a `.new` directory, so one with records is an operator's: keep it.
             if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and contains_records(fs, path)):
                 fs.remove_tree(path)
                 count += 1

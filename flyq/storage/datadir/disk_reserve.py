@@ -26,7 +26,8 @@ LOW_SPACE_FRACTION = 0.15
 class DiskReserve:
     """Tracks free space and manages the reserve file.
 
-    Any thread may read `full`, or set it after ENOSPC. `refresh` and `make_room` block, so call them from a worker.
+    `full` means that appends are refused, and `low` that less than `LOW_SPACE_FRACTION` of the disk is free. Any thread
+    may read `full`, or set it after ENOSPC. `refresh` and `make_room` block, so call them from a worker.
     """
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
@@ -69,8 +70,8 @@ class DiskReserve:
     def refresh(self) -> DiskUsage:
         """Return the disk usage, update `full` and `low`, and create the reserve file if there is room.
 
-        The disk counts as full without that file or with less than the reserve free, and stays so until twice the
-        reserve is free. Raises `OSError` if the usage cannot be read.
+        The disk counts as full if the reserve file is missing or less than the reserve is free. It stays full until
+        twice the reserve is free. Raises `OSError` if the usage cannot be read.
         """
         with self._lock:
             usage = self._fs.disk_usage(self._data_dir)

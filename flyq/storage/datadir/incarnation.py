@@ -32,7 +32,9 @@ but never trust an outdated one."""
 class Incarnation(msgspec.Struct, frozen=True):
     """An incarnation's number and nonce, and the identity of the boot and mount in which it ran.
 
-    `tried` has the (number, nonce) of the last incarnation known to be registered and of all later ones (B1).
+    `tried` lists the incarnations, as (number, nonce), that the controller may have on record for this broker: the last
+    one whose registration was confirmed, and all later ones. If the controller's record is not among them, the data
+    directory was replaced or restored from a backup (B1).
     """
 
     incarnation: int = 0
@@ -97,7 +99,7 @@ class IncarnationTracker:
         return number
 
     def registered(self) -> None:
-        """Record that this incarnation's registration was applied. Earlier ones can no longer be, so forget them."""
+        """Record that this incarnation is registered, and drop the earlier ones, which can no longer register."""
         self._replace(msgspec.structs.replace(self._current, tried=((self.incarnation, self.nonce),)))
 
     def record_clean_shutdown(self) -> None:

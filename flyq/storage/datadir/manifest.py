@@ -1,7 +1,7 @@
 """The list of partitions that this broker stores (B1).
 
-An entry is added after its directory is durable and before the first append, and removed before the directory is. A
-missing directory is therefore reported as damage instead of being replaced with an empty log.
+An entry is added after its directory is durable and before the first append, and is removed before the directory is
+deleted. A missing directory is therefore reported as damage instead of being replaced with an empty log.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Manifest:
         return len(self._owned)
 
     def topic(self, partition: PartitionId) -> str:
-        """Topic name of an owned partition."""
+        """Return the topic name of a partition in the manifest."""
         return self._owned[partition]
 
     def check_new(self, identity: PartitionIdentity) -> None:

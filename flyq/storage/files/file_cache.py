@@ -35,7 +35,7 @@ class ActiveFile(Protocol):
         ...
 
     def sync_for_eviction(self) -> None:
-        """Flush the file so that it can be closed. An error is raised by the owner's next sync, not here."""
+        """Flush the file so that it can be closed. An error is raised by the segment's next sync, not here."""
         ...
 
 

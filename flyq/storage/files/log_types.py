@@ -35,7 +35,7 @@ class ReadResult(NamedTuple):
 class RecoveryPoint(msgspec.Struct, frozen=True):
     """A log's entry in the broker's checkpoint (S4). All records below `offset` were durable.
 
-    `generation` counts the log's truncations and resets; a log ignores a point from another generation.
+    `generation` increases whenever the log's tail is discarded; a log ignores a point from another generation.
     `high_watermark_epoch` is the leader epoch in which the high watermark last advanced (F5).
     """
 

@@ -47,7 +47,7 @@ class IndexManager:
         self.strategy = strategy
 
     def write_journal(self, min_entries: int) -> None:
-        """Append pending index entries to the index files, if at least `min_entries` entries are pending.
+        """Append pending index entries to the active segment's index files, if there are at least `min_entries`.
 
         A full disk is ignored: the entries stay in memory, and recovery rebuilds them after a crash.
         """

@@ -1,9 +1,10 @@
 """The log of one partition.
 
-One owner calls `append`, `ready_to_append`, `read(cached_only=True)`, `mark_flushed` and the properties on the event
-loop. Other methods block and run in a worker thread, holding `_lock` while they change files. The owner pauses appends
-during `prepare_append`, `begin_epoch`, `truncate_to`, `reset_to`, `swap`, `close` and `delete`. `sync` may run during
-appends. Reads and compaction passes may run at any time, so an append updates the log end offset last.
+One caller, the owner, uses `append`, `ready_to_append`, `read(cached_only=True)`, `mark_flushed` and the
+properties on the event loop. Other methods block and run in a worker thread, holding `_lock` while they change files.
+The owner pauses appends during `prepare_append`, `begin_epoch`, `truncate_to`, `reset_to`, `swap`, `close` and
+`delete`. `sync` may run during appends. Reads and compaction passes may run at any time, so an append updates the log
+end offset last.
 
 A truncation or reset is recorded in the state file first, and recovery completes it after a crash, so a power failure
 between unlinks cannot leave a gap. If the disk is too full to record it, nothing changes. If the disk fills later, the
@@ -144,7 +145,8 @@ class Log:
         self._clock = clock
         self._cache = cache
         self._trimmed_to = self._trim_declined_at = 0
-        """The log start offset at the last `prepare_trim` that rewrote a segment (S7), and the last that declined."""
+        """The log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted records (S7),
+        and when it last found too few deleted records to do so."""
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -338,7 +340,7 @@ class Log:
 
     @property
     def restarted_for(self) -> tuple[int, int]:
-        """The leader's (epoch, compaction generation) for which this replica was last reset (F6), or (-1, 0)."""
+        """The leader's (epoch, compaction generation) when it last made this replica reset its log (F6), or (-1, 0)."""
         return self._state.restart_epoch, self._state.restart_generation
 
     @property
@@ -758,7 +760,7 @@ class Log:
     def verify_sealed(self, base_offset: int, pace: Callable[[int], None]) -> bool:
         """Verify the whole sealed segment at `base_offset` as a read would (S5). Return False if it does not exist.
 
-        Runs in a worker. `pace` is called regularly with the number of bytes read, and may raise to cancel. Raises
+        Runs in a worker. `pace` is a throttling callback: it receives the bytes read, and may raise to cancel. Raises
         `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
         self._status.check_usable()
@@ -879,8 +881,8 @@ class Log:
             offset: The new log start and end offset.
             previous_epoch: The leader epoch of the record at `offset - 1`, if known.
             learned_in: The epoch of the leader that requests the reset.
-            horizon: The leader's tombstone horizon.
-            restarted_for: The leader's (epoch, compaction generation).
+            horizon: The leader's tombstone horizon: the offset below which tombstones may have been removed.
+            restarted_for: The leader's (epoch, compaction generation), saved so that this reset is not repeated.
             producers: The leader's `producer_rows(offset)`.
 
         Raises:
@@ -1063,7 +1065,7 @@ class Log:
                 self._status.fail(error, "unlinking deleted segments")
 
     def locate_retained(self, limits: RetentionLimits) -> int:
-        """Return the base offset of a batch in the oldest segment. `limits` allow deleting all records before it.
+        """Return the offset in the oldest segment up to which retention may delete records, given `limits`.
 
         Returns 0 if the oldest segment has changed since `limits` were computed. Runs in a worker. Raises `CorruptLog`,
         `StorageFailed`, `LogClosed`.
@@ -1083,7 +1085,10 @@ class Log:
 
     @property
     def may_trim(self) -> bool:
-        """Whether the log start offset has advanced within the oldest sealed segment since the last trim or check."""
+        """Whether `prepare_trim` is worth calling.
+
+        That requires the log start offset to have advanced within the oldest sealed segment since the last call.
+        """
         oldest, start = self._segments.all[0], self._range.start
         return (
             oldest is not self._segments.active
@@ -1113,7 +1118,7 @@ class Log:
             self._trim_declined_at = source.log_start
             return None
         prepared = CompactionPass(source, 0, bytes(SALT_SIZE), pace).trim(oldest.size - deleted)
-        if prepared is None:  # trimmed before the log was opened
+        if prepared is None:  # nothing to empty: the segment was already trimmed before the log was opened
             self._trimmed_to = source.log_start
         return prepared
 
@@ -1148,13 +1153,17 @@ class Log:
         return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
-        """Return the timestamp of the first uncompacted batch, capped by the broker's time of the segment's appends."""
+        """Return the timestamp of the first uncompacted batch.
+
+        A producer's clock may be ahead, so the result is capped at the time of the segment's first append, if known.
+        """
         if not dirty:
             return NO_TIMESTAMP
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
                 if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[COUNT]:
-                    first = fields[7] if fields[7] >= 0 else fields[8]  # a Kafka record may have no timestamp
+                    # Use the base timestamp (field 7), or the max timestamp (8) if the first record has none.
+                    first = fields[7] if fields[7] >= 0 else fields[8]
                     return min(first, dirty[0].since_ms or dirty[0].newest_ms(now_ms))
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # the next compaction pass or read reports the damage
@@ -1175,8 +1184,11 @@ class Log:
     ) -> CompactionPass:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
 
-        `salt` must be random. Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `CompactionAborted`
-        if fewer than `count` segments can still be compacted, for example because retention deleted some.
+        `budget` is the key map's size limit in bytes, and `salt` must be random. `pace` is a throttling callback.
+        `keep_free` is the disk space, in bytes, that the pass must leave free.
+
+        Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `CompactionAborted` if fewer than `count`
+        segments can still be compacted, for example because retention deleted some.
         """
         self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config
@@ -1225,8 +1237,8 @@ class Log:
     def _protected_batches(self, segments: tuple[Segment, ...]) -> frozenset[int]:
         """Return the base offsets of each unexpired producer's last batches before the end of `segments`.
 
-        Compaction keeps the headers of these batches. Wherever the high watermark moves later, they include every batch
-        in `segments` that is among a producer's last batches below it (S8).
+        Compaction keeps the headers of these batches, because producer state is rebuilt from them. They are selected as
+        of the end of `segments`, not of the log, because later batches may still be truncated (S8).
         """
         now_ms = self._now_ms()
         table: ProducerTable

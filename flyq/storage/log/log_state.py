@@ -25,12 +25,12 @@ class LogState(msgspec.Struct, frozen=True):
     Attributes:
         start_epoch: The leader epoch of the record at `log_start_offset - 1` (L10), or -1 if unknown.
         recovery_offset: Everything below this offset was flushed.
-        generation: Counts truncations and resets.
+        generation: Incremented by each truncation and reset, and when an operator accepts the loss of damaged records.
         active_since_ms: Wall time of the first append to the segment at `active_base`, or 0. Used for `segment.ms`.
         pending: The unfinished operation, if any: a truncation or reset to `pending_offset`, or a swap that ends there.
         start_learned: The leader epoch in which `log_start_offset` last advanced (F5).
         tombstone_horizon: Tombstones may have been removed below this offset (S8).
-        restart_epoch: The leader epoch for which this replica was last reset (F6).
+        restart_epoch: The epoch of the leader that last made this replica reset its log (F6).
         restart_generation: The leader's compaction generation at that reset.
         compacted_to: Compaction has processed everything below this offset.
         marks: (end offset, wall time) pairs that record when each range was first compacted.
@@ -58,7 +58,7 @@ class LogState(msgspec.Struct, frozen=True):
     def flushed_to(self, point: RecoveryPoint) -> int:
         """Return the offset below which an invalid batch is corruption rather than a torn tail (S4).
 
-        The broker's checkpointed `point` counts only if the log has not been truncated or reset since.
+        The broker's checkpointed `point` counts only if it has the log's current generation.
         """
         return max(self.recovery_offset, point.offset if point.generation == self.generation else 0)
 

@@ -18,7 +18,8 @@ FIRST_PAGE_ROW = 2**63
 PAGE_IDS = 512
 _PAGE_BYTES = PAGE_IDS // 8
 _PADDING = bytes(16)
-"""Pads a page to the size of a window of five batches, so that its snapshot row passes validation."""
+"""In a snapshot row, the bitmap takes the place of a producer's last five batches (its window). It is padded to that
+size so that the row passes validation."""
 _NUMBER_MASK = 2**PRODUCER_NUMBER_BITS - 1
 
 

@@ -83,7 +83,8 @@ def check_sequences(
 def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
     """Return whether the producer was evicted and may still be retrying a batch.
 
-    Its own idle time is unknown, but is at least that of the longest idle producer in the table.
+    An evicted producer's idle time is not stored. The longest idle producer is evicted first, so it has been idle at
+    least as long as any producer in the table.
     """
     return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 

@@ -27,7 +27,7 @@ _LIMIT = 64 * MIB
 """The read limit, far above the largest snapshot: 30,000 rows of about 110 bytes each."""
 
 Rows = Sequence[tuple[int, int, int, bytes]]
-"""See `ProducerTable.rows`."""
+"""Snapshot rows: (producer id, epoch, idle time in ms, packed recent batches). See `ProducerTable.rows`."""
 
 
 class _Content(msgspec.Struct, forbid_unknown_fields=True):

@@ -146,7 +146,11 @@ class ProducerTable:
     # -- snapshots ----------------------------------------------------------------------------------------
 
     def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """Return the pages of evicted ids, then (id, epoch, idle ms, window) for each producer, longest idle first."""
+        """Return the table as snapshot rows.
+
+        The rows that hold the bitmaps of evicted ids come first. Then each producer has a row of (id, epoch, idle ms,
+        window), longest idle first.
+        """
         states = list(self._states.items())
         rows = [
             (producer_id, state.epoch, max(0, now_ms - state.seen_ms), state.window) for producer_id, state in states

@@ -191,11 +191,12 @@ class IndexJournal:
         self._start_new_files = True
 
     def read(self) -> tuple[bytes, bytes]:
-        """Return the valid offset and time entries. If either file has an invalid part, the next write starts anew."""
+        """Return the valid offset and time entries. If either file has an invalid part, both are rewritten later."""
         time_data, offset_data = self._bytes(TIMES), self._bytes(OFFSETS)
         times = decode_journal(TIMES, time_data, self._times.seed)
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
         self._offsets.written, self._offsets.crc = offsets.counts[-1], offsets.crcs[-1]
+        # `offsets.link` is the number of time journal blocks that preceded the last valid offset block.
         self._times.written, self._times.crc = times.counts[offsets.link], times.crcs[offsets.link]
         intact = offsets.valid_bytes == len(offset_data) and times.valid_bytes == len(time_data)
         self._start_new_files = not (intact and offsets.valid_bytes and offsets.link == len(times.crcs) - 1)

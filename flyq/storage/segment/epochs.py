@@ -19,13 +19,14 @@ from flyq.storage.segment.scan import BASE, EPOCH, Fields
 EPOCH_FILE = "leader-epochs"
 _KIND = b"FQLE"
 NO_END = 2**63 - 1
+"""An offset above all real ones, such as the end offset of the latest epoch."""
 UNKNOWN_EPOCH = -1
 """Epoch of offsets below the first entry."""
 WRITE_UNCONFIRMED = -2
 
 
 class EpochEntry(NamedTuple):
-    """`epoch` wrote the offsets from `start` to the next entry's start."""
+    """The offsets from `start` to the next entry's start were written in leader epoch `epoch`."""
 
     epoch: int
     start: int

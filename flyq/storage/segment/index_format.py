@@ -41,6 +41,7 @@ class IndexKind(NamedTuple):
     suffix: str
     entry: struct.Struct
     check: int
+    """The value of an entry's first field that marks it as a check entry."""
 
     def checked(self, crc: int) -> bytes:
         """The check entry that holds `crc`."""
@@ -109,10 +110,11 @@ class Journal(NamedTuple):
 
     Attributes:
         entries: The index entries, without check entries.
-        good: The length of the prefix in bytes.
+        valid_bytes: The length of the prefix in bytes.
         crcs: The running checksum before the first block and after each block.
         counts: The number of entries at the same points.
-        link: The index of the checksum in `decode_journal`'s `links` with which the last block was encoded.
+        link: For the offset journal, the number of time journal blocks that preceded its last block. It is an index
+            into the `links` argument of `decode_journal`.
     """
 
     entries: bytes

@@ -141,9 +141,10 @@ class RetentionLimits(NamedTuple):
 
 
 def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> RetentionLimits | None:
-    """Return how much of the oldest segment may be deleted ahead of the rest of it, or None.
+    """Return how much of the oldest segment may be deleted before the whole segment expires, or None.
 
-    retention.bytes applies within a segment that is more than twice `segment_limit`, and retention.ms if `disk_low`.
+    Retention normally deletes whole segments. retention.bytes also applies within a segment that is larger than twice
+    `segment_limit`, and retention.ms also applies within a segment if the disk is low on space (`disk_low`).
     """
     config, segments = log.config, log.segments
     oldest = deletable(segments[:1], log.high_watermark)

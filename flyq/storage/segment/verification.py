@@ -13,13 +13,15 @@ from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import Segment, corrupt
 
 PACE_INTERVAL_BYTES = 64 * KIB
-"""Bytes between calls of `pace`. Small, because verifying a MiB of tiny batches holds the GIL for milliseconds."""
+"""The bytes read between calls of the throttling callback. The interval is small because verifying a MiB of tiny
+batches holds the GIL for milliseconds."""
 
 
 def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], None]) -> None:
     """Verify a segment's checksums, offset contiguity, end offset and leader epochs.
 
-    `pace` receives the number of bytes read since its last call, and may raise. Also raises `Damage` and `OSError`.
+    `pace` is a throttling callback: it receives the bytes read since its last call, and may raise to cancel.
+    Raises `Damage` and `OSError`.
     """
     expected, epoch, epoch_end, unpaced = segment.base_offset, UNKNOWN_EPOCH, -1, 0
     for position, fields, data in scan(segment.file(), 0, segment.size, expected):
