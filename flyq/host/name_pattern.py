@@ -34,8 +34,10 @@ class NamePattern:
 
     def select(self, names: Iterable[str]) -> list[str]:
         """Return the names that match in full. May block on names that were not passed to the previous call."""
-        known = self._results
-        results = {name: known[name] if name in known else self._match_in_process(name) for name in names}
+        previous_results = self._results
+        results = {
+            name: previous_results[name] if name in previous_results else self._match_in_process(name) for name in names
+        }
         isolated = self._match_isolated([name for name, result in results.items() if result is None])
         self._results = {name: bool(result) or name in isolated for name, result in results.items()}
         return [name for name, result in results.items() if result or name in isolated]

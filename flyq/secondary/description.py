@@ -60,13 +60,14 @@ class FieldDescription(msgspec.Struct, frozen=True):
 def describe(field_index: FieldIndex, log: Log, now: float) -> FieldDescription:
     """Return the statistics at `now` (monotonic seconds). Does no I/O, and needs no lock."""
     end = log.high_watermark
-    parts = field_index.current(log)
+    parts = field_index.valid_parts(log)
     files = [part.footer for part in parts if isinstance(part, IndexFile)]
     memory_parts = [part for part in parts if isinstance(part, MemoryPart)]
     missing = list(field_index.gaps(log, end))
     segments = log.segments if missing else ()
     gaps = tuple(
-        IndexGap(low, high, _estimate_size(segments, low, high), field_index.reason(low, high)) for low, high in missing
+        IndexGap(low, high, _estimate_size(segments, low, high), field_index.gap_reason(low, high))
+        for low, high in missing
     )
     return FieldDescription(
         field=field_index.field.text,

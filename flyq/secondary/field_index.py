@@ -23,7 +23,7 @@ class FieldIndex:
     def __init__(self, field: IndexField, files: Sequence[IndexFile], now: float) -> None:
         self.field = field
         self.parts: tuple[AnyPart, ...] = tuple(files)
-        self.reasons: list[tuple[int, int, str]] = []
+        self.discard_reasons: list[tuple[int, int, str]] = []
         """(base offset, next offset, reason) of up to 16 recently discarded parts. An entry is removed when a new index
         file covers its base offset."""
         self.last_build_ms = max((file.footer.build_ms for file in files), default=0)
@@ -34,14 +34,14 @@ class FieldIndex:
         self._target = now, 0
         """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
 
-    def current(self, log: Log) -> tuple[AnyPart, ...]:
+    def valid_parts(self, log: Log) -> tuple[AnyPart, ...]:
         """Return the parts that still match the log."""
         return tuple(part for part in self.parts if matches_log(log, part))
 
     def gaps(self, log: Log, end: int) -> Iterator[tuple[int, int]]:
         """Yield the unindexed ranges between the log start offset and `end`, in order."""
         offset = log.log_start_offset
-        for part in self.current(log):
+        for part in self.valid_parts(log):
             if offset >= end:
                 return
             if part.base > offset:
@@ -61,7 +61,7 @@ class FieldIndex:
             return
         self._target = now, end
 
-    def part_at(self, offset: int) -> MemoryPart:
+    def memory_part_ending_at(self, offset: int) -> MemoryPart:
         """Return the in-memory part that ends at `offset`, or a new one that starts there."""
         for part in self.parts:
             if isinstance(part, MemoryPart) and part.next_offset == offset:
@@ -83,17 +83,17 @@ class FieldIndex:
     def drop_all(self, reason: str) -> None:
         """Remove all parts, so that the index is rebuilt."""
         if self.parts:
-            self.reasons = [(self.parts[0].base, self.parts[-1].next_offset, reason)]
+            self.discard_reasons = [(self.parts[0].base, self.parts[-1].next_offset, reason)]
             self.parts = ()
 
-    def reason(self, low: int, high: int) -> str:
+    def gap_reason(self, low: int, high: int) -> str:
         """Return why [low, high) is not indexed."""
-        return next((reason for a, b, reason in self.reasons if a < high and low < b), "not indexed yet")
+        return next((reason for a, b, reason in self.discard_reasons if a < high and low < b), "not indexed yet")
 
     def discard(self, part: AnyPart, reason: str) -> None:
         """Remove a part and record the reason."""
         self.drop(part)
-        self.reasons = [*self.reasons[-15:], (part.base, part.next_offset, reason)]
+        self.discard_reasons = [*self.discard_reasons[-15:], (part.base, part.next_offset, reason)]
 
 
 def matches_log(log: Log, part: AnyPart) -> bool:

@@ -44,7 +44,7 @@ class PartSummary(NamedTuple):
 def write_index(
     fs: FileSystem,
     path: str,
-    span: PartSummary,
+    summary: PartSummary,
     chunks: Iterable[Postings],
     pace: Callable[[int], None],
     *,
@@ -60,7 +60,7 @@ def write_index(
     fs.unlink(temporary)
     file = fs.open_append(temporary, exclusive=True)
     try:
-        writer = _Writer(file, span, pace)
+        writer = _Writer(file, summary, pace)
         for chunk in chunks:
             writer.add(chunk)
         writer.finish(wall_ms, elapsed_ms())
@@ -76,15 +76,15 @@ def write_index(
 
 
 class _Writer:
-    def __init__(self, file: File, span: PartSummary, pace: Callable[[int], None]) -> None:
+    def __init__(self, file: File, summary: PartSummary, pace: Callable[[int], None]) -> None:
         self._file = file
-        self._span = span
+        self._summary = summary
         self._pace = pace
         self._table = bytearray()
-        self._names = bytearray()
-        self._marks = bytearray()
+        self._first_terms = bytearray()
+        self._term_hashes = bytearray()
         self._terms: list[bytes] = []
-        self._places: list[Offsets] = []
+        self._offsets: list[Offsets] = []
         self._buffered_blocks: list[bytes] = []
         self._buffered_bytes = 0
         self._position = 0
@@ -92,13 +92,13 @@ class _Writer:
     def add(self, chunk: Postings) -> None:
         """Buffer a chunk of postings and encode each full group of `ENTRIES_PER_BLOCK` terms."""
         self._terms += chunk.terms
-        self._places += chunk.offsets
-        full = len(self._terms) // ENTRIES_PER_BLOCK * ENTRIES_PER_BLOCK
-        for start in range(0, full, ENTRIES_PER_BLOCK):
+        self._offsets += chunk.offsets
+        terms_to_encode = len(self._terms) // ENTRIES_PER_BLOCK * ENTRIES_PER_BLOCK
+        for start in range(0, terms_to_encode, ENTRIES_PER_BLOCK):
             self._encode(
-                self._terms[start : start + ENTRIES_PER_BLOCK], self._places[start : start + ENTRIES_PER_BLOCK]
+                self._terms[start : start + ENTRIES_PER_BLOCK], self._offsets[start : start + ENTRIES_PER_BLOCK]
             )
-        del self._terms[:full], self._places[:full]
+        del self._terms[:terms_to_encode], self._offsets[:terms_to_encode]
 
     def _encode(self, terms: Sequence[bytes], offsets: Sequence[Offsets]) -> None:
         """Encode one block if each term has a single offset, and otherwise as many blocks as needed."""
@@ -120,10 +120,10 @@ class _Writer:
         self._add_block(block_terms, bytes(counts), block_offsets)
 
     def _add_block(self, terms: Sequence[bytes], counts: bytes, offsets: Sequence[int]) -> None:
-        self._table += ROW.pack(self._position, len(self._names), len(self._marks) // MARK.size)
-        self._names += bytes((len(terms[0]),)) + terms[0]
-        self._marks += encode_marks(terms)
-        block = encode_block(terms, counts, offsets, self._span.base)
+        self._table += ROW.pack(self._position, len(self._first_terms), len(self._term_hashes) // MARK.size)
+        self._first_terms += bytes((len(terms[0]),)) + terms[0]
+        self._term_hashes += encode_marks(terms)
+        block = encode_block(terms, counts, offsets, self._summary.base)
         self._buffered_blocks.append(block)
         self._buffered_bytes += len(block)
         self._position += len(block)
@@ -143,22 +143,22 @@ class _Writer:
 
     def finish(self, wall_ms: int, build_ms: int) -> None:
         if self._terms:
-            self._encode(self._terms, self._places)
+            self._encode(self._terms, self._offsets)
         self._flush()
-        span, field = self._span, self._span.field.encode()
-        tables = bytes(self._table) + bytes(self._names) + bytes(self._marks) + field
+        summary, field = self._summary, self._summary.field.encode()
+        tables = bytes(self._table) + bytes(self._first_terms) + bytes(self._term_hashes) + field
         footer = Footer(
-            span.base,
-            span.next_offset,
-            span.epoch,
+            summary.base,
+            summary.next_offset,
+            summary.epoch,
             wall_ms,
             build_ms,
-            span.records,
-            span.terms,
-            span.failures,
+            summary.records,
+            summary.terms,
+            summary.failures,
             len(self._table) // ROW.size,
-            len(self._marks) // MARK.size,
-            len(self._names),
+            len(self._term_hashes) // MARK.size,
+            len(self._first_terms),
             crc32c(tables),
             self._position,
             field,

@@ -36,7 +36,7 @@ def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
     return [run for run in runs if len(run) > 1 and run[-1].next_offset - run[0].base <= MAX_SPAN]
 
 
-def merged_span(field: str, files: Sequence[IndexFile]) -> PartSummary:
+def merged_summary(field: str, files: Sequence[IndexFile]) -> PartSummary:
     """Return the range and statistics of the merged file."""
     footers = [file.footer for file in files]
     return PartSummary(

@@ -25,7 +25,7 @@ from flyq.secondary.file_writer import PartSummary, write_index
 from flyq.secondary.index_directory import DIRECTORY, open_directory, path_of
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.memory_part import MAX_PART_BYTES, MemoryPart
-from flyq.secondary.merging import files_to_merge, merged_postings, merged_span, runs_of_files
+from flyq.secondary.merging import files_to_merge, merged_postings, merged_summary, runs_of_files
 from flyq.secondary.part import MAX_SPAN, IndexDamaged
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
@@ -71,7 +71,7 @@ class PartitionIndex:
     def parts(self, field: str) -> tuple[AnyPart, ...]:
         """Return the usable parts of a field's index, which are empty if the field is not indexed."""
         field_index = self._fields.get(field)
-        return () if field_index is None else field_index.current(self.log)
+        return () if field_index is None else field_index.valid_parts(self.log)
 
     def find(
         self, part: AnyPart, term: bytes, *, prefix: bool, low: int, high: int
@@ -83,7 +83,7 @@ class PartitionIndex:
             end = part.next_offset
             return end, part.find(term, prefix=prefix, low=low, high=min(high, end))
 
-    def damaged(self, field: str, part: AnyPart, reason: str) -> None:
+    def discard_damaged(self, field: str, part: AnyPart, reason: str) -> None:
         """Discard a damaged part, so that its range is indexed again."""
         with self._lock:
             field_index = self._fields.get(field)
@@ -183,12 +183,12 @@ class PartitionIndex:
         offset = min(low for low, _ in gaps.values())
         field_indexes = [self._fields[text] for text, gap in gaps.items() if gap[0] == offset]
         limit = min(high if low == offset else low for low, high in gaps.values())
-        sealed = self._sealed_end(offset, end)
-        parts = [field_index.part_at(offset) for field_index in field_indexes]
+        sealed_end = self._sealed_end(offset, end)
+        parts = [field_index.memory_part_ending_at(offset) for field_index in field_indexes]
         for part in parts:
             limit = min(limit, part.base + MAX_SPAN)
-        if sealed is not None:
-            limit = min(limit, sealed)
+        if sealed_end is not None:
+            limit = min(limit, sealed_end)
         try:
             read = self.log.read(offset, READ_BYTES, end)
         except OffsetOutOfRange:
@@ -199,7 +199,7 @@ class PartitionIndex:
         elapsed = self._clock.monotonic() - started
         for field_index, part in zip(field_indexes, parts, strict=True):
             part.build_seconds += elapsed / len(parts)
-            if self._is_complete(field_index, part, sealed, end):
+            if self._is_complete(field_index, part, sealed_end, end):
                 self._write_memory_part(field_index, part, pace)
         return True
 
@@ -252,26 +252,26 @@ class PartitionIndex:
                 return segment.next_offset if segment.sealed and segment.next_offset <= end else None
         return None
 
-    def _is_complete(self, field_index: FieldIndex, part: MemoryPart, sealed: int | None, end: int) -> bool:
+    def _is_complete(self, field_index: FieldIndex, part: MemoryPart, sealed_end: int | None, end: int) -> bool:
         """Return whether an in-memory part should now be written to a file."""
         offset = part.next_offset
         if part.size >= MAX_PART_BYTES or any(other.base == offset for other in field_index.parts):
             return True
-        if sealed is None or offset < sealed:
+        if sealed_end is None or offset < sealed_end:
             return offset - part.base >= MAX_SPAN
         return part.size >= MIN_FILE_PART_BYTES or self._sealed_end(offset, end) is None
 
     def _write_memory_part(self, field_index: FieldIndex, part: MemoryPart, pace: Pace) -> None:
         """Write an in-memory part to a file."""
         text = field_index.field.text
-        span = PartSummary(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
-        self._write(field_index, [part], span, part.chunks(pace), part.build_seconds, pace)
+        summary = PartSummary(text, part.base, part.next_offset, part.epoch, part.records, part.terms, part.failures)
+        self._write(field_index, [part], summary, part.chunks(pace), part.build_seconds, pace)
 
     def _write(
         self,
         field_index: FieldIndex,
         sources: Sequence[AnyPart],
-        span: PartSummary,
+        summary: PartSummary,
         chunks: Iterable[Postings],
         build_seconds: float,
         pace: Pace,
@@ -280,21 +280,23 @@ class PartitionIndex:
         clock = self._clock
         started = clock.monotonic() - build_seconds
         directory = self.log.subdirectory(DIRECTORY)
-        path = path_of(directory, self._topic_id, span.field, span.base, span.next_offset)
+        path = path_of(directory, self._topic_id, summary.field, summary.base, summary.next_offset)
 
         def elapsed_ms() -> int:
             return int((clock.monotonic() - started) * 1000)
 
-        write_index(self._fs, path, span, chunks, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
+        write_index(self._fs, path, summary, chunks, pace, wall_ms=clock.wall_ms(), elapsed_ms=elapsed_ms)
         try:
-            file = IndexFile(self._fs, self._cache, path, span.field)
+            file = IndexFile(self._fs, self._cache, path, summary.field)
         except IndexDamaged as error:
             raise OSError(errno.EIO, str(error), path) from None
         with self._lock:
             installed = field_index.put(file, sources)
             if installed:
                 field_index.last_build_ms, field_index.last_built_at_ms = file.footer.build_ms, file.footer.built_ms
-                field_index.reasons = [row for row in field_index.reasons if not file.base <= row[0] < file.next_offset]
+                field_index.discard_reasons = [
+                    row for row in field_index.discard_reasons if not file.base <= row[0] < file.next_offset
+                ]
         if not installed:
             file.remove()
 
@@ -318,14 +320,14 @@ class PartitionIndex:
     def merge(self, pace: Pace) -> bool:
         """Merge one run of files, or return False if no merge is needed. Raises `OSError`."""
         for field_index in self._fields.values():
-            for run in runs_of_files(field_index.current(self.log)):
+            for run in runs_of_files(field_index.valid_parts(self.log)):
                 merge_range = files_to_merge([file.footer.size for file in run])
                 if merge_range is None:
                     continue
                 sources = run[merge_range[0] : merge_range[1]]
                 try:
-                    span = merged_span(field_index.field.text, sources)
-                    self._write(field_index, sources, span, merged_postings(sources), 0.0, pace)
+                    summary = merged_summary(field_index.field.text, sources)
+                    self._write(field_index, sources, summary, merged_postings(sources), 0.0, pace)
                 except IndexDamaged as error:
                     self._discard_damaged_files(field_index, sources, str(error))
                     return True
@@ -340,7 +342,7 @@ class PartitionIndex:
             try:
                 file.verify()
             except IndexDamaged:
-                self.damaged(field_index.field.text, file, reason)
+                self.discard_damaged(field_index.field.text, file, reason)
 
     def _memory_parts(self) -> list[tuple[FieldIndex, MemoryPart]]:
         return [(f, part) for f in self._fields.values() for part in f.parts if isinstance(part, MemoryPart)]

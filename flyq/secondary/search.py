@@ -145,15 +145,15 @@ class _Search:
             if result is None:
                 end = min(end, part.next_offset)
                 break
-            covered, hits = result
-            for number, candidate in enumerate(hits):
+            part_end, candidates = result
+            for number, candidate in enumerate(candidates):
                 offset = candidate if number else max(candidate, self._low)
                 if offset >= self._low:  # otherwise its batch was already examined
                     self._check_limits()
                     for batch, header in islice(self._read(offset, 1), 1):
                         self._collect_matches(batch, header)
                         self._low = max(self._low, header.next_offset)
-            self._low = max(self._low, min(covered, end))
+            self._low = max(self._low, min(part_end, end))
             return
         self._scan_to(end)
 
@@ -228,18 +228,18 @@ class _Search:
     def _find_candidates(self, part: AnyPart, low: int, high: int) -> tuple[int, list[int]] | None:
         """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
         try:
-            covered, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
+            part_end, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
             if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
                 # Batches with too many terms are indexed only under the placeholder `UNINDEXED`, so read them too.
                 unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)
-                covered = min(covered, unindexed_end)
+                part_end = min(part_end, unindexed_end)
                 candidates = None if unindexed is None else sorted({*candidates, *unindexed})
         except IndexDamaged as error:
-            self._index.damaged(self._query.field.text, part, str(error))
+            self._index.discard_damaged(self._query.field.text, part, str(error))
             raise _RestartSearch from None
         except OSError:  # for example, out of file descriptors; an index error must not fail the lookup
             return None
-        return None if candidates is None else (covered, list(candidates))
+        return None if candidates is None else (part_end, list(candidates))
 
     def _collect_matches(self, batch: memoryview, header: BatchHeader) -> None:
         """Add the batch's matches in [low, high) to the result. Raises `_LimitReached` at a limit."""

@@ -47,7 +47,7 @@ def check_field(
         except IndexDamaged as error:
             if part in index.parts(field.text):  # otherwise the part was replaced and its file deleted
                 found.append(IndexGap(part.base, part.next_offset, 0, str(error)))
-                index.damaged(field.text, part, str(error))
+                index.discard_damaged(field.text, part, str(error))
         if deadline_passed():
             return found, offset
 

@@ -84,7 +84,7 @@ class LogManager:
         """Identities of the directories found at startup that are still in place."""
         self._to_quarantine: dict[PartitionId, str] = {}
         """Directories that are out of service and still have to be moved to `quarantine/`."""
-        self._points = RecoveryPoints(fs, self._data_dir)
+        self._recovery_points = RecoveryPoints(fs, self._data_dir)
         self._notes: list[str] = []
         self.flush_failed = False
         """Whether the flush at startup failed. If so, the page cache may hold records that are not on disk (S3)."""
@@ -171,11 +171,11 @@ class LogManager:
                 incarnation_tracker.damaged,
             ):  # a crash in `remove` may leave stale entries
                 marker.discard(marker.partitions.difference(manifest))
-            if note := self._points.load(manifest):
+            if note := self._recovery_points.load(manifest):
                 report.notes.append(note)
-            self._open_all(found, assigned, threads, report, names_durable=not incarnation_tracker.was_clean)
+            self._open_all(found, assigned, threads, report, directory_synced=not incarnation_tracker.was_clean)
             # Checkpoint now: a stale high watermark must not be restored after new records reuse lost offsets.
-            self._points.write(self._open_logs_by_id())
+            self._recovery_points.write(self._open_logs_by_id())
             return report
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
@@ -195,12 +195,12 @@ class LogManager:
         assigned: AssignedPartitions,
         threads: int,
         report: OpenReport,
-        names_durable: bool,
+        directory_synced: bool,
     ) -> None:
         def open_one(partition: PartitionId) -> Log | EngineError:
             try:
-                point = self._points.of(partition)
-                return self._open_log(partition, *assigned[partition], point, names_durable=names_durable)
+                point = self._recovery_points.saved_point(partition)
+                return self._open_log(partition, *assigned[partition], point, directory_synced=directory_synced)
             except (CorruptLog, CorruptState, ForeignFolder) as error:
                 return error
 
@@ -209,10 +209,16 @@ class LogManager:
                 report.damaged[partition] = result
             else:
                 self._logs[partition] = report.logs[partition] = result
-                self._points.forget(partition)
+                self._recovery_points.forget(partition)
 
     def _open_log(
-        self, partition: PartitionId, topic: str, config: TopicConfig, recovery: RecoveryPoint, *, names_durable: bool
+        self,
+        partition: PartitionId,
+        topic: str,
+        config: TopicConfig,
+        recovery: RecoveryPoint,
+        *,
+        directory_synced: bool,
     ) -> Log:
         created_ms = self._identities[partition].created_ms if partition in self._identities else 0
         return Log.open(
@@ -223,7 +229,7 @@ class LogManager:
             self._clock,
             recovery=recovery,
             cache=self._cache,
-            names_durable=names_durable,
+            directory_synced=directory_synced,
         )
 
     # -- while running ------------------------------------------------------------------------------------
@@ -245,7 +251,7 @@ class LogManager:
             for (identity, _), name in zip(requested, names, strict=True):
                 manifest.check_new(identity)
                 self._remove_conflicting_directory(identity, name, owners)
-            self._points.remove_old_entries(
+            self._recovery_points.remove_old_entries(
                 [identity.partition_id for identity, _ in requested], self._open_logs_by_id()
             )
             created: list[Log] = []
@@ -380,16 +386,16 @@ class LogManager:
             if (directory := self._directories.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
             if (log := self._logs.pop(partition, None)) is not None:  # it is open if recovery missed the damage
-                self._points.keep(partition, log)
+                self._recovery_points.save_point(partition, log)
                 log.close(clean=False)
-        open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), names_durable=False)
+        open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), directory_synced=False)
         with translate_os_errors("opening a damaged log", self._data_dir):  # slow, so it runs without the lock
             log = open_intact_prefix(self._fs, directory, open_log)
         try:
             with self._lock, translate_os_errors("recovering a damaged log", self._data_dir):
                 self._state().incarnation_tracker.damaged.discard([partition])
-                self._points.write({**self._open_logs_by_id(), partition: log})
-                self._points.forget(partition)
+                self._recovery_points.write({**self._open_logs_by_id(), partition: log})
+                self._recovery_points.forget(partition)
                 self._logs[partition] = log
         except BaseException:
             log.close(clean=False)
@@ -398,7 +404,7 @@ class LogManager:
 
     def _close(self, partition: PartitionId) -> str | None:
         """Close the log if it is open, and return its directory, which stays in `_directories` until it is moved."""
-        self._points.forget(partition)
+        self._recovery_points.forget(partition)
         self._identities.pop(partition, None)
         log = self._logs.pop(partition, None)
         if log is not None:
@@ -447,7 +453,7 @@ class LogManager:
         """Write recovery points and high watermarks of all logs. Call it every minute or so."""
         with self._lock, translate_os_errors("writing the checkpoint", self._data_dir):
             self._state()
-            self._points.write(self._open_logs_by_id())
+            self._recovery_points.write(self._open_logs_by_id())
 
     def _open_logs_by_id(self) -> dict[PartitionId, Log]:
         """Return the logs that are not closed."""
@@ -469,7 +475,7 @@ class LogManager:
                 with translate_os_errors("closing the logs", self._data_dir):
                     parallel_map(lambda log: log.close(clean), list(logs.values()), threads)
                     if clean:
-                        self._points.write(logs)
+                        self._recovery_points.write(logs)
                         state.incarnation_tracker.record_clean_shutdown()
             finally:
                 self._logs.clear()

@@ -36,6 +36,7 @@ class CompactionBacklog(NamedTuple):
         reach: The size of all segments that a pass would read.
         segments: The number of those segments.
         ratio: The value that is compared with min.cleanable.dirty.ratio.
+        held: The segments that cannot be compacted yet, grouped by reason.
         due: Whether the topic's strategy would start a pass now.
         free_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting for it.
     """

@@ -41,9 +41,9 @@ class PassSource(msgspec.Struct, frozen=True):
     Attributes:
         segments: The segments that may be compacted.
         generation: The log's generation, which changes when the log is truncated or reset.
-        expired: Tombstones below this offset are removed.
-        protected: The base offsets of each producer's last batches, whose headers must be kept (P2).
-        free_bytes: The disk space that must remain free.
+        tombstones_expired_below: Tombstones below this offset are removed.
+        protected_offsets: The base offsets of each producer's last batches, whose headers must be kept (P2).
+        min_free_bytes: The disk space that must remain free.
     """
 
     fs: FileSystem
@@ -53,11 +53,11 @@ class PassSource(msgspec.Struct, frozen=True):
     epochs: LeaderEpochCache
     compacted_to: int
     log_start: int
-    expired: int
-    protected: Collection[int]
+    tombstones_expired_below: int
+    protected_offsets: Collection[int]
     evicted_producers: Container[int]
     segment_bytes: int
-    free_bytes: int
+    min_free_bytes: int
     new_segment: Callable[[int], Segment]
 
 
@@ -120,9 +120,9 @@ class CompactionPass:
         return self.source.generation
 
     @property
-    def expired(self) -> int:
+    def tombstones_expired_below(self) -> int:
         """The offset below which tombstones are removed."""
-        return self.source.expired
+        return self.source.tombstones_expired_below
 
     # -- the keys -------------------------------------------------------------------------------------------
 
@@ -176,7 +176,12 @@ class CompactionPass:
         """Compact as many of the oldest segments as fit into one. Return them and their replacement, if any."""
         source, sources = self.source, remaining[:1]
         record_filter = CompactionFilter(
-            self._map, self.below, source.expired, source.protected, source.log_start, source.evicted_producers
+            self._map,
+            self.below,
+            source.tombstones_expired_below,
+            source.protected_offsets,
+            source.log_start,
+            source.evicted_producers,
         )
         writer = SwapWriter(
             source.fs, source.directory, remaining[0], source.new_segment(remaining[0].base_offset), self._on_write
@@ -241,10 +246,10 @@ class CompactionPass:
     def _check_disk_space(self, needed_bytes: int) -> None:
         """Raise `StorageFull` unless the new segment fits. The old segments use their space until the swap."""
         free = self.source.fs.disk_usage(self.source.directory).free
-        if free < needed_bytes + self.source.free_bytes:
+        if free < needed_bytes + self.source.min_free_bytes:
             raise StorageFull(
                 f"compacting {self.source.directory} needs {needed_bytes} bytes plus a reserve of "
-                f"{self.source.free_bytes}; only {free} are free"
+                f"{self.source.min_free_bytes}; only {free} are free"
             )
 
     def _update_report(

@@ -65,9 +65,9 @@ class CompactionFilter:
         self.last_tombstone = -1
         """The offset of the last tombstone that was kept."""
         self._key_map = key_map
-        self._below = below
-        self._expired = expired
-        self._protected = protected
+        self._compact_below = below
+        self._tombstones_expired_below = expired
+        self._protected_offsets = protected
         self._evicted = evicted
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
@@ -77,7 +77,7 @@ class CompactionFilter:
 
     def feed(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
         """Filter the next batch, whose checksum the caller has verified. Raises `RecordTooLarge`."""
-        if header.base_offset >= self._below:
+        if header.base_offset >= self._compact_below:
             return self._emit(header, batch, unchanged=True)
         if header.is_hole:
             return self._extend_hole(header, bytes(batch))
@@ -122,7 +122,7 @@ class CompactionFilter:
         return self._without_expired(kept, offsets, keys, values) if None in values else kept
 
     def _keeps_header(self, header: BatchHeader) -> bool:
-        return header.base_offset in self._protected or header.producer_id in self._evicted
+        return header.base_offset in self._protected_offsets or header.producer_id in self._evicted
 
     def _without_expired(
         self,
@@ -134,7 +134,7 @@ class CompactionFilter:
         remaining = []
         for i in kept:
             if values[i] is None and keys[i] is not None:
-                if offsets[i] < self._expired:
+                if offsets[i] < self._tombstones_expired_below:
                     self.horizon = max(self.horizon, offsets[i] + 1)
                     continue
                 self.last_tombstone = max(self.last_tombstone, offsets[i])

@@ -69,14 +69,14 @@ class RecoveryPoints:
         self._written: frozenset[PartitionId] = frozenset()
         """The partitions listed in the file."""
 
-    def load(self, owned: Manifest) -> str:
+    def load(self, manifest: Manifest) -> str:
         """Read the file, and return a message for the operator or an empty string."""
         found = read_checkpoint(self._fs, self._data_dir)
-        self._unopened = {partition: point for partition, point in found.points.items() if partition in owned}
+        self._unopened = {partition: point for partition, point in found.points.items() if partition in manifest}
         self._written = frozenset(found.points)
         return found.note
 
-    def of(self, partition: PartitionId) -> RecoveryPoint:
+    def saved_point(self, partition: PartitionId) -> RecoveryPoint:
         """Return the recovery point of a log that is not open."""
         return self._unopened.get(partition, RecoveryPoint())
 
@@ -84,7 +84,7 @@ class RecoveryPoints:
         """Drop a saved recovery point. Call this when the log is opened (it then tracks its own) or deleted."""
         self._unopened.pop(partition, None)
 
-    def keep(self, partition: PartitionId, log: Log) -> None:
+    def save_point(self, partition: PartitionId, log: Log) -> None:
         """Save the recovery point of a log that is about to be closed but stays on this broker."""
         self._unopened[partition] = log.recovery_point
 

@@ -35,7 +35,7 @@ class DiskReserve:
         self.active_users = 0
         """The number of running jobs that use the reserve file's space. While there are any, `refresh` does not
         recreate the file. Changed only on the event loop."""
-        self._credit = 0
+        self._bytes_until_next_check = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs
         self._data_dir = data_dir
@@ -52,15 +52,15 @@ class DiskReserve:
 
     def admit(self, size: int) -> bool:
         """Return whether `size` bytes may be appended. Runs on the event loop, so it rarely queries the disk."""
-        self._credit -= size
-        if self._credit < 0 and self._reserve and not self.full:
+        self._bytes_until_next_check -= size
+        if self._bytes_until_next_check < 0 and self._reserve and not self.full:
             try:
                 usage = self._fs.disk_usage(self._data_dir)
             except OSError:
                 return True  # the append reports the error
             reserve = self._reserve_size(usage)
             spare = usage.free - size - reserve
-            self._credit = max(0, min(spare, reserve) // 2)
+            self._bytes_until_next_check = max(0, min(spare, reserve) // 2)
             if spare < 0:
                 if usage.free < _resume_threshold(reserve):  # otherwise only this request is too large
                     self._set_full(True)

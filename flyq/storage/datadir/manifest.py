@@ -24,16 +24,16 @@ _KIND = b"FQMF"
 class Manifest:
     """The manifest, cached in memory. Not thread-safe: `LogManager` serializes calls. Methods raise `OSError`."""
 
-    def __init__(self, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> None:
+    def __init__(self, fs: FileSystem, data_dir: str, topic_names: Mapping[PartitionId, str]) -> None:
         self._fs = fs
         self._path = f"{data_dir}/{MANIFEST_FILE}"
-        self._owned = dict(owned)
+        self._topic_names = dict(topic_names)
 
     @classmethod
-    def create(cls, fs: FileSystem, data_dir: str, owned: Mapping[PartitionId, str]) -> Manifest:
-        """Write a new manifest that lists `owned`."""
-        manifest = cls(fs, data_dir, owned)
-        manifest._write(manifest._owned)
+    def create(cls, fs: FileSystem, data_dir: str, topic_names: Mapping[PartitionId, str]) -> Manifest:
+        """Write a new manifest that lists `topic_names`."""
+        manifest = cls(fs, data_dir, topic_names)
+        manifest._write(manifest._topic_names)
         return manifest
 
     @classmethod
@@ -41,29 +41,29 @@ class Manifest:
         """Read the manifest. Raises `CorruptState`, with repair instructions, if it is missing or damaged."""
         path = f"{data_dir}/{MANIFEST_FILE}"
         try:
-            owned = _parse(read_checked(fs, path, _KIND), path)
+            topic_names = _parse(read_checked(fs, path, _KIND), path)
         except FileNotFoundError:
             raise CorruptState(f"{path} is missing; {_ADVICE.format(data_dir=data_dir)}") from None
         except CorruptState as error:
             raise CorruptState(f"{error.message}; {_ADVICE.format(data_dir=data_dir)}") from None
-        return cls(fs, data_dir, owned)
+        return cls(fs, data_dir, topic_names)
 
     def __contains__(self, partition: PartitionId) -> bool:
-        return partition in self._owned
+        return partition in self._topic_names
 
     def __iter__(self) -> Iterator[PartitionId]:
-        return iter(sorted(self._owned))
+        return iter(sorted(self._topic_names))
 
     def __len__(self) -> int:
-        return len(self._owned)
+        return len(self._topic_names)
 
     def topic(self, partition: PartitionId) -> str:
         """Return the topic name of a partition in the manifest."""
-        return self._owned[partition]
+        return self._topic_names[partition]
 
     def check_new(self, identity: PartitionIdentity) -> None:
         """Raise `PartitionOffline` if the partition is already listed. Call this before creating its log."""
-        if identity.partition_id in self._owned:
+        if identity.partition_id in self._topic_names:
             raise PartitionOffline(
                 f"partition {identity.topic_partition} already exists on this broker; its log is open, damaged or "
                 "missing, and will not be replaced with an empty one"
@@ -71,18 +71,20 @@ class Manifest:
 
     def add(self, partitions: Mapping[PartitionId, str]) -> None:
         """Durably add partitions, given as id to topic name. Their directories must already be durable."""
-        self._write(self._owned | dict(partitions))
+        self._write(self._topic_names | dict(partitions))
 
     def remove(self, partitions: Iterable[PartitionId]) -> None:
         """Durably remove partitions. Call this before removing their directories."""
         removed = set(partitions)
-        if removed & self._owned.keys():
-            self._write({partition: topic for partition, topic in self._owned.items() if partition not in removed})
+        if removed & self._topic_names.keys():
+            self._write(
+                {partition: topic for partition, topic in self._topic_names.items() if partition not in removed}
+            )
 
-    def _write(self, owned: dict[PartitionId, str]) -> None:
-        content = [[topic, topic_id, number] for (topic_id, number), topic in sorted(owned.items())]
+    def _write(self, topic_names: dict[PartitionId, str]) -> None:
+        content = [[topic, topic_id, number] for (topic_id, number), topic in sorted(topic_names.items())]
         write_checked(self._fs, self._path, _KIND, content)
-        self._owned = owned
+        self._topic_names = topic_names
 
 
 _ADVICE = (
@@ -95,9 +97,12 @@ _ADVICE = (
 
 def _parse(content: Any, path: str) -> dict[PartitionId, str]:
     try:
-        owned = {PartitionId(topic_id, number): topic for topic, topic_id, number in content}
+        topic_names = {PartitionId(topic_id, number): topic for topic, topic_id, number in content}
     except (TypeError, ValueError):
         raise CorruptState(f"{path} does not contain a valid partition list") from None
-    if any(type(t) is not str or type(p.topic_id) is not int or type(p.partition) is not int for p, t in owned.items()):
+    if any(
+        type(t) is not str or type(p.topic_id) is not int or type(p.partition) is not int
+        for p, t in topic_names.items()
+    ):
         raise CorruptState(f"{path} does not contain a valid partition list")
-    return owned
+    return topic_names

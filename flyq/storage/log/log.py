@@ -100,7 +100,7 @@ from flyq.storage.segment.retention import (
     roll_for_space,
     segment_limit,
 )
-from flyq.storage.segment.scan import BASE, COUNT, DELTA, Damage, Fields
+from flyq.storage.segment.scan import BASE, DELTA, RECORD_COUNT, Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
     LOG_SUFFIX,
@@ -212,11 +212,11 @@ class Log:
         *,
         recovery: RecoveryPoint,
         cache: FileCache | None = None,
-        names_durable: bool = False,
+        directory_synced: bool = False,
     ) -> Log:
         """Open and recover a log (S4). Its `report` describes the repairs.
 
-        `names_durable` means that the caller has already synced the directory, so recovery need not. Raises
+        `directory_synced` means that the caller has already synced the directory, so recovery need not. Raises
         `ForeignFolder`, `StorageFull`, `StorageFailed`, or `CorruptLog` (details: folder, offset, reason), which leaves
         the log's data unchanged.
         """
@@ -224,7 +224,7 @@ class Log:
         try:
             check_identity(fs, directory, identity)
             log_recovery = Recovery(
-                fs, directory, identity.partition, config, clock, cache, recovery, names_durable=names_durable
+                fs, directory, identity.partition, config, clock, cache, recovery, directory_synced=directory_synced
             )
             found = log_recovery.run()
         except OSError as error:
@@ -442,7 +442,7 @@ class Log:
             high_watermark=self._high_watermark,
             high_watermark_epoch=self._high_watermark_epoch,
             active_base=self._segments.active.base_offset,
-            active_since_ms=self._segments.active.since_ms,
+            active_since_ms=self._segments.active.first_append_ms,
         )
 
     def _new_segment(self, base_offset: int) -> Segment:
@@ -464,7 +464,7 @@ class Log:
             return False
         return (
             active.size + size > segment_limit(self.config)
-            or now_ms - active.since_ms >= self._max_segment_age_ms()
+            or now_ms - active.first_append_ms >= self._max_segment_age_ms()
             or self._range.end - active.base_offset > _MAX_OFFSETS
         )
 
@@ -481,7 +481,7 @@ class Log:
         info = active.info_at(now_ms)
         return (
             self._roll_is_due(0, now_ms)
-            or roll_for_retention(info, active.since_ms, self.config, now_ms)
+            or roll_for_retention(info, active.first_append_ms, self.config, now_ms)
             or roll_for_space(info, self._range.start, disk_low=disk_low)
         )
 
@@ -650,10 +650,10 @@ class Log:
             raise StorageFull(f"appending to {self.identity.topic_partition}: {error}; free some disk space") from error
         except OSError as error:
             self._status.fail(error, "appending to the log")
-        if not active.since_ms:
-            active.since_ms = now_ms
-        if now_ms > active.written_ms:
-            active.written_ms = now_ms
+        if not active.first_append_ms:
+            active.first_append_ms = now_ms
+        if now_ms > active.last_append_ms:
+            active.last_append_ms = now_ms
         active.last_used = now_ms
         newest, offset = -1, base
         for batch_position, header in batches:
@@ -709,7 +709,7 @@ class Log:
                 self._status.check_usable()
             end = self._range.end
             if not self._range.start <= offset <= end:
-                self._reader.out_of_range(offset)
+                self._reader.raise_out_of_range(offset)
             limit = min(up_to, end)
             if offset >= limit:
                 return ReadResult(b"", offset, offset)
@@ -718,7 +718,7 @@ class Log:
             except SegmentChanged:
                 continue
             except OSError as error:
-                self._status.read_failed(error)
+                self._status.raise_read_error(error)
         raise CorruptLog(
             f"cannot read {self.directory} at offset {offset}: its segments were replaced repeatedly",
             {"offset": offset},
@@ -778,7 +778,7 @@ class Log:
                 raise corrupt(segment, error.offset, str(error)) from None
             if isinstance(error, FileNotFoundError):
                 raise corrupt(segment, base_offset, "the file is missing") from None
-            self._status.read_failed(error)
+            self._status.raise_read_error(error)
         return True
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
@@ -822,7 +822,7 @@ class Log:
     def _truncated_segment(self, segment: Segment, offset: int) -> Segment:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
         truncated = self._new_segment(segment.base_offset)
-        truncated.since_ms, truncated.written_ms = segment.since_ms, segment.written_ms
+        truncated.first_append_ms, truncated.last_append_ms = segment.first_append_ms, segment.last_append_ms
         if segment.index.tag == truncated.index.tag and isinstance(truncated.index, ActiveIndex):
             with contextlib.suppress(IndexDamaged):  # `restore_from_file` then rebuilds the index from the log
                 truncated.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)
@@ -853,7 +853,7 @@ class Log:
         self._segments.replace((*kept, truncated))
         for segment in dropped:
             segment.retire()
-        self._reader.clear_hints()
+        self._reader.clear_position_cache()
         drop_snapshots(self._fs, self.directory, above=offset)
         drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [truncated.stem])
         file = truncated.truncate_and_open(truncated.size)
@@ -921,7 +921,7 @@ class Log:
         self._range.start = self._range.end = self._flushed = self._high_watermark = offset
         self._high_watermark_epoch = state.high_watermark_epoch
         self._segments.replace((self._new_segment(offset),))
-        self._reader.clear_hints()
+        self._reader.clear_position_cache()
         self.producers = producers
         finish_reset(self._fs, self.directory)
         with _ignore_disk_full():
@@ -1161,14 +1161,14 @@ class Log:
             return NO_TIMESTAMP
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
-                if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[COUNT]:
+                if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[RECORD_COUNT]:
                     # Use the base timestamp (field 7), or the max timestamp (8) if the first record has none.
                     first = fields[7] if fields[7] >= 0 else fields[8]
-                    return min(first, dirty[0].since_ms or dirty[0].newest_ms(now_ms))
+                    return min(first, dirty[0].first_append_ms or dirty[0].newest_ms(now_ms))
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # the next compaction pass or read reports the damage
         except OSError as error:
-            self._status.read_failed(error)
+            self._status.raise_read_error(error)
         return dirty[0].newest_ms(now_ms)
 
     def begin_compaction(
@@ -1195,14 +1195,19 @@ class Log:
         found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
         if not 0 < count <= len(found):
             raise CompactionAborted(f"only {len(found)} of the {count} selected segments can be compacted")
-        expired = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
+        tombstones_expired_below = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
         source = self._pass_source(
-            segments[:count], state, expired, self._protected_batches(segments[:count]), keep_free
+            segments[:count], state, tombstones_expired_below, self._protected_batches(segments[:count]), keep_free
         )
         return CompactionPass(source, budget, salt, pace)
 
     def _pass_source(
-        self, segments: tuple[Segment, ...], state: LogState, expired: int, protected: frozenset[int], keep_free: int
+        self,
+        segments: tuple[Segment, ...],
+        state: LogState,
+        tombstones_expired_below: int,
+        protected_offsets: frozenset[int],
+        keep_free: int,
     ) -> PassSource:
         return PassSource(
             self._fs,
@@ -1212,8 +1217,8 @@ class Log:
             self.leader_epochs,
             self.compacted_to,
             self._range.start,
-            expired,
-            protected,
+            tombstones_expired_below,
+            protected_offsets,
             self.producers.evicted,
             segment_limit(self.config),
             keep_free,
@@ -1265,11 +1270,11 @@ class Log:
                 return False
             self._commit_swap(prepared)
             segments, replacement = self._segments.all, prepared.segment
-            replacement.written_ms = max(segment.written_ms for segment in prepared.sources)
+            replacement.last_append_ms = max(segment.last_append_ms for segment in prepared.sources)
             self._segments.replace((*segments[:index], replacement, *segments[index + len(prepared.sources) :]))
             for segment in prepared.sources:
                 segment.retire()
-            self._reader.clear_hints()
+            self._reader.clear_position_cache()
             try:
                 complete_swap(self._fs, self.directory, replacement.base_offset, replacement.next_offset)
                 replacement.use_final_names()
@@ -1341,7 +1346,11 @@ class Log:
                 return
             new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
             marks = marks_after(
-                state.marks, compaction.expired, compaction.below, now_ms, has_tombstones=new_tombstones
+                state.marks,
+                compaction.tombstones_expired_below,
+                compaction.below,
+                now_ms,
+                has_tombstones=new_tombstones,
             )
             try:
                 self._save(msgspec.structs.replace(self._current_state(), compacted_to=compaction.below, marks=marks))

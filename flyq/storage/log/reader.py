@@ -51,16 +51,16 @@ class LogReader:
         self._range = offsets
         self._epochs = epochs
         self._status = status
-        self.clear_hints()
+        self.clear_position_cache()
 
-    def clear_hints(self) -> None:
-        self._hints: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
+    def clear_position_cache(self) -> None:
+        self._position_cache: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
 
     def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
         """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried."""
-        hint = self._hints[offset % POSITION_CACHE_SIZE]
-        if hint is not None and hint[0] == offset and not hint[1].retired and hint[2] < hint[1].size:
-            _, segment, position = hint
+        cached = self._position_cache[offset % POSITION_CACHE_SIZE]
+        if cached is not None and cached[0] == offset and not cached[1].retired and cached[2] < cached[1].size:
+            _, segment, position = cached
             expected, read_ahead = offset, 0
         else:
             segment = self._segment_of(offset)
@@ -116,7 +116,11 @@ class LogReader:
             selection = select(view, position, expected, offset, max_bytes, limit, epochs)
             next_offset = selection.next_offset
             if next_offset > selection.start_offset:
-                self._hints[next_offset % POSITION_CACHE_SIZE] = (next_offset, segment, position + selection.stop)
+                self._position_cache[next_offset % POSITION_CACHE_SIZE] = (
+                    next_offset,
+                    segment,
+                    position + selection.stop,
+                )
                 return ReadResult(view[selection.start : selection.stop], selection.start_offset, next_offset)
             if not selection.need:
                 return ReadResult(b"", offset, offset)
@@ -138,10 +142,10 @@ class LogReader:
             else:
                 high = middle - 1
         if segments[low].base_offset > offset:
-            self.out_of_range(offset)
+            self.raise_out_of_range(offset)
         return segments[low]
 
-    def out_of_range(self, offset: int) -> NoReturn:
+    def raise_out_of_range(self, offset: int) -> NoReturn:
         raise OffsetOutOfRange(
             f"offset {offset} is out of range for {self._status.topic_partition} (log start offset "
             f"{self._range.start}, log end offset {self._range.end})",
@@ -212,7 +216,7 @@ class LogReader:
                     raise SegmentChanged from None
                 return  # deleted concurrently, so now below the log start offset
             except OSError as error:
-                self._status.read_failed(error)
+                self._status.raise_read_error(error)
 
     def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
         """Return the (offset, timestamp) of the first record below `up_to` at or after `timestamp_ms`, or None.
@@ -248,7 +252,7 @@ class LogReader:
                     raise SegmentChanged from None
                 continue  # deleted meanwhile
             except OSError as error:
-                self._status.read_failed(error)
+                self._status.raise_read_error(error)
             if found is not None:
                 return found
         return None

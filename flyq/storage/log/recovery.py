@@ -56,23 +56,23 @@ class Recovery:
         cache: FileCache,
         point: RecoveryPoint,
         *,
-        names_durable: bool = False,
+        directory_synced: bool = False,
     ) -> None:
         self._fs = fs
         self._directory = directory
         self._clock = clock
         self._cache = cache
-        self._point = point
+        self._checkpointed = point
         self._strategy = index_strategy_or_default(config, partition)
         self._report = RecoveryReport()
         self._state_lost = False
         self._names: list[str] = []
-        self._names_durable = names_durable
+        self._directory_synced = directory_synced
 
     def run(self) -> Recovered:
         """Recover the log. Raises `CorruptLog` (details: folder, offset, reason) or `OSError`."""
         # After a process crash, directory entries may be only in the page cache. Sync them before relying on them.
-        if not self._names_durable:
+        if not self._directory_synced:
             self._fs.sync_dir(self._directory)
         self._names = self._fs.list_dir(self._directory)
         state = self._load_state()
@@ -83,14 +83,14 @@ class Recovery:
             self._names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
-        point = state.flushed_to(self._point)
+        recovery_offset = state.flushed_to(self._checkpointed)
         truncate_at = state.pending_offset if state.pending == TRUNCATE else NO_END
         if state.pending == TRUNCATE:
             bases = self._drop_above(bases, truncate_at)
-            point = min(point, truncate_at)
-        sealed = [self._load_sealed(base, next_base, point) for base, next_base in pairwise(bases)]
+            recovery_offset = min(recovery_offset, truncate_at)
+        sealed = [self._load_sealed(base, next_base, recovery_offset) for base, next_base in pairwise(bases)]
         epochs = self._load_epochs(sealed, bases[-1])
-        active = self._recover_active(bases[-1], point, truncate_at, epochs, state)
+        active = self._recover_active(bases[-1], recovery_offset, truncate_at, epochs, state)
         end = active.next_offset
         if end < state.log_start_offset:
             raise self._corrupt(end, f"log end offset {end} is below log start offset {state.log_start_offset}")
@@ -99,10 +99,10 @@ class Recovery:
         self._remove_leftovers(bases)
         segments = (*sealed, active)
         for segment in segments:
-            segment.recover_written_ms(self._clock.wall_ms())
+            segment.recover_last_append_ms(self._clock.wall_ms())
         producers = self._restore_producers(segments, end)
         state = self._recovered_state(state, active)
-        self._report.recovery_offset = point
+        self._report.recovery_offset = recovery_offset
         return Recovered(state, epochs, segments, self._report, producers)
 
     # -- State and segment files ------------------------------------------------------------------------------
@@ -116,7 +116,7 @@ class Recovery:
             if not bases:
                 raise self._corrupt(0, f"no segments and no valid state file: {error}") from None
             self._report.rebuilt.append(f"state file: {error}")
-            point = self._point
+            point = self._checkpointed
             compacted = compacted_end(self._fs, self._directory, bases[:-1])
             return LogState(
                 log_start_offset=bases[0],
@@ -171,7 +171,7 @@ class Recovery:
 
     # -- Segments ---------------------------------------------------------------------------------------------
 
-    def _load_sealed(self, base: int, next_base: int, point: int) -> Segment:
+    def _load_sealed(self, base: int, next_base: int, recovery_offset: int) -> Segment:
         """Load a sealed segment, without a scan if it is below the recovery point and matches its index footer."""
         stem = stem_of(self._directory, base)
         size = self._fs.file_size(stem + LOG_SUFFIX)
@@ -181,7 +181,7 @@ class Recovery:
             next_base,
             size,
         )
-        if footer is not None and footer_matches and next_base <= point:
+        if footer is not None and footer_matches and next_base <= recovery_offset:
             return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._strategy)
         segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
         segment.next_offset, segment.size = next_base, size
@@ -193,31 +193,31 @@ class Recovery:
         return segment
 
     def _recover_active(
-        self, base: int, point: int, truncate_at: int, epochs: LeaderEpochCache, state: LogState
+        self, base: int, recovery_offset: int, truncate_at: int, epochs: LeaderEpochCache, state: LogState
     ) -> Segment:
         """Scan the last segment from the recovery point, and truncate a torn tail."""
         segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
         journal = segment.journal.read()
-        if not segment.index.load(*journal, below=point - base - 1):
+        if not segment.index.load(*journal, below=recovery_offset - base - 1):
             self._report.rebuilt.append(f"index of segment {base}")
         used_index = segment.index.entries > 0
         damage = self._scan_active(segment, size, truncate_at, epochs)
-        if damage is not None and damage.offset < point and used_index:
+        if damage is not None and damage.offset < recovery_offset and used_index:
             # The index may be wrong, so scan again without it.
             segment.index = ActiveIndex(*self._strategy)
             damage = self._scan_active(segment, size, truncate_at, epochs)
-        if segment.next_offset < point:
+        if segment.next_offset < recovery_offset:
             reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
-            raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {point}")
+            raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {recovery_offset}")
         if segment.size < size:
             self._report.truncated_bytes = size - segment.size
             self._report.truncation_reason = str(damage) if damage else "a truncation was interrupted"
             if damage is not None and intact_batch_follows(segment, size):
                 self._report.saved_tail_path = save_tail(self._fs, self._directory, segment, size)
             segment.truncate_and_open(segment.size).sync()
-        elif segment.next_offset > point or state.pending:
+        elif segment.next_offset > recovery_offset or state.pending:
             segment.sync(always=True)  # after a process crash, appends or a truncation may be only in the page cache
         segment.close_append()
         segment.mark_synced()
@@ -227,7 +227,7 @@ class Recovery:
             drop_files(self._fs, self._directory, [], [segment.stem])
         if segment.size:
             saved_since_ms = state.active_since_ms if state.active_base == base else 0
-            segment.since_ms = saved_since_ms or self._clock.wall_ms()
+            segment.first_append_ms = saved_since_ms or self._clock.wall_ms()
         return segment
 
     def _scan_active(self, segment: Segment, size: int, truncate_at: int, epochs: LeaderEpochCache) -> Damage | None:
@@ -307,15 +307,15 @@ class Recovery:
         It is also saved if the state file was lost, had a pending operation, or had a high watermark above the log end.
         """
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
-        if self._point.generation == state.generation and self._point.high_watermark > watermark:
-            watermark, epoch = self._point.high_watermark, self._point.high_watermark_epoch
+        if self._checkpointed.generation == state.generation and self._checkpointed.high_watermark > watermark:
+            watermark, epoch = self._checkpointed.high_watermark, self._checkpointed.high_watermark_epoch
         recovered = msgspec.structs.replace(
             state,
             recovery_offset=end,
             high_watermark=min(max(watermark, state.log_start_offset), end),
             high_watermark_epoch=epoch,
             active_base=active.base_offset,
-            active_since_ms=active.since_ms,
+            active_since_ms=active.first_append_ms,
             pending=NOTHING,
             pending_offset=0,
             swap_base=0,

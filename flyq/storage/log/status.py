@@ -39,7 +39,7 @@ class LogStatus:
             problem = self.failure = StorageFailed(problem.message)
         raise problem from error
 
-    def read_failed(self, error: OSError) -> NoReturn:
+    def raise_read_error(self, error: OSError) -> NoReturn:
         """Raise `CorruptLog` for EIO and `StorageFailed` for other read errors, without failing the log."""
         if error.errno == errno.EIO:
             reason = f"disk read error: {error}"

@@ -25,7 +25,7 @@ NEW = -1
 
 _HALF_SEQUENCE_RANGE = SEQUENCES // 2
 """Sequences wrap around, so a distance of at least this much means behind rather than ahead."""
-_RETRY_MS = 120_000
+_DEFAULT_DELIVERY_TIMEOUT_MS = 120_000
 """The default delivery timeout: a producer that wrote more recently may still be retrying."""
 
 
@@ -180,11 +180,11 @@ def limit_problem(table: ProducerTable, now_ms: int, may_evict: bool) -> str:
         return ""
     if reason := _rejection_reason(table, may_evict):
         return reason
-    if table.longest_idle_ms(now_ms) >= _RETRY_MS:
+    if table.longest_idle_ms(now_ms) >= _DEFAULT_DELIVERY_TIMEOUT_MS:
         return ""
     return (
-        f"{table.limit:,} producers were seen within {_RETRY_MS // 1000} s, so one may be evicted while it retries and "
-        "fail with DeliveryUnknown; reuse clients and producers"
+        f"{table.limit:,} producers were seen within {_DEFAULT_DELIVERY_TIMEOUT_MS // 1000} s, so one may be "
+        "evicted while it retries and fail with DeliveryUnknown; reuse clients and producers"
     )
 
 

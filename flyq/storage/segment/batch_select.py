@@ -18,8 +18,9 @@ _unpack = HEADER.unpack_from
 class Selection(NamedTuple):
     """`data[start:stop]` holds the complete batches of the offsets [start_offset, next_offset).
 
-    If no batch was selected and `need` is positive, the caller must read at least `need` bytes from `start`, where the
-    batch at `start_offset` begins, and try again. `need` is 0 if that batch extends beyond the offset limit.
+    If no batch was selected and `need` is positive, the caller must read at least that many bytes from
+    `start`, where the batch at `start_offset` begins, and try again. `need` is 0 if that batch extends beyond
+    the offset limit.
     """
 
     start: int

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from flyq.host.filesystem import File, FileSystem
 from flyq.records.header import HEADER, HEADER_SIZE, PREFIX_SIZE
-from flyq.storage.segment.scan import COUNT, LENGTH
+from flyq.storage.segment.scan import LENGTH, RECORD_COUNT
 from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import Segment
 
@@ -61,8 +61,8 @@ def _scan_headers(file: File, size: int, *, count_all: bool, has_time: Callable[
         if len(header) < HEADER_SIZE:
             return -1, first
         fields = HEADER.unpack_from(header)
-        if fields[COUNT]:
-            records += fields[COUNT]
+        if fields[RECORD_COUNT]:
+            records += fields[RECORD_COUNT]
             first = fields[_FIRST_TIMESTAMP] if first < 0 else first
             if not count_all:
                 break

@@ -43,7 +43,7 @@ class IndexKind(NamedTuple):
     check: int
     """The value of an entry's first field that marks it as a check entry."""
 
-    def checked(self, crc: int) -> bytes:
+    def check_entry(self, crc: int) -> bytes:
         """The check entry that holds `crc`."""
         return self.entry.pack(self.check, crc)
 
@@ -127,7 +127,7 @@ class Journal(NamedTuple):
 def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tuple[bytes, int]:
     """Return the block to append and the new running checksum. `link` is the other journal's running checksum."""
     crc = crc32c(link.to_bytes(4, "little"), crc32c(entries, crc))
-    return entries + kind.checked(crc), crc
+    return entries + kind.check_entry(crc), crc
 
 
 def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int] = (0,)) -> Journal:

@@ -88,11 +88,11 @@ def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bo
     )
 
 
-def roll_for_retention(active: SegmentInfo, since_ms: int, config: TopicConfig, now_ms: int) -> bool:
-    """Return whether the active segment, first written at `since_ms`, must be sealed for retention.ms to apply."""
+def roll_for_retention(active: SegmentInfo, first_append_ms: int, config: TopicConfig, now_ms: int) -> bool:
+    """Return whether the active segment, first written at `first_append_ms`, must roll for retention.ms to apply."""
     if not active.size or not config.deletes or config.retention_ms == FOREVER or config.retention_strategy == "none":
         return False
-    open_ms = now_ms - since_ms
+    open_ms = now_ms - first_append_ms
     expired = active.max_timestamp < now_ms - config.retention_ms
     return open_ms > config.retention_ms or (expired and open_ms >= EXPIRED_ROLL_MS)
 

@@ -14,7 +14,7 @@ from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFK
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 """An unpacked batch header. The constants below are indexes into it."""
 BASE, LENGTH, EPOCH, F_MAGIC, CRC, DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
-PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, COUNT = 9, 10, 11, 12
+PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, RECORD_COUNT = 9, 10, 11, 12
 
 SCAN_CHUNK = MIB
 _unpack = HEADER.unpack_from

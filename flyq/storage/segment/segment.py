@@ -67,9 +67,9 @@ class Segment:
         self.next_offset = base_offset
         self.size = 0
         self.max_timestamp = NO_TIMESTAMP
-        self.since_ms = 0
+        self.first_append_ms = 0
         """Wall time of the first append, or 0 if there was none."""
-        self.written_ms = 0
+        self.last_append_ms = 0
         """Wall time at or after the last append, or 0 if unknown."""
         self.last_used = 0
         self.sealed = False
@@ -125,19 +125,19 @@ class Segment:
         While that timestamp is in the future, the time of the last append is used instead. The timestamp is used again
         once the clock has reached it, because the broker's clock may have been slow at the append.
         """
-        if self.written_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
-            return min(self.max_timestamp, self.written_ms)
+        if self.last_append_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
+            return min(self.max_timestamp, self.last_append_ms)
         return self.max_timestamp
 
-    def recover_written_ms(self, now_ms: int) -> None:
-        """Set `written_ms` after a restart.
+    def recover_last_append_ms(self, now_ms: int) -> None:
+        """Set `last_append_ms` after a restart.
 
         The file's modification time is used only if the largest timestamp is in the future, because copying or
         restoring the file can change that time. It is not capped at `now_ms`: otherwise a broker that starts before its
         clock is set would expire all records once the clock is corrected.
         """
         modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
-        self.written_ms = modified_ms if modified_ms > 0 else now_ms
+        self.last_append_ms = modified_ms if modified_ms > 0 else now_ms
 
     # -- Files ----------------------------------------------------------------------------------------------
 
