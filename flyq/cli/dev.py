@@ -106,7 +106,7 @@ def dev(
 async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, temporary: bool) -> None:
     broker = create_broker(config)
 
-    async def started() -> None:
+    async def on_started() -> None:
         if topics:
             async with Target(ClientSection(bootstrap_servers=broker.address)).connect() as client:
                 for topic, partitions in topics:
@@ -119,7 +119,7 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
             temporary=temporary,
         )
 
-    await serve_until_stopped(broker, started)
+    await serve_until_stopped(broker, on_started)
 
 
 def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:

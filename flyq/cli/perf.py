@@ -160,8 +160,11 @@ async def _round_trips(
 
 def _percentiles(label: str, seconds: list[float]) -> dict[str, Any]:
     ordered = sorted(seconds)
-    shares = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
-    found = {f"{name}_ms": ordered[min(int(len(ordered) * share), len(ordered) - 1)] for name, share in shares.items()}
+    quantiles = {"p50": 0.5, "p99": 0.99, "p999": 0.999, "max": 1.0}
+    found = {
+        f"{name}_ms": ordered[min(int(len(ordered) * quantile), len(ordered) - 1)]
+        for name, quantile in quantiles.items()
+    }
     return {"latency": label, "records": len(ordered)} | {name: round(value * 1000, 3) for name, value in found.items()}
 
 

@@ -36,7 +36,7 @@ COMMANDS = {
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 
 
-_NO_ARGUMENTS: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
+_NO_ARGUMENTS_ERROR: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
 """Raised by click 8.2 and later; before, click printed the help itself."""
 
 
@@ -94,7 +94,7 @@ def _main(arguments: Sequence[str]) -> Any:
     """Return the command's result. A group without a subcommand prints its help and succeeds."""
     try:
         return root.main(args=list(arguments), prog_name="flyq", standalone_mode=False)
-    except _NO_ARGUMENTS as error:
+    except _NO_ARGUMENTS_ERROR as error:
         click.echo(error.ctx.get_help())
         return OK
 

@@ -61,9 +61,9 @@ def serve(
 async def _run(config: BrokerConfig) -> None:
     broker = create_broker(config)
 
-    async def started() -> None:
+    async def on_started() -> None:
         note(f"FlyQ is ready at {broker.address}")
         if broker.kafka_address:
             note(f"Kafka clients: bootstrap.servers={broker.kafka_address}")
 
-    await serve_until_stopped(broker, started)
+    await serve_until_stopped(broker, on_started)

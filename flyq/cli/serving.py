@@ -38,11 +38,11 @@ def create_broker(config: BrokerConfig) -> Broker:
     return Broker(config)
 
 
-async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Start the broker, run `started`, and wait for SIGINT or SIGTERM.
+async def serve_until_stopped(broker: Broker, on_started: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """Start the broker, run `on_started`, and wait for SIGINT or SIGTERM.
 
     The first signal stops the broker cleanly; a second ends the process immediately. Raises the broker's startup
-    error, its fatal error (S3), or the error of `started`.
+    error, its fatal error (S3), or the error of `on_started`.
     """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
@@ -60,7 +60,7 @@ async def serve_until_stopped(broker: Broker, started: Callable[[], Coroutine[An
             return
         clean = False
         try:
-            clean = await _until_stopped(broker, stop, started)
+            clean = await _until_stopped(broker, stop, on_started)
         finally:
             await broker.stop(clean=clean)
     finally:
@@ -85,11 +85,13 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
         stopped.cancel()
 
 
-async def _until_stopped(broker: Broker, stop: asyncio.Event, started: Callable[[], Coroutine[Any, Any, None]]) -> bool:
-    """Return True once a stop is requested. Raises the broker's fatal error or the error of `started`."""
+async def _until_stopped(
+    broker: Broker, stop: asyncio.Event, on_started: Callable[[], Coroutine[Any, Any, None]]
+) -> bool:
+    """Return True once a stop is requested. Raises the broker's fatal error or the error of `on_started`."""
     stopped = asyncio.create_task(stop.wait())
     failed = asyncio.create_task(broker.wait_failed())
-    work = asyncio.create_task(started())
+    work = asyncio.create_task(on_started())
     try:
         await asyncio.wait((stopped, failed, work), return_when=asyncio.FIRST_COMPLETED)
         if work.done():

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.reassign import move_options, run_plan
+from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     change_options,
@@ -95,10 +95,12 @@ def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
 
 async def _describe(client: Client, broker_ids: list[int] | None) -> list[dict[str, Any]]:
     cluster = await client.admin.describe_cluster()
-    known = {broker.broker_id: broker for broker in cluster.brokers}
-    missing = [broker for broker in broker_ids or () if broker not in known]
+    brokers_by_id = {broker.broker_id: broker for broker in cluster.brokers}
+    missing = [broker for broker in broker_ids or () if broker not in brokers_by_id]
     if missing:
-        raise UnknownBroker(f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(known)))}")
+        raise UnknownBroker(
+            f"there is no broker {missing[0]}; known brokers: {', '.join(map(str, sorted(brokers_by_id)))}"
+        )
     health = await client.admin.describe_health(raise_errors=False)
     return [
         {
@@ -225,7 +227,7 @@ async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
 @brokers.command(epilog=EXIT_CODES)
 @click.argument("broker_id", metavar="ID", type=click.IntRange(0, MAX_NODE_ID))
 @click.option("--cancel", is_flag=True, help="Keep a draining broker, and cancel the moves away from it.")
-@move_options
+@reassignment_options
 @change_options
 @with_client
 async def decommission(

@@ -11,13 +11,13 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
-    numbers_option,
     parse_numbers,
+    partitions_option,
     regex_option,
     topics_argument,
     with_client,
 )
-from flyq.cli.common.output import JSON, REPLICA_KEY, Column, emit, emit_json, note, short_seconds, to_dict
+from flyq.cli.common.output import JSON, REPLICA_ID_COLUMNS, Column, emit, emit_json, note, short_seconds, to_dict
 from flyq.cli.common.results import Results, error_document, error_of
 from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
@@ -43,13 +43,18 @@ def compaction() -> None:
 
 @compaction.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @broker_option
 @regex_option
 @format_option
 @with_client
 async def describe(
-    client: Client, names: tuple[str, ...], numbers: list[int] | None, brokers: str | None, regex: bool, form: str
+    client: Client,
+    names: tuple[str, ...],
+    partition_numbers: list[int] | None,
+    brokers: str | None,
+    regex: bool,
+    form: str,
 ) -> int:
     """Show each replica's compaction state.
 
@@ -58,7 +63,7 @@ async def describe(
     """
     topics = await select_topics(client, names, regex=regex) if names else None
     found, broker_errors = await _describe_replicas(client, topics)
-    replicas = _filter_replicas(found, numbers, parse_numbers(brokers, "--broker"))
+    replicas = _filter_replicas(found, partition_numbers, parse_numbers(brokers, "--broker"))
     rows, now_ms = [_row(replica) for replica in replicas], SystemClock().wall_ms()
     errors = [{"broker": broker, "error": error_document(error)} for broker, error in broker_errors.items()]
     emit(form, {"partitions": rows, "errors": errors}, [_cells(row, now_ms) for row in rows], COLUMNS)
@@ -88,16 +93,18 @@ async def _describe_replicas(
 
 
 def _filter_replicas(
-    replicas: list[BrokerCompaction], numbers: list[int] | None, brokers: list[int] | None
+    replicas: list[BrokerCompaction], partition_numbers: list[int] | None, brokers: list[int] | None
 ) -> list[BrokerCompaction]:
     """Filter replicas by partition and broker. Raises `UnknownPartition` or `UnknownBroker` if that excludes all."""
-    in_partitions = [replica for replica in replicas if numbers is None or replica.info.partition in numbers]
+    in_partitions = [
+        replica for replica in replicas if partition_numbers is None or replica.info.partition in partition_numbers
+    ]
     if replicas and not in_partitions:
-        raise UnknownPartition(f"no selected topic has a partition {', '.join(map(str, numbers or ()))}")
+        raise UnknownPartition(f"no selected topic has a partition {', '.join(map(str, partition_numbers or ()))}")
     found = [replica for replica in in_partitions if brokers is None or replica.broker_id in brokers]
     if in_partitions and not found:
-        known = ", ".join(map(str, sorted({replica.broker_id for replica in in_partitions})))
-        raise UnknownBroker(f"no replica responded on the selected brokers; replicas are on {known}")
+        replica_brokers = ", ".join(map(str, sorted({replica.broker_id for replica in in_partitions})))
+        raise UnknownBroker(f"no replica responded on the selected brokers; replicas are on {replica_brokers}")
     return found
 
 
@@ -133,7 +140,7 @@ def _pass_document(finished_pass: CompactionPass | None) -> dict[str, Any] | Non
 
 
 def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
-    held = [f"{format_size(part['size'])} {part['reason']}" for part in row["held"]]
+    uncleanable = [f"{format_size(part['size'])} {part['reason']}" for part in row["held"]]
     last = row["last"]
     last_text = "-"
     if last is not None:
@@ -150,7 +157,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
     return {
         **row,
         "ratio": f"{row['dirty_ratio']:.2f}/{row['min_dirty_ratio']:.2f}",
-        "held": "; ".join(held) or "-",
+        "held": "; ".join(uncleanable) or "-",
         "last": last_text,
         "state": row["state"] or "unavailable",
         "why": reason,
@@ -158,7 +165,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
 
 
 COLUMNS = (
-    *REPLICA_KEY,
+    *REPLICA_ID_COLUMNS,
     Column("STATE", "state"),
     Column("RATIO", "ratio", number=True),
     Column("CLEAN", "clean_bytes", format_size, number=True),
@@ -176,7 +183,7 @@ COLUMNS = (
 
 @compaction.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @broker_option
 @click.option("--wait", is_flag=True, help="Wait for compaction to finish and show the results.")
 @regex_option
@@ -185,7 +192,7 @@ COLUMNS = (
 async def run(
     client: Client,
     names: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     brokers: str | None,
     wait: bool,
     regex: bool,
@@ -198,13 +205,13 @@ async def run(
     Ignores min.cleanable.dirty.ratio, but respects min.compaction.lag.ms and each broker's I/O limit. Without
     TOPIC, covers all compacted topics.
     """
-    topics = await select_topics(client, names, regex=regex, changing=True) if names else None
+    topics = await select_topics(client, names, regex=regex, for_update=True) if names else None
     for name in topics or ():
         check_changeable(name)
     if topics is None and not dry_run:
         confirm("Compact all compacted topics now?", yes=yes)
     replicas, broker_errors = await _describe_replicas(client, topics)
-    selected = _filter_replicas(replicas, numbers, parse_numbers(brokers, "--broker"))
+    selected = _filter_replicas(replicas, partition_numbers, parse_numbers(brokers, "--broker"))
     outcomes = await client.admin.run_compaction(
         topics,
         partitions={replica.info.partition for replica in selected},

@@ -19,7 +19,7 @@ from flyq.cli.common.options import (
     topics_argument,
 )
 from flyq.cli.common.output import Column, emit
-from flyq.cli.common.results import Results, error_from, error_of
+from flyq.cli.common.results import Results, catch_error, error_of
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import select_topics
 from flyq.model.errors import FlyqError, UsageError
@@ -84,8 +84,8 @@ def _rows(name: str, values: Mapping[str, ConfigValue], *, changed: bool) -> lis
 
 def meaning_of(key: str) -> str:
     """Return a configuration key's description, or "" for an unknown key from a newer broker."""
-    known = TOPIC_CONFIG_KEYS.get(key)
-    return known.meaning if known is not None else ""
+    definition = TOPIC_CONFIG_KEYS.get(key)
+    return definition.meaning if definition is not None else ""
 
 
 @configs.command("alter", epilog=EXIT_CODES)
@@ -123,12 +123,12 @@ def alter_configs(
         if cluster_wide:
             if not dry_run:
                 confirm("Change these values for every topic that does not override them?", yes=yes)
-            errors[CLUSTER] = await error_from(
+            errors[CLUSTER] = await catch_error(
                 client.admin.alter_cluster_configs(typed_values, removed, timeout_ms=timeout_ms, validate_only=dry_run)
             )
         else:
             spec: TopicChange = {"set": typed_values, "remove": list(removed)}
-            changes = dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec)
+            changes = dict.fromkeys(await select_topics(client, names, regex=regex, for_update=True), spec)
             outcomes = await client.admin.alter_topics(
                 changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
             )

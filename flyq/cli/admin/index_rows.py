@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from flyq.cli.common.output import REPLICA_KEY, Column, emit_table, to_dict
+from flyq.cli.common.output import REPLICA_ID_COLUMNS, Column, emit_table, to_dict
 from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 
@@ -59,7 +59,7 @@ def _time(ms: int) -> str:
 
 
 LIST_COLUMNS = (
-    *REPLICA_KEY,
+    *REPLICA_ID_COLUMNS,
     Column("INDEX", "kind"),
     Column("STRATEGY", "strategy"),
     Column("ENTRIES", "entries", number=True),
@@ -74,7 +74,7 @@ LIST_COLUMNS = (
     Column("STATE", "health"),
 )
 SECONDARY_COLUMNS = (
-    *REPLICA_KEY,
+    *REPLICA_ID_COLUMNS,
     Column("SECONDARY INDEX", "kind"),
     Column("VALUES", "entries", number=True),
     Column("SIZE", "size", format_size, number=True),
@@ -89,7 +89,7 @@ SECONDARY_COLUMNS = (
     Column("STATE", "state"),
 )
 GAP_COLUMNS = (
-    *REPLICA_KEY,
+    *REPLICA_ID_COLUMNS,
     Column("INDEX", "kind"),
     Column("FROM", "from_offset", number=True),
     Column("TO", "to_offset", number=True),

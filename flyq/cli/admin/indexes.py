@@ -15,7 +15,7 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
-    numbers_option,
+    partitions_option,
     regex_option,
     topics_argument,
     with_client,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 0.5
 
 
-kinds_option = click.option(
+index_option = click.option(
     "-i",
     "--index",
     "kinds",
@@ -52,8 +52,8 @@ def indexes() -> None:
 
 @indexes.command("list", epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
-@kinds_option
+@partitions_option
+@index_option
 @click.option("--stale", is_flag=True, help="Only indexes that are incomplete or out of date.")
 @regex_option
 @format_option
@@ -61,7 +61,7 @@ def indexes() -> None:
 async def list_(
     client: Client,
     names: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     kinds: tuple[str, ...],
     stale: bool,
     regex: bool,
@@ -72,7 +72,7 @@ async def list_(
     Covers every replica. Secondary indexes are in a separate table, where VALUES counts indexed values and
     UNREADABLE counts records that could not be parsed, such as invalid JSON or CBOR.
     """
-    found = await _describe_indexes(client, names, numbers, kinds, regex=regex)
+    found = await _describe_indexes(client, names, partition_numbers, kinds, regex=regex)
     rows = [row for row in map(index_row, found) if not stale or row["gap_count"] or row["error"]]
     if form == JSON:
         emit(form, {"indexes": [{**row, "gaps": None} for row in rows]}, (), ())
@@ -82,16 +82,21 @@ async def list_(
 
 @indexes.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
-@kinds_option
+@partitions_option
+@index_option
 @regex_option
 @format_option
 @with_client
 async def describe(
-    client: Client, names: tuple[str, ...], numbers: list[int] | None, kinds: tuple[str, ...], regex: bool, form: str
+    client: Client,
+    names: tuple[str, ...],
+    partition_numbers: list[int] | None,
+    kinds: tuple[str, ...],
+    regex: bool,
+    form: str,
 ) -> None:
     """Show indexes and explain unindexed offset ranges."""
-    rows = [index_row(index) for index in await _describe_indexes(client, names, numbers, kinds, regex=regex)]
+    rows = [index_row(index) for index in await _describe_indexes(client, names, partition_numbers, kinds, regex=regex)]
     if form == JSON:
         emit(form, {"indexes": rows}, (), ())
         return
@@ -106,9 +111,9 @@ async def describe(
 
 
 async def _describe_indexes(
-    client: Client, names: Sequence[str], numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
+    client: Client, names: Sequence[str], partition_numbers: list[int] | None, kinds: Sequence[str], *, regex: bool
 ) -> list[BrokerIndex]:
-    states = await partition_states(client, names, numbers, regex=regex)
+    states = await partition_states(client, names, partition_numbers, regex=regex)
     return _filter_indexes(await client.admin.describe_indexes(states), kinds)
 
 
@@ -127,13 +132,18 @@ def _filter_indexes(found: Iterable[BrokerIndex], kinds: Sequence[str]) -> list[
 
 @indexes.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
-@kinds_option
+@partitions_option
+@index_option
 @regex_option
 @format_option
 @with_client
 async def verify(
-    client: Client, names: tuple[str, ...], numbers: list[int] | None, kinds: tuple[str, ...], regex: bool, form: str
+    client: Client,
+    names: tuple[str, ...],
+    partition_numbers: list[int] | None,
+    kinds: tuple[str, ...],
+    regex: bool,
+    form: str,
 ) -> int:
     """Verify each replica's indexes against its log.
 
@@ -142,7 +152,7 @@ async def verify(
     Invalid indexes are rebuilt in the background; flyq admin indexes list shows the progress. Until then, reads
     are correct but slower, lookups by time may miss records, and an invalid secondary index is not used.
     """
-    states = await partition_states(client, names, numbers, regex=regex)
+    states = await partition_states(client, names, partition_numbers, regex=regex)
     if kinds:
         _filter_indexes(await client.admin.describe_indexes(states), kinds)
     checks = await client.admin.verify_indexes(states, kinds)
@@ -172,8 +182,8 @@ def _faults(check: IndexCheck) -> list[dict[str, Any]]:
 
 @indexes.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
-@kinds_option
+@partitions_option
+@index_option
 @click.option("--wait", is_flag=True, help="Wait for the rebuild to finish.")
 @regex_option
 @change_options
@@ -181,7 +191,7 @@ def _faults(check: IndexCheck) -> list[dict[str, Any]]:
 async def rebuild(
     client: Client,
     names: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     kinds: tuple[str, ...],
     wait: bool,
     regex: bool,
@@ -198,7 +208,7 @@ async def rebuild(
     admin indexes verify.
     """
 
-    states = await partition_states(client, names, numbers, regex=regex, changing=True)
+    states = await partition_states(client, names, partition_numbers, regex=regex, for_update=True)
     found = _filter_indexes(await client.admin.describe_indexes(states), kinds)
     if dry_run:
         rebuilds = _would_rebuild(found)

@@ -15,7 +15,7 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
-    numbers_option,
+    partitions_option,
     regex_option,
     target_options,
     topics_argument,
@@ -23,8 +23,8 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import (
     JSON,
-    PARTITION_KEY,
-    REPLICA_KEY,
+    PARTITION_ID_COLUMNS,
+    REPLICA_ID_COLUMNS,
     Column,
     emit,
     emit_table,
@@ -32,7 +32,7 @@ from flyq.cli.common.output import (
     number_list,
     to_dict,
 )
-from flyq.cli.common.results import Results, error_from
+from flyq.cli.common.results import Results, catch_error
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions, select_topics
 from flyq.cli.consume.offset_spec import From, parse_offset_spec
@@ -107,7 +107,7 @@ def show_problems(problems: Sequence[dict[str, str]]) -> str:
 
 
 LIST_COLUMNS = (
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("LEADER", "leader", number=True),
     Column("EPOCH", "leader_epoch", number=True),
     Column("REPLICAS", "replicas", number_list),
@@ -121,25 +121,25 @@ LIST_COLUMNS = (
 async def partition_states(
     client: Client,
     names: Sequence[str],
-    numbers: Sequence[int] | None = None,
+    partition_numbers: Sequence[int] | None = None,
     *,
     regex: bool = False,
-    changing: bool = False,
+    for_update: bool = False,
 ) -> list[PartitionDescription]:
     """Describe the partitions of the selected topics, or of all non-internal topics if `names` is empty.
 
-    Raises `UnknownTopic`, `UnknownPartition`, or `InternalTopic` if `changing` is set and an internal topic is named.
+    Raises `UnknownTopic`, `UnknownPartition`, or `InternalTopic` if `for_update` is set and an internal topic is named.
     """
-    wanted = await select_topics(client, names, regex=regex, changing=changing) if names else None
-    if changing:
+    wanted = await select_topics(client, names, regex=regex, for_update=for_update) if names else None
+    if for_update:
         for name in wanted or ():
             check_changeable(name)
     states = await client.admin.describe_partitions(wanted)
     if (await client.admin.describe_cluster()).controller is None:
         note("flyq: warning: no controller is elected; showing the last known leaders")
-    found = [state for state in states if numbers is None or state.partition in numbers]
-    if numbers is not None and not found:
-        raise UnknownPartition(f"no selected topic has a partition {number_list(numbers)}")
+    found = [state for state in states if partition_numbers is None or state.partition in partition_numbers]
+    if partition_numbers is not None and not found:
+        raise UnknownPartition(f"no selected topic has a partition {number_list(partition_numbers)}")
     return found
 
 
@@ -148,16 +148,16 @@ async def partition_states(
 
 @partitions.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @click.option("--segments", is_flag=True, help="Print each segment.")
 @regex_option
 @format_option
 @with_client
 async def describe(
-    client: Client, names: tuple[str, ...], numbers: list[int] | None, segments: bool, regex: bool, form: str
+    client: Client, names: tuple[str, ...], partition_numbers: list[int] | None, segments: bool, regex: bool, form: str
 ) -> None:
     """Show each replica's lag, log and indexes."""
-    states = await partition_states(client, names, numbers, regex=regex)
+    states = await partition_states(client, names, partition_numbers, regex=regex)
     topics = sorted({state.topic for state in states})
     logs = await client.admin.describe_logs(topics, segments=segments, raise_errors=False) if topics else []
     found = sort_by_replica(await client.admin.describe_indexes(states))
@@ -189,7 +189,7 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
     for broker in state.replicas:
         follower = followers.get(broker)
         is_leader = broker == state.leader
-        known = follower is not None and follower.lag_records >= 0
+        lag_known = follower is not None and follower.lag_records >= 0
         yield {
             "topic": state.topic,
             "partition": state.partition,
@@ -200,15 +200,15 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
             "matched": state.log_end_offset
             if is_leader
             else follower.matched
-            if follower is not None and known
+            if follower is not None and lag_known
             else None,
-            "lag_records": 0 if is_leader else follower.lag_records if follower is not None and known else None,
-            "caught_up_ms": None if is_leader or follower is None or not known else follower.caught_up_ms,
+            "lag_records": 0 if is_leader else follower.lag_records if follower is not None and lag_known else None,
+            "caught_up_ms": None if is_leader or follower is None or not lag_known else follower.caught_up_ms,
         }
 
 
 REPLICA_COLUMNS = (
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("EPOCH", "epoch", number=True),
     Column("BROKER", "broker", number=True),
     Column("ROLE", "role"),
@@ -218,7 +218,7 @@ REPLICA_COLUMNS = (
     Column("CAUGHT UP", "caught_up_ms", lambda ms: f"{ms / 1000:.1f} s ago" if ms else "now", number=True),
 )
 LOG_COLUMNS = (
-    *REPLICA_KEY,
+    *REPLICA_ID_COLUMNS,
     Column("START", "log_start_offset", number=True),
     Column("HIGH WATERMARK", "high_watermark", number=True),
     Column("END", "log_end_offset", number=True),
@@ -230,7 +230,7 @@ LOG_COLUMNS = (
     Column("HEALTH", "health"),
 )
 SEGMENT_COLUMNS = (
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("FIRST", "base_offset", number=True),
     Column("NEXT", "next_offset", number=True),
     Column("SIZE", "size", format_size, number=True),
@@ -242,21 +242,21 @@ SEGMENT_COLUMNS = (
 
 @partitions.command("list-offsets", epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @click.option("--at", metavar="TIME", help="Also show the first offset at or after TIME.")
 @regex_option
 @format_option
 @target_options
 def list_offsets(
-    target: Target, names: tuple[str, ...], numbers: list[int] | None, at: str | None, regex: bool, form: str
+    target: Target, names: tuple[str, ...], partition_numbers: list[int] | None, at: str | None, regex: bool, form: str
 ) -> None:
     """Show log start, high watermark and log end."""
     at_ms = None if at is None else parse_time_ms(at.removeprefix("@"), SystemClock().wall_ms())
     if not names:
         names, regex = (".*",), True
-    rows = target.run(_offset_rows, names, numbers, at_ms, regex=regex)
+    rows = target.run(_offset_rows, names, partition_numbers, at_ms, regex=regex)
     columns = [
-        *PARTITION_KEY,
+        *PARTITION_ID_COLUMNS,
         Column("FIRST", "log_start_offset", number=True),
         Column("HIGH WATERMARK", "high_watermark", number=True),
         Column("LOG END", "log_end_offset", number=True),
@@ -267,9 +267,9 @@ def list_offsets(
 
 
 async def _offset_rows(
-    client: Client, names: Sequence[str], numbers: list[int] | None, at_ms: int | None, *, regex: bool
+    client: Client, names: Sequence[str], partition_numbers: list[int] | None, at_ms: int | None, *, regex: bool
 ) -> list[dict[str, Any]]:
-    tps = await find_partitions(client, names, numbers, regex=regex)
+    tps = await find_partitions(client, names, partition_numbers, regex=regex)
     admin = client.admin
     low, high, end = [
         await admin.list_offsets(dict.fromkeys(tps, position)) for position in ("earliest", "latest", "log_end")
@@ -300,11 +300,11 @@ async def _offset_rows(
     metavar="WHERE",
     help="Delete records before this point: an offset N, end, or @TIME.",
 )
-@numbers_option
+@partitions_option
 @change_options
 @target_options
 def delete_records(
-    target: Target, topic: str, before: str, numbers: list[int] | None, dry_run: bool, yes: bool, form: str
+    target: Target, topic: str, before: str, partition_numbers: list[int] | None, dry_run: bool, yes: bool, form: str
 ) -> int:
     """Delete records before an offset or time."""
     spec = parse_offset_spec(before, SystemClock().wall_ms())
@@ -313,7 +313,7 @@ def delete_records(
     check_changeable(topic)
 
     async def work(client: Client) -> Results:
-        tps = await find_partitions(client, [topic], numbers, regex=False)
+        tps = await find_partitions(client, [topic], partition_numbers, regex=False)
         before = await _cutoff_offsets(client, tps, spec.kind, spec.value)
         if spec.kind is From.TIME:
             note(f"{topic}: the cutoff is {describe_time(spec.value)}")
@@ -355,19 +355,25 @@ async def _delete(
 
 @partitions.command("elect-leaders", epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @regex_option
 @change_options
 @with_client
 async def elect_leaders(
-    client: Client, names: tuple[str, ...], numbers: list[int] | None, regex: bool, dry_run: bool, yes: bool, form: str
+    client: Client,
+    names: tuple[str, ...],
+    partition_numbers: list[int] | None,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
 ) -> int:
     """Run a preferred leader election.
 
     Moves leadership to each partition's first replica if it is live and in sync. Clients follow automatically.
     """
     results = Results()
-    states = await partition_states(client, names, numbers, regex=regex, changing=True)
+    states = await partition_states(client, names, partition_numbers, regex=regex, for_update=True)
     not_preferred = [TopicPartition(s.topic, s.partition) for s in states if s.leader != s.replicas[0]]
     if not_preferred and not dry_run:
         confirm(f"Move the leadership of {len(not_preferred)} of {len(states)} partitions?", yes=yes)
@@ -387,7 +393,7 @@ async def elect_leaders(
 
 @partitions.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @click.option("--broker", type=click.IntRange(0), required=True, help="Broker whose replica becomes the leader.")
 @click.option("--reason", required=True, metavar="TEXT", help="Reason to record for auditing.")
 @regex_option
@@ -396,7 +402,7 @@ async def elect_leaders(
 def recover(
     target: Target,
     names: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     broker: int,
     reason: str,
     regex: bool,
@@ -418,7 +424,7 @@ def recover(
         raise UsageError("--reason must not be empty: it is recorded for auditing")
 
     async def work(client: Client) -> Results:
-        states = await partition_states(client, names, numbers, regex=regex, changing=True)
+        states = await partition_states(client, names, partition_numbers, regex=regex, for_update=True)
         description = next((b for b in (await client.admin.describe_cluster()).brokers if b.broker_id == broker), None)
         if description is None:
             raise UnknownBroker(f"there is no broker {broker}")
@@ -469,12 +475,18 @@ async def _recover_each(
 
 @partitions.command("acknowledge-loss", epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @regex_option
 @change_options
 @target_options
 def acknowledge_loss(
-    target: Target, names: tuple[str, ...], numbers: list[int] | None, regex: bool, dry_run: bool, yes: bool, form: str
+    target: Target,
+    names: tuple[str, ...],
+    partition_numbers: list[int] | None,
+    regex: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
 ) -> int:
     """Stop reporting a possible data loss.
 
@@ -486,7 +498,7 @@ def acknowledge_loss(
 
     async def work(client: Client) -> Results:
         results = Results()
-        states = await partition_states(client, names, numbers, regex=regex, changing=True)
+        states = await partition_states(client, names, partition_numbers, regex=regex, for_update=True)
         with_data_loss = {f"{state.topic}-{state.partition}": state for state in states if state.data_loss_possible}
         if not with_data_loss:
             note("no selected partition reports a data loss; nothing to acknowledge")
@@ -495,7 +507,7 @@ def acknowledge_loss(
         result = "would be acknowledged" if dry_run else "acknowledged"
         for name, state in with_data_loss.items():
             call = client.admin.acknowledge_loss(state, timeout_ms=target.settings.timeout_ms, validate_only=dry_run)
-            results.add(name, result, await error_from(call), recovery_epoch=state.recovery_epoch)
+            results.add(name, result, await catch_error(call), recovery_epoch=state.recovery_epoch)
         return results
 
     return target.run(work).finish(form)

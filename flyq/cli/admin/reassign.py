@@ -15,15 +15,15 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
-    numbers_option,
     parse_numbers,
+    partitions_option,
     regex_option,
     target_options,
     topics_argument,
     usage_errors,
     with_client,
 )
-from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit, emit_json, emit_table, note, number_list
+from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit, emit_json, emit_table, note, number_list
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions, select_topics
 from flyq.model.errors import FlyqError, MetadataConflict, UsageError
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 _POLL_SECONDS = 0.5
 _COLUMNS = (
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("FROM", "original", number_list),
     Column("TO", "target", number_list),
     Column("TO COPY", "remaining_bytes", format_size, number=True),
@@ -57,7 +57,7 @@ def _parse_throttle(context: click.Context, option: click.Parameter, text: str |
     return rate
 
 
-def move_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def reassignment_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add `--throttle` (passed as bytes per second, or None) and `--wait`."""
     limit = "Limit the bytes per second that each broker sends to new replicas, such as 50MiB. 0 removes the limit."
     function = click.option("--wait", is_flag=True, help="Show progress until the replicas have moved.")(function)
@@ -88,8 +88,8 @@ async def run_plan(
         return _document("started", plan)
     targets = {move.topic_partition: move.target for move in plan}
     await wait_with_progress(admin, targets)
-    if missed := await admin.reassign_partitions(targets, validate_only=True):
-        raise MetadataConflict(f"the reassignment of {missed[0].topic_partition} was cancelled or changed")
+    if not_reassigned := await admin.reassign_partitions(targets, validate_only=True):
+        raise MetadataConflict(f"the reassignment of {not_reassigned[0].topic_partition} was cancelled or changed")
     return _document("completed", plan)
 
 
@@ -148,7 +148,7 @@ def _finish(document: dict[str, Any], form: str) -> None:
 
 
 async def _topics(client: Client, names: Sequence[str], regex: bool) -> list[str] | None:
-    return await select_topics(client, names, regex=regex, changing=True) if names else None
+    return await select_topics(client, names, regex=regex, for_update=True) if names else None
 
 
 async def _cancel(admin: Admin, running: list[Reassignment], dry_run: bool, yes: bool, form: str) -> dict[str, Any]:
@@ -170,18 +170,18 @@ def _parse_brokers(text: str) -> list[int]:
 
 @click.command(epilog=EXIT_CODES)
 @topics_argument
-@numbers_option
+@partitions_option
 @click.option("--replicas", metavar="BROKER,...", help="The new replicas, with the preferred leader first.")
 @click.option("--drain", metavar="BROKER,...", help="Move all replicas off these brokers.")
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
-@move_options
+@reassignment_options
 @regex_option
 @change_options
 @target_options
 def reassign(
     target: Target,
     names: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     replicas: str | None,
     drain: str | None,
     cancel: bool,
@@ -202,19 +202,19 @@ def reassign(
     actions = sum(map(bool, (brokers, drained, cancel)))
     if actions > 1 or not (actions or wait or throttle is not None):
         raise UsageError("pass one of --replicas, --drain and --cancel, or only --throttle or --wait")
-    if (brokers or numbers) and not names:
+    if (brokers or partition_numbers) and not names:
         raise UsageError("--replicas and -p need a topic")
 
     async def work(client: Client) -> dict[str, Any]:
         admin, topics = client.admin, await _topics(client, names, regex)
-        partitions = await find_partitions(client, topics, numbers, regex=False) if topics else []
+        partitions = await find_partitions(client, topics, partition_numbers, regex=False) if topics else []
         if brokers:
             plan = await admin.reassign_partitions(dict.fromkeys(partitions, brokers), validate_only=True)
         elif drained:
             plan = await admin.plan_reassignments(topics, drain=drained)
         else:
             plan = await admin.list_reassignments(topics)
-        plan = [move for move in plan if numbers is None or move.partition in numbers]
+        plan = [move for move in plan if partition_numbers is None or move.partition in partition_numbers]
         if cancel:
             return await _cancel(admin, plan, dry_run, yes, form)
         if not actions and throttle is None and not dry_run:
@@ -240,7 +240,7 @@ async def list_reassignments(client: Client, names: tuple[str, ...], regex: bool
 @click.command(epilog=EXIT_CODES)
 @topics_argument
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
-@move_options
+@reassignment_options
 @regex_option
 @change_options
 @with_client

@@ -9,7 +9,7 @@ import click
 
 from flyq.cli.admin.partitions import partition_states
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, exit_code_of_many
-from flyq.cli.common.options import format_option, numbers_option, with_client
+from flyq.cli.common.options import format_option, partitions_option, with_client
 from flyq.cli.common.output import Column, emit, note, short_seconds
 from flyq.cli.common.results import error_document, error_of
 from flyq.host.clock import SystemClock
@@ -30,20 +30,20 @@ def segments() -> None:
 
 @segments.command(epilog=EXIT_CODES)
 @click.argument("topic")
-@numbers_option
+@partitions_option
 @click.option("--broker", type=int, metavar="ID", help="Show this broker's replicas instead of the leaders.")
 @click.option("--all-replicas", is_flag=True, help="Show all replicas, not only the leaders.")
 @format_option
 @with_client
 async def describe(
-    client: Client, topic: str, numbers: list[int] | None, broker: int | None, all_replicas: bool, form: str
+    client: Client, topic: str, partition_numbers: list[int] | None, broker: int | None, all_replicas: bool, form: str
 ) -> int:
     """Describe a topic's log segments.
 
     Shows offsets, size, record count, timestamps, compaction and index state, and open or mapped files on each
     partition's leader.
     """
-    states = await partition_states(client, [topic], numbers)
+    states = await partition_states(client, [topic], partition_numbers)
     logs = await client.admin.describe_logs([topic], details=True, raise_errors=False)
     replica_logs = {(found.log.partition, found.broker_id): found.log for found in logs}
     rows: list[dict[str, Any]] = []
@@ -92,8 +92,8 @@ def select_replicas(
             for broker_id in broker_ids
         ]
     if not found:
-        known = ", ".join(map(str, sorted({broker_id for state in states for broker_id in state.replicas})))
-        raise UnknownBroker(f"broker {broker} has no replica; replicas are on {known}")
+        replica_brokers = ", ".join(map(str, sorted({broker_id for state in states for broker_id in state.replicas})))
+        raise UnknownBroker(f"broker {broker} has no replica; replicas are on {replica_brokers}")
     return found
 
 

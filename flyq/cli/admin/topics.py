@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 
 from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
-from flyq.cli.admin.reassign import move_options, run_plan
+from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     change_options,
@@ -21,7 +21,7 @@ from flyq.cli.common.options import (
     with_client,
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, number_list
-from flyq.cli.common.results import Results, error_from, error_of
+from flyq.cli.common.results import Results, catch_error, error_of
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import select_topics
 from flyq.model.errors import FlyqError, InternalTopic, TopicExists, UnknownTopic, UsageError
@@ -195,7 +195,7 @@ def create(
 @click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
 @click.option("-p", "--partitions", type=click.IntRange(1), help="Increase the partition count to this total.")
 @click.option("--replication-factor", type=click.IntRange(1), help="Add or remove replicas of every partition.")
-@move_options
+@reassignment_options
 @regex_option
 @change_options
 @target_options
@@ -235,7 +235,7 @@ def alter(
 
     async def work(client: Client) -> dict[str, TopicOutcome]:
         return await client.admin.alter_topics(
-            dict.fromkeys(await select_topics(client, names, regex=regex, changing=True), spec),
+            dict.fromkeys(await select_topics(client, names, regex=regex, for_update=True), spec),
             timeout_ms=client.settings.request_timeout_ms,
             validate_only=dry_run,
             raise_errors=False,
@@ -250,7 +250,7 @@ def alter(
 async def _set_replication_factor(
     client: Client, names: Sequence[str], regex: bool, factor: int, options: dict[str, Any]
 ) -> Results:
-    wanted = await select_topics(client, names, regex=regex, changing=True)
+    wanted = await select_topics(client, names, regex=regex, for_update=True)
     plan = await client.admin.plan_reassignments(wanted, replication_factor=factor)
     await run_plan(client.admin, plan, **options)
     result = "would be changed" if options["dry_run"] else "changed" if options["wait"] else "started"
@@ -271,7 +271,7 @@ async def delete(
 ) -> int:
     """Delete topics with all their records."""
     results = Results()
-    wanted = await select_topics(client, names, regex=regex, changing=True, allow_empty=if_exists)
+    wanted = await select_topics(client, names, regex=regex, for_update=True, allow_empty=if_exists)
     errors: dict[str, FlyqError | None] = dict(await _blocking_errors(client, wanted)) if wanted else {}
     existing = [name for name in wanted if errors[name] is None]
     await preview_topic_deletions(client, existing)
@@ -311,7 +311,7 @@ async def _blocking_errors(client: Client, names: Sequence[str]) -> dict[str, Fl
 async def purge(client: Client, names: tuple[str, ...], regex: bool, dry_run: bool, yes: bool, form: str) -> int:
     """Delete all current records but keep the topics."""
     results = Results()
-    wanted = await select_topics(client, names, regex=regex, changing=True)
+    wanted = await select_topics(client, names, regex=regex, for_update=True)
     errors = await _blocking_errors(client, wanted)
     ranges: dict[str, dict[TopicPartition, range]] = {}
     for name in wanted:
@@ -326,7 +326,7 @@ async def purge(client: Client, names: tuple[str, ...], regex: bool, dry_run: bo
         for name, partitions in ranges.items():
             ends = {tp: offsets.stop for tp, offsets in partitions.items()}
             call = client.admin.delete_records(ends, timeout_ms=client.settings.request_timeout_ms)
-            errors[name] = await error_from(call)
+            errors[name] = await catch_error(call)
     for name in wanted:
         deleted = 0 if errors[name] else sum(map(len, ranges[name].values()))
         results.add(name, "would be purged" if dry_run else "purged", errors[name], records=deleted)

@@ -17,7 +17,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import open_input
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, target_options, with_client
 from flyq.cli.common.output import Column, emit, yes_no
-from flyq.cli.common.results import Results, error_from
+from flyq.cli.common.results import Results, catch_error
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UsageError
 from flyq.model.limits import KIB
@@ -163,7 +163,7 @@ def apply_change(
     """Apply one change and return its result. Failure to connect is raised instead of recorded."""
     results = Results()
     results.add(
-        name, f"would be {result}" if dry_run else result, target.run(lambda client: error_from(change(client)))
+        name, f"would be {result}" if dry_run else result, target.run(lambda client: catch_error(change(client)))
     )
     return results
 

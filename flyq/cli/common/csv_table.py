@@ -20,7 +20,7 @@ _MAX_TITLE_ROWS = 20
 _UNSAFE = re.compile(r"\A[-=+@' ]| \Z|;")
 
 
-def safe_cell(text: str) -> str:
+def escape_cell(text: str) -> str:
     """Escape as `\\xNN` the characters of printable text that could start a formula or be mistaken for padding."""
     return _UNSAFE.sub(lambda match: escaped(match[0]), text)
 

@@ -34,10 +34,10 @@ dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and prev
 yes_option = click.option("-y", "--yes", is_flag=True, help="Skip the confirmation prompt.")
 regex_option = click.option("-r", "--regex", is_flag=True, help="Treat names as regular expressions (full match).")
 topics_argument = click.argument("names", nargs=-1, metavar="[TOPIC]...")
-numbers_option = click.option(
+partitions_option = click.option(
     "-p",
     "--partitions",
-    "numbers",
+    "partition_numbers",
     metavar="P,...",
     callback=lambda _, __, text: parse_numbers(text),
     help="Only these partitions.",

@@ -35,8 +35,8 @@ class Column(NamedTuple):
     number: bool = False
 
 
-PARTITION_KEY = (Column("TOPIC", "topic"), Column("PARTITION", "partition", number=True))
-REPLICA_KEY = (*PARTITION_KEY, Column("BROKER", "broker", number=True))
+PARTITION_ID_COLUMNS = (Column("TOPIC", "topic"), Column("PARTITION", "partition", number=True))
+REPLICA_ID_COLUMNS = (*PARTITION_ID_COLUMNS, Column("BROKER", "broker", number=True))
 """The columns that identify a partition and a replica."""
 
 

@@ -19,7 +19,7 @@ Formatter = Callable[[ConsumerRecord], bytes]
 
 _PIECE = re.compile(r"%(.?)|\\(x[0-9A-Fa-f]{2}|.?)|[^%\\]+", re.DOTALL)
 _ESCAPES = {"n": b"\n", "t": b"\t", "r": b"\r", "0": b"\0", "\\": b"\\"}
-_MISSING = b""
+_NULL_OUTPUT = b""
 
 
 def _headers(record: ConsumerRecord) -> bytes:
@@ -30,8 +30,8 @@ _TOKENS: dict[str, Formatter] = {
     "t": lambda record: record.topic.encode(),
     "p": lambda record: b"%d" % record.partition,
     "o": lambda record: b"%d" % record.offset,
-    "k": lambda record: _MISSING if record.key is None else record.key,
-    "v": lambda record: _MISSING if record.value is None else record.value,
+    "k": lambda record: _NULL_OUTPUT if record.key is None else record.key,
+    "v": lambda record: _NULL_OUTPUT if record.value is None else record.value,
     "h": _headers,
     "d": lambda record: b"%d" % record.timestamp,
     "s": lambda record: b"%d" % (-1 if record.value is None else len(record.value)),

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.core import LogInfo, TopicDescription
     from flyq.model.messages.offset import GroupInfo
 
-_AS_TEXT = {
+_RESULT_TEXT = {
     "cut": "records deleted",
     "would be cut": "records would be deleted",
     "not there": "does not exist",
@@ -35,7 +35,7 @@ def error_of(item: TopicDescription | LogInfo | GroupInfo | CompactionInfo) -> F
     return error_from_code(item.error, item.message, item.details) if item.error else None
 
 
-async def error_from(call: Awaitable[object]) -> FlyqError | None:
+async def catch_error(call: Awaitable[object]) -> FlyqError | None:
     """Await `call`, and return its error instead of raising it."""
     try:
         await call
@@ -69,7 +69,7 @@ class Results:
         else:
             for row in self.rows:
                 if row["error"] is None:
-                    print(f"{row['name']}: {_AS_TEXT.get(row['result'], row['result'])}{_details_text(row)}")
+                    print(f"{row['name']}: {_RESULT_TEXT.get(row['result'], row['result'])}{_details_text(row)}")
         return self.report_errors()
 
     def report_errors(self) -> int:

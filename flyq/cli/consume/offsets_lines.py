@@ -19,15 +19,15 @@ if TYPE_CHECKING:
 
 
 class RecordPrinter:
-    """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `plain`.
+    """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `default_formatter`.
 
     `-f value` prints the decoded commit, `-f json` adds it as `committed`, and format strings get the raw bytes.
     """
 
-    def __init__(self, form: str, plain: Formatter, *, terminal: bool = False) -> None:
+    def __init__(self, form: str, default_formatter: Formatter, *, terminal: bool = False) -> None:
         self._form = form
         self._terminal = terminal
-        self._plain = plain
+        self._default_formatter = default_formatter
         self._names: dict[int, str] = {}
 
     async def fetch_topic_names(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
@@ -46,12 +46,12 @@ class RecordPrinter:
 
     def write(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
-            return self._plain(record)
+            return self._default_formatter(record)
         offset = decoded(record)
         document = None if offset is None else committed_document(offset, self._names)
         if self._form == "json":
             return json_line(record_document(record) | {"committed": document}, terminal=self._terminal)
-        return self._plain(record) if document is None else json_line(document, terminal=self._terminal)
+        return self._default_formatter(record) if document is None else json_line(document, terminal=self._terminal)
 
 
 def stdout_printer(form: str) -> RecordPrinter:

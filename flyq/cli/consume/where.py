@@ -62,15 +62,20 @@ async def write_matches(
     matches: Callable[[ConsumerRecord], bool],
     printer: RecordPrinter,
     limit: int | None,
-    counter: Progress,
+    progress: Progress,
 ) -> None:
     """Write up to `limit` matching records in the requested order, one topic at a time."""
     remaining = limit
     for topic in dict.fromkeys(tp.topic for tp in tps):
-        numbers = [tp.partition for tp in tps if tp.topic == topic]
+        partition_numbers = [tp.partition for tp in tps if tp.topic == topic]
         batch: list[ConsumerRecord] = []
         found = client.lookup(
-            topic, where.field, where.value, prefix=where.prefix, newest_first=where.newest_first, partitions=numbers
+            topic,
+            where.field,
+            where.value,
+            prefix=where.prefix,
+            newest_first=where.newest_first,
+            partitions=partition_numbers,
         )
         async for record in found:
             if remaining is not None and remaining <= len(batch):
@@ -78,16 +83,16 @@ async def write_matches(
             if matches(record):
                 batch.append(record)
             if len(batch) == _WRITE_BATCH_RECORDS:
-                remaining = await _write(client, printer, batch, remaining, counter)
+                remaining = await _write(client, printer, batch, remaining, progress)
                 batch = []
-        remaining = await _write(client, printer, batch, remaining, counter)
+        remaining = await _write(client, printer, batch, remaining, progress)
         if remaining == 0:
             return
 
 
 async def _write(
-    client: Client, printer: RecordPrinter, records: Sequence[ConsumerRecord], remaining: int | None, counter: Progress
+    client: Client, printer: RecordPrinter, records: Sequence[ConsumerRecord], remaining: int | None, progress: Progress
 ) -> int | None:
     await printer.print_records(client, records)
-    counter.add(len(records), sum(len(record.value or b"") for record in records))
+    progress.add(len(records), sum(len(record.value or b"") for record in records))
     return None if remaining is None else remaining - len(records)

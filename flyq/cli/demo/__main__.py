@@ -35,15 +35,15 @@ TOPIC = "standard-library"
 PARTITIONS = 6
 REPLICAS = 3
 MIN_FILES = 500
-KILL_AT = 0.35
+KILL_AT_FRACTION = 0.35
 """Fraction of a phase after which a leader is killed."""
-KILL_BEFORE = 0.6
+WAIT_FOR_KILL_FRACTION = 0.6
 """Fraction at which a phase waits for the kill, so that even a fast machine cannot finish first."""
 _IDLE_TIMEOUT_SECONDS = 30
-_DELIVERY_MS = 60_000
+_DELIVERY_TIMEOUT_MS = 60_000
 _REPORT_EVERY_RECORDS = 200_000
 _CONCURRENT_FILES = 32
-_TERMINATED = 143
+_SIGTERM_EXIT_CODE = 143
 _SIGNALS = {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}
 
 
@@ -68,15 +68,15 @@ async def produce(client: Client, files: Sequence[SourceFile], progress: Progres
             for partition in partitions:  # only one, because all records of a file have the same key
                 kill.outage.served(partition)
             progress.add(len(messages), len(file.data))
-            if progress.size >= size * KILL_AT:
+            if progress.size >= size * KILL_AT_FRACTION:
                 kill.begin({})
-            if progress.size >= size * KILL_BEFORE:
+            if progress.size >= size * WAIT_FOR_KILL_FRACTION:
                 await kill.wait_killed()
             if progress.records - last_reported >= _REPORT_EVERY_RECORDS:
                 last_reported = progress.records
                 note(f"  sent {last_reported:,} records")
 
-    async with client.producer(acks="all", delivery_timeout_ms=_DELIVERY_MS) as producer:
+    async with client.producer(acks="all", delivery_timeout_ms=_DELIVERY_TIMEOUT_MS) as producer:
         await asyncio.gather(*(send_files(producer) for _ in range(_CONCURRENT_FILES)))
     return progress.records
 
@@ -93,9 +93,9 @@ async def consume(client: Client, count: int, progress: Progress, kill: LeaderKi
         while remaining := {
             tp: ends[tp] - position for tp in tps if (position := await consumer.position(tp)) < ends[tp]
         }:
-            if progress.records >= count * KILL_AT:
+            if progress.records >= count * KILL_AT_FRACTION:
                 kill.begin({tp.partition: size for tp, size in remaining.items()})
-            if progress.records >= count * KILL_BEFORE:
+            if progress.records >= count * WAIT_FOR_KILL_FRACTION:
                 await kill.wait_killed()
             found = await consumer.getmany(timeout_ms=_IDLE_TIMEOUT_SECONDS * 1000)
             if not found:
@@ -196,7 +196,7 @@ def main() -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except asyncio.CancelledError:
-        return _TERMINATED
+        return _SIGTERM_EXIT_CODE
     except FlyqError as error:
         print(f"demo: error: {error.message}", file=sys.stderr)
         return FAILED

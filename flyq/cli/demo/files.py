@@ -59,14 +59,14 @@ def messages_of(file: SourceFile) -> list[Message]:
 class _FileState:
     """Tracks the received lines of one file."""
 
-    __slots__ = ("after_gap", "digest", "is_broken", "next")
+    __slots__ = ("after_gap", "digest", "has_sequence_error", "next")
 
     def __init__(self, first: int) -> None:
         self.digest = hashlib.sha256()
         self.next = first
         self.after_gap: set[int] = set()
         """Line numbers received after a gap."""
-        self.is_broken = False
+        self.has_sequence_error = False
 
 
 class ReceivedFiles:
@@ -94,7 +94,7 @@ class ReceivedFiles:
 
     def _add_out_of_sequence(self, state: _FileState, number: bytes) -> None:
         """Track a line that is not the next one, or that fills a gap."""
-        state.is_broken = True
+        state.has_sequence_error = True
         if not number.isdigit():
             self.unnumbered += 1
             return
@@ -127,5 +127,5 @@ class ReceivedFiles:
             if file.name not in self._files
             or self._files[file.name].digest.digest() != hashlib.sha256(file.data).digest()
         }
-        broken = {name for name, state in self._files.items() if state.is_broken}
-        return sorted(different | broken | (set(self._files) - {file.name for file in files}))
+        out_of_sequence = {name for name, state in self._files.items() if state.has_sequence_error}
+        return sorted(different | out_of_sequence | (set(self._files) - {file.name for file in files}))

@@ -22,7 +22,7 @@ class Outage:
         self._clock = clock or SystemClock()
         self._last_served: dict[int, float] = {}
         """For each affected partition, the time of its last response or of the kill, whichever is later."""
-        self._awaited: set[int] | None = None
+        self._unrecovered_partitions: set[int] | None = None
         self._recovered = asyncio.Event()
         self.seconds = 0.0
         """The longest gap so far."""
@@ -41,9 +41,9 @@ class Outage:
         now = self._last_served[partition] = self._clock.monotonic()
         if now - since > self.seconds or self.partition < 0:
             self.seconds, self.partition = now - since, partition
-        if self._awaited is not None:
-            self._awaited.discard(partition)
-            if not self._awaited:
+        if self._unrecovered_partitions is not None:
+            self._unrecovered_partitions.discard(partition)
+            if not self._unrecovered_partitions:
                 self._recovered.set()
 
     async def wait_recovered(self) -> None:
@@ -51,7 +51,7 @@ class Outage:
 
         Call this after failover. Earlier responses do not count: they may have been in flight during the kill.
         """
-        self._awaited = set(self._last_served)
+        self._unrecovered_partitions = set(self._last_served)
         await self._recovered.wait()
 
 
@@ -90,18 +90,18 @@ class LeaderKill:
             return
         await self._task
 
-    def begin(self, unfinished: Mapping[int, int]) -> None:
+    def begin(self, remaining_by_partition: Mapping[int, int]) -> None:
         """Kill the leader of the partition with the most work left, skipping `excluded` brokers. Acts only once."""
         if self._task is None:
-            self._task = asyncio.ensure_future(self._run(unfinished))
+            self._task = asyncio.ensure_future(self._run(remaining_by_partition))
 
     async def wait_killed(self) -> None:
         """Wait until the broker is dead."""
         await self._killed.wait()
 
-    async def _run(self, unfinished: Mapping[int, int]) -> None:
+    async def _run(self, remaining_by_partition: Mapping[int, int]) -> None:
         try:
-            began, led = await self._kill_leader(unfinished)
+            began, led = await self._kill_leader(remaining_by_partition)
         finally:
             self._killed.set()
         await self._cluster.wait_for_failover(self._topic, led, self.broker_id)
@@ -112,11 +112,13 @@ class LeaderKill:
         seconds = self._clock.monotonic() - began
         print_line(f"  {self.phase}: every replica is in sync again, {seconds:.1f} s after the kill")
 
-    async def _kill_leader(self, unfinished: Mapping[int, int]) -> tuple[float, list[int]]:
+    async def _kill_leader(self, remaining_by_partition: Mapping[int, int]) -> tuple[float, list[int]]:
         """Kill the broker. Return the time of the kill and the partitions that it led."""
         states = await self._cluster.partitions(self._topic)
         leaders = {state.partition: state.leader for state in states if state.leader is not None}
-        candidates = [(unfinished.get(p, 0), p) for p, leader in leaders.items() if leader not in self._excluded]
+        candidates = [
+            (remaining_by_partition.get(p, 0), p) for p, leader in leaders.items() if leader not in self._excluded
+        ]
         if not candidates:
             raise FlyqError(f"no other broker leads a partition of {self._topic}")
         self.broker_id = leaders[max(candidates)[1]]

@@ -14,14 +14,14 @@ from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
 
-DISK_WARNING_SHARE = 0.15
+DISK_FREE_WARNING_FRACTION = 0.15
 SLOW_FSYNC_US = 250_000
 SLOW_LOOP_US = 50_000
 MIN_SAMPLES = 100
 """Minimum sample count for a p99. With fewer, a single outlier, such as at startup, would determine it."""
-OPEN_FILES_SHARE = 0.8
+OPEN_FILES_WARNING_FRACTION = 0.8
 CLOCK_SKEW_WARNING_MS, CLOCK_SKEW_ERROR_MS = 1_000, 30_000
-CERTIFICATE_DAYS = 30
+CERTIFICATE_WARNING_DAYS = 30
 DAY_MS = 86_400_000
 MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
 NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p")
@@ -77,7 +77,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
     levels = {broker.broker_id: broker.level for broker in facts.cluster.brokers} if facts.cluster else {}
     found: dict[str, list[str]] = {}
     for broker_id, probe in _by_broker(facts).items():
-        found.setdefault(_release(probe.version, levels.get(broker_id)), []).append(str(broker_id))
+        found.setdefault(_actual_version(probe.version, levels.get(broker_id)), []).append(str(broker_id))
     if len(found) > 1:
         observation = "; ".join(
             f"{version}: {abbreviate(sorted(brokers))}" for version, brokers in sorted(found.items())
@@ -109,7 +109,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
             )
 
 
-def _release(version: str, level: int | None) -> str:
+def _actual_version(version: str, level: int | None) -> str:
     """Correct the version of release 0.2.0, which reports 0.1.0 but supports a higher feature level."""
     if version != "0.1.0":
         return version
@@ -165,76 +165,87 @@ def brokers(facts: Facts) -> Iterator[Finding]:
             yield Finding(OK, codes.BROKER_UNREACHABLE, subject, _summary(about))
 
 
-def _summary(about: DescribeBrokerResponse) -> str:
-    fsync = f"fsync p99 {about.fsync.p99_us / 1000:g} ms" if about.fsync.count else "nothing flushed yet"
+def _summary(diagnostics: DescribeBrokerResponse) -> str:
+    fsync = f"fsync p99 {diagnostics.fsync.p99_us / 1000:g} ms" if diagnostics.fsync.count else "nothing flushed yet"
     return (
-        f"{about.filesystem or 'disk'} {format_size(about.disk_free)} free, {fsync}, "
-        f"loop lag p99 {about.loop_lag.p99_us / 1000:g} ms, {about.open_files} of {about.open_files_limit} files open"
+        f"{diagnostics.filesystem or 'disk'} {format_size(diagnostics.disk_free)} free, {fsync}, "
+        f"loop lag p99 {diagnostics.loop_lag.p99_us / 1000:g} ms, "
+        f"{diagnostics.open_files} of {diagnostics.open_files_limit} files open"
     )
 
 
-def _reported_problems(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
-    for reason in about.reasons:
+def _reported_problems(
+    subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int
+) -> Iterator[Finding]:
+    for reason in diagnostics.reasons:
         yield Finding(ERROR, reason.code, subject, reason.text, "see the runbook")
 
 
-def _clock(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _clock(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     skew_ms = abs(broker.ahead_ms) - broker.unsure_ms
-    if about.wall_ms >= 0 and skew_ms > CLOCK_SKEW_WARNING_MS:
+    if diagnostics.wall_ms >= 0 and skew_ms > CLOCK_SKEW_WARNING_MS:
         direction = "ahead of" if broker.ahead_ms > 0 else "behind"
         observation = f"its clock is {short_seconds(abs(broker.ahead_ms) / 1000)} {direction} this machine's"
         advice = "synchronize both clocks with NTP: timestamps, retention and certificates depend on them"
         yield Finding(ERROR if skew_ms > CLOCK_SKEW_ERROR_MS else WARNING, codes.CLOCK, subject, observation, advice)
 
 
-def _disk(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+def _disk(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
     # Below LOW_DISK_FRACTION, the broker reports the problem itself.
     if (
-        about.disk_total > 0
-        and LOW_DISK_FRACTION * about.disk_total <= about.disk_free < DISK_WARNING_SHARE * about.disk_total
+        diagnostics.disk_total > 0
+        and LOW_DISK_FRACTION * diagnostics.disk_total
+        <= diagnostics.disk_free
+        < DISK_FREE_WARNING_FRACTION * diagnostics.disk_total
     ):
-        observation = f"{format_size(about.disk_free)} of {format_size(about.disk_total)} are free"
+        observation = f"{format_size(diagnostics.disk_free)} of {format_size(diagnostics.disk_total)} are free"
         advice = "shorten retention, delete topics, or add disk space"
         yield Finding(WARNING, codes.DISK_FULL, subject, observation, advice)
-    if about.filesystem in MEMORY_FILESYSTEMS:
-        observation = f"its data directory is on {about.filesystem}: data is lost on reboot"
+    if diagnostics.filesystem in MEMORY_FILESYSTEMS:
+        observation = f"its data directory is on {diagnostics.filesystem}: data is lost on reboot"
         yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "move broker.data_dir to a disk")
-    elif about.filesystem in NETWORK_FILESYSTEMS:
-        observation = f"its data directory is on {about.filesystem}: fsync may be less durable than on a local disk"
+    elif diagnostics.filesystem in NETWORK_FILESYSTEMS:
+        observation = (
+            f"its data directory is on {diagnostics.filesystem}: fsync may be less durable than on a local disk"
+        )
         yield Finding(WARNING, codes.FILESYSTEM, subject, observation, "use a local disk with ext4 or xfs")
 
 
-def _fsync(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
-    if about.fsync.count >= MIN_SAMPLES and about.fsync.p99_us > SLOW_FSYNC_US:
-        observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {about.fsync.p50_us / 1000:g} ms)"
+def _fsync(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    if diagnostics.fsync.count >= MIN_SAMPLES and diagnostics.fsync.p99_us > SLOW_FSYNC_US:
+        observation = f"fsync p99 exceeds {SLOW_FSYNC_US // 1000} ms (p50 {diagnostics.fsync.p50_us / 1000:g} ms)"
         advice = "acks=all waits for fsync: use a faster disk or reduce other I/O"
         yield Finding(WARNING, codes.SLOW_FSYNC, subject, observation, advice)
-    if about.loop_lag.count >= MIN_SAMPLES and about.loop_lag.p99_us > SLOW_LOOP_US:
+    if diagnostics.loop_lag.count >= MIN_SAMPLES and diagnostics.loop_lag.p99_us > SLOW_LOOP_US:
         observation = f"event loop lag p99 exceeds {SLOW_LOOP_US // 1000} ms: the broker is short of CPU"
         advice = "reduce other load, or use more brokers or a faster machine"
         yield Finding(WARNING, codes.LOOP_LAG, subject, observation, advice)
 
 
-def _files(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
-    limit = about.open_files_limit
-    if limit > 0 and about.open_files > OPEN_FILES_SHARE * limit:
-        observation = f"{about.open_files} of at most {limit} files are open"
+def _files(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    limit = diagnostics.open_files_limit
+    if limit > 0 and diagnostics.open_files > OPEN_FILES_WARNING_FRACTION * limit:
+        observation = f"{diagnostics.open_files} of at most {limit} files are open"
         advice = "raise the limit (LimitNOFILE of the unit, ulimit -n), or lower storage.open_segment_files"
         yield Finding(WARNING, codes.OPEN_FILES, subject, observation, advice)
 
 
-def _certificates(subject: str, broker: BrokerFacts, about: DescribeBrokerResponse, now_ms: int) -> Iterator[Finding]:
-    for problem in dict.fromkeys(certificate.problem for certificate in about.certificates if certificate.problem):
+def _certificates(
+    subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, now_ms: int
+) -> Iterator[Finding]:
+    for problem in dict.fromkeys(
+        certificate.problem for certificate in diagnostics.certificates if certificate.problem
+    ):
         advice = "replace the files and run flyq config check before restarting (docs/operations/deploy.md)"
         yield Finding(ERROR, codes.CERTIFICATE, subject, problem, advice)
-    for certificate in about.certificates:
+    for certificate in diagnostics.certificates:
         remaining_ms = certificate.expires_ms - now_ms
-        if remaining_ms < CERTIFICATE_DAYS * DAY_MS:
+        if remaining_ms < CERTIFICATE_WARNING_DAYS * DAY_MS:
             when = f"expires in {max(0, remaining_ms) // DAY_MS} days" if remaining_ms > 0 else "has expired"
             advice = "run flyq admin certificates renew (docs/operations/deploy.md)"
             severity = WARNING if remaining_ms > 0 else ERROR
             yield Finding(severity, codes.CERTIFICATE, subject, f"its {certificate.use} certificate {when}", advice)
-    if about.exposed:
+    if diagnostics.exposed:
         observation = "the broker accepts plaintext connections from other machines"
         yield Finding(
             WARNING,

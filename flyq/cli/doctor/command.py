@@ -56,9 +56,9 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     ignored = _codes(ignore)
     facts = run_async(collect(target, metrics=bundle is not None))
     found = [finding for finding in findings(facts) if finding.code not in ignored or not finding.is_problem]
-    wrong = sum(finding.is_problem for finding in found)
+    problem_count = sum(finding.is_problem for finding in found)
     rows = [finding.row() for finding in found]
-    document: dict[str, Any] = {"healthy": not wrong, "findings": rows}
+    document: dict[str, Any] = {"healthy": not problem_count, "findings": rows}
     emit(form, document, [{**row, "entry": row["code"] if row["runbook"] else "-"} for row in rows], COLUMNS)
     if bundle is not None:
         data = pack(files(facts, found))
@@ -66,7 +66,7 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
         note(f"{bundle}: {format_size(len(data))}")
     if not any(probe.broker_id is not None for probe in facts.bootstrap):
         return UNREACHABLE
-    return UNHEALTHY if wrong else OK
+    return UNHEALTHY if problem_count else OK
 
 
 def findings(facts: Facts) -> list[Finding]:

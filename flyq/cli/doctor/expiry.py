@@ -21,6 +21,8 @@ def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
             if about.wall_ms - info.last_ms < RECENT_MS:
                 records[info.topic] += info.records
     for topic, count in sorted(records.items()):
-        seen = f"{count} record(s) arrived with timestamps older than retention.ms, so retention deletes them early"
+        observation = (
+            f"{count} record(s) arrived with timestamps older than retention.ms, so retention deletes them early"
+        )
         advice = "send timestamps in milliseconds, not seconds; for old data, raise the topic's retention.ms"
-        yield Finding(WARNING, codes.EXPIRED_ON_ARRIVAL, f"topic {topic}", seen, advice)
+        yield Finding(WARNING, codes.EXPIRED_ON_ARRIVAL, f"topic {topic}", observation, advice)

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.cluster.connection import Connection
 
-_PROBE_SECONDS = 5.0
-_REQUEST_SECONDS = 12.0
+_PROBE_TIMEOUT_SECONDS = 5.0
+_REQUEST_TIMEOUT_SECONDS = 12.0
 """Bounds a request and its retries. Some requests never complete in a cluster without a controller."""
 
 
@@ -95,7 +95,7 @@ class Facts(msgspec.Struct):
 async def collect(target: Target, *, metrics: bool) -> Facts:
     """Collect diagnostics, recording failed requests in the result. Raises `UsageError` for an invalid address."""
     facts = Facts(now_ms=SystemClock().wall_ms(), accelerator_problem=accelerator.UNAVAILABLE)
-    seconds = min(_PROBE_SECONDS, target.settings.timeout_ms / 1000)
+    seconds = min(_PROBE_TIMEOUT_SECONDS, target.settings.timeout_ms / 1000)
     addresses = parse_bootstrap(target.settings.bootstrap_servers)
     tls = await asyncio.to_thread(target.tls)
     facts.bootstrap = list(await asyncio.gather(*(probe(address, seconds, ssl=tls) for address in addresses)))
@@ -143,10 +143,12 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
     }
-    known = facts.cluster.brokers if facts.cluster is not None else []
+    registered_brokers = facts.cluster.brokers if facts.cluster is not None else []
     responses, facts.advertised = await asyncio.gather(
         asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
-        asyncio.gather(*(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in known)),
+        asyncio.gather(
+            *(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in registered_brokers)
+        ),
     )
     raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging, compaction, indexes = (
         responses
@@ -168,12 +170,12 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
 
 async def _request_or_default(facts: Facts, name: str, request: Awaitable[Any], default: Any = None) -> Any:
     try:
-        async with asyncio.timeout(_REQUEST_SECONDS):
+        async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
             return await request
     except FlyqError as error:
         facts.failed_checks[name] = error.message
     except TimeoutError:
-        facts.failed_checks[name] = f"no response within {_REQUEST_SECONDS:g} s"
+        facts.failed_checks[name] = f"no response within {_REQUEST_TIMEOUT_SECONDS:g} s"
     return default
 
 
@@ -193,10 +195,10 @@ async def _describe_broker(connection: Connection) -> BrokerFacts:
     clock = SystemClock()
     before = clock.wall_ms()
     try:
-        async with asyncio.timeout(_PROBE_SECONDS):
+        async with asyncio.timeout(_PROBE_TIMEOUT_SECONDS):
             response, _ = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest())
     except TimeoutError:
-        raise BrokerUnreachable(f"no response within {_PROBE_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no response within {_PROBE_TIMEOUT_SECONDS:g} s") from None
     after = clock.wall_ms()
     assert isinstance(response, b.DescribeBrokerResponse)
     return BrokerFacts(response, response.wall_ms - (before + after) / 2, (after - before) / 2)
@@ -212,8 +214,8 @@ async def _read_metrics(client: Client, facts: Facts) -> None:
 
 async def _metrics(connection: Connection) -> str:
     try:
-        async with asyncio.timeout(_REQUEST_SECONDS):
+        async with asyncio.timeout(_REQUEST_TIMEOUT_SECONDS):
             _, payload = await connection.start_call(apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(metrics=True))
     except TimeoutError:
-        raise BrokerUnreachable(f"no response within {_REQUEST_SECONDS:g} s") from None
+        raise BrokerUnreachable(f"no response within {_REQUEST_TIMEOUT_SECONDS:g} s") from None
     return bytes(payload).decode("utf-8", "replace")

@@ -59,9 +59,9 @@ def exporter(
     from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 
     with usage_errors("--interval"):
-        pause = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
+        interval_seconds = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
     poller = ClusterPoller(compile_name_filter(topics, exclude_topics, groups, exclude_groups))
-    run_async(_until_stopped(Exporter(target, poller, _address(listen), pause)))
+    run_async(_until_stopped(Exporter(target, poller, _address(listen), interval_seconds)))
 
 
 def _address(text: str) -> Address:
@@ -92,11 +92,11 @@ async def _until_stopped(exporter: Exporter) -> None:
 class Exporter:
     """Polls the cluster periodically and serves the latest metrics."""
 
-    def __init__(self, target: Target, poller: ClusterPoller, address: Address, pause: float) -> None:
+    def __init__(self, target: Target, poller: ClusterPoller, address: Address, interval_seconds: float) -> None:
         self._target = target
         self._poller = poller
         self._address = address
-        self._pause = pause
+        self._interval_seconds = interval_seconds
         self._page, self._content_type = b"", ""
         self._client: Client | None = None
         self._stack = AsyncExitStack()
@@ -111,7 +111,7 @@ class Exporter:
             async with AsyncExitStack() as server_stack:
                 await self._listen(server_stack)
                 while True:
-                    await asyncio.sleep(max(0.0, began + self._pause - loop.time()))
+                    await asyncio.sleep(max(0.0, began + self._interval_seconds - loop.time()))
                     began = loop.time()
                     await self._refresh()
         finally:

@@ -97,8 +97,8 @@ def snapshots(snapshot: ClusterSnapshot | None, seconds: float) -> list[Snapshot
 
 
 def _cluster(snapshot: ClusterSnapshot) -> NamedSamples:
-    cluster, silent = snapshot.sample.cluster, snapshot.sample.silent
-    complete = not snapshot.sample.errors and not silent
+    cluster, unresponsive = snapshot.sample.cluster, snapshot.sample.unresponsive
+    complete = not snapshot.sample.errors and not unresponsive
     yield "flyq_exporter_complete", [((), int(complete))]
     yield "flyq_exporter_left_out", [((kind,), count) for kind, count in snapshot.left_out.items()]
     live = [broker.broker_id for broker in cluster.brokers if broker.port and not broker.fenced]
@@ -115,7 +115,7 @@ def _cluster(snapshot: ClusterSnapshot) -> NamedSamples:
         yield name, [((), number)]
     yield (
         "flyq_broker_up",
-        [((str(b.broker_id),), int(b.broker_id in live and b.broker_id not in silent)) for b in cluster.brokers],
+        [((str(b.broker_id),), int(b.broker_id in live and b.broker_id not in unresponsive)) for b in cluster.brokers],
     )
     yield (
         "kafka_broker_info",
@@ -125,14 +125,14 @@ def _cluster(snapshot: ClusterSnapshot) -> NamedSamples:
 
 def _partitions(snapshot: ClusterSnapshot) -> NamedSamples:
     logs = snapshot.sample.logs
-    known = [
+    labeled_logs = [
         (_labels(state), logs[key]) for state in snapshot.states if (key := (state.topic_id, state.partition)) in logs
     ]
-    yield "flyq_partition_log_start_offset", [(labels, log.log_start_offset) for labels, log in known]
-    yield "flyq_partition_high_watermark", [(labels, log.high_watermark) for labels, log in known]
-    yield "flyq_partition_log_end_offset", [(labels, log.log_end_offset) for labels, log in known]
-    yield "kafka_topic_partition_current_offset", [(labels, log.high_watermark) for labels, log in known]
-    yield "kafka_topic_partition_oldest_offset", [(labels, log.log_start_offset) for labels, log in known]
+    yield "flyq_partition_log_start_offset", [(labels, log.log_start_offset) for labels, log in labeled_logs]
+    yield "flyq_partition_high_watermark", [(labels, log.high_watermark) for labels, log in labeled_logs]
+    yield "flyq_partition_log_end_offset", [(labels, log.log_end_offset) for labels, log in labeled_logs]
+    yield "kafka_topic_partition_current_offset", [(labels, log.high_watermark) for labels, log in labeled_logs]
+    yield "kafka_topic_partition_oldest_offset", [(labels, log.log_start_offset) for labels, log in labeled_logs]
     problems = {(*_labels(state), problem.kind): 1.0 for state in snapshot.states for problem in state.problems}
     yield "flyq_partition_problem", problems.items()
 
@@ -181,7 +181,10 @@ def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
         (labels, [row.lag for row in positions if row.lag is not None], len(positions))
         for labels, positions in by_topic.items()
     ]
-    yield f"{group}lag_sum", [(labels, sum(known)) for labels, known, count in lags if len(known) == count]
+    yield (
+        f"{group}lag_sum",
+        [(labels, sum(known_lags)) for labels, known_lags, count in lags if len(known_lags) == count],
+    )
 
 
 def _rows(snapshot: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:

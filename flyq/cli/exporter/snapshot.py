@@ -28,7 +28,7 @@ MAX_POSITIONS = 20_000
 MAX_TIMESTAMP_READS = 2_000
 """Maximum number of record timestamps read per poll. Later polls read the rest."""
 _POLL_TIMEOUT_SECONDS = 15.0
-_READ_SECONDS = 5.0
+_READ_TIMEOUT_SECONDS = 5.0
 
 
 class NameFilter(NamedTuple):
@@ -155,7 +155,7 @@ class ClusterPoller:
         missing = [record_key for record_key in lagging if record_key not in self._timestamps][:MAX_TIMESTAMP_READS]
         ids = {lagging[record_key]: record_key[:2] for record_key in missing}
         group_admin, loop = client.admin._groups, asyncio.get_running_loop()
-        deadline = loop.time() + _READ_SECONDS
+        deadline = loop.time() + _READ_TIMEOUT_SECONDS
         for request in split_lag_requests(_offsets(lagging, missing)):
             seconds_left = deadline - loop.time()
             if seconds_left <= 0:

@@ -54,13 +54,13 @@ class Job(NamedTuple):
 class Outcome:
     """Delivery results. `partitions` maps a partition to [first offset, last offset, record count]."""
 
-    def __init__(self, counter: Progress) -> None:
+    def __init__(self, progress: Progress) -> None:
         self.produced = 0
         self.failed = 0
         self.first_error: FlyqError | None = None
-        self.unreachable: FlyqError | None = None
+        self.unreachable_error: FlyqError | None = None
         self.partitions: dict[int, list[int]] = {}
-        self._counter = counter
+        self._progress = progress
 
     def record_delivery(self, number: int, size: int, delivery: Delivery) -> None:
         """Count the completed delivery of record `number`."""
@@ -76,14 +76,14 @@ class Outcome:
             max(offsets[1], result.offset),
             offsets[2] + 1,
         )
-        self._counter.add(1, size)
+        self._progress.add(1, size)
 
     def fail(self, number: int, error: FlyqError) -> None:
         """Count an error, and print the first few."""
         self.failed += 1
         self.first_error = self.first_error or error
         if exit_code_of(error) == UNREACHABLE:
-            self.unreachable = error
+            self.unreachable_error = error
         if self.failed <= _MAX_PRINTED_ERRORS:
             note(f"flyq: error: record {number}: {message_with_hint(error)}")
 
@@ -185,8 +185,8 @@ def produce(
         _message(job, number, line)  # validate all arguments before sending anything
     settings = {"acks": acks, "compression": compression, "partitioner": partitioner}
     fatal_error: FlyqError | None = None
-    with Progress("produced", enabled=not no_progress and not messages) as counter:
-        outcome = Outcome(counter)
+    with Progress("produced", enabled=not no_progress and not messages) as progress:
+        outcome = Outcome(progress)
         try:
             run_async(_produce(target, job, settings, create_topic, outcome))
         except FlyqError as error:
@@ -242,7 +242,7 @@ async def _send_all(producer: Producer, job: Job, outcome: Outcome) -> None:
                 await producer.flush()
                 if isinstance(outcome.first_error, MetadataError):
                     return
-            if outcome.unreachable is not None:
+            if outcome.unreachable_error is not None:
                 return
         if job.rate is not None:
             await producer.flush()

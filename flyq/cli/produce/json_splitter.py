@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from flyq.cli.produce.record_lines import MAX_LINE, LineSplitter
 from flyq.model.errors import UsageError
 
-_UNDECIDED = re.compile(rb"\s*(\{[ \t\r]*)?")
+_LAYOUT_UNDECIDED = re.compile(rb"\s*(\{[ \t\r]*)?")
 _MULTI_LINE = re.compile(rb"\s*(\[|\{[ \t\r]*\n)")
 _SEPARATORS = re.compile(rb"(?:[\s,]|\xef\xbb\xbf)*+")
 _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|["{}]', re.DOTALL)
@@ -33,7 +33,7 @@ class JsonSplitter(LineSplitter):
         """Yield the records that `data` completes. Raises `UsageError`."""
         if self._by_line is None:
             data, self._buffer = bytes(self._buffer) + data, bytearray()
-            if _UNDECIDED.fullmatch(data) and len(data) <= self._limit:
+            if _LAYOUT_UNDECIDED.fullmatch(data) and len(data) <= self._limit:
                 self._buffer += data
                 return
             self._by_line = not _MULTI_LINE.match(data)

@@ -86,15 +86,15 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
     return lambda line: Message(null_if_empty(line), key)
 
 
-def _delimited_parser(typed: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
+def _delimited_parser(raw_delimiter: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
     """Return the parser for -K. Escapes are expanded, unless the first line has only the unexpanded delimiter."""
-    expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), typed)
+    expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), raw_delimiter)
     delimiter = b""
 
     def parse(line: bytes) -> Message:
         nonlocal delimiter
         if not delimiter:
-            delimiter = typed if typed in line and expanded not in line else expanded
+            delimiter = raw_delimiter if raw_delimiter in line and expanded not in line else expanded
         key, separator, value = line.partition(delimiter)
         if not separator:
             raise UsageError(f"has no key delimiter {delimiter!r}")

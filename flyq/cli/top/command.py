@@ -28,7 +28,7 @@ _DEFAULT_ROWS = 20
 _MIN_INTERVAL_MS = 200
 _MAX_POSITIONS = 500
 """Maximum number of group offsets whose time lag is looked up per poll."""
-_SAMPLE_SECONDS = 15.0
+_SAMPLE_TIMEOUT_SECONDS = 15.0
 
 
 @click.command(epilog=EXIT_CODES)
@@ -58,16 +58,16 @@ def top(
     specify TOPICs to see all their partitions.
     """
     with usage_errors("--interval"):
-        pause = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
+        interval_seconds = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
     watch = _Watch(SampleRequest(names, regex), sort, rows)
     if once or form == JSON or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
-        document = target.run(_once, watch, pause)
+        document = target.run(_once, watch, interval_seconds)
         if form == JSON:
             emit_json(document)
         else:
             print_once(document)
     else:
-        target.run(_live, watch, pause)
+        target.run(_live, watch, interval_seconds)
 
 
 class _Watch:
@@ -82,10 +82,10 @@ class _Watch:
     async def poll(self, client: Client, height: int | None) -> dict[str, Any]:
         """Return the next view; the first has no throughput. Raises `FlyqError` if no broker responds."""
         try:
-            async with asyncio.timeout(_SAMPLE_SECONDS):
+            async with asyncio.timeout(_SAMPLE_TIMEOUT_SECONDS):
                 sample = await take_sample(client, self._request)
         except TimeoutError:
-            raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_SECONDS:g} s") from None
+            raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_TIMEOUT_SECONDS:g} s") from None
         full_view = view(self._last, sample, sort=self._sort, every_partition=bool(self._request.topics))
         if height is None or self.rows is not None:
             row_limits = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _DEFAULT_ROWS)
@@ -127,13 +127,13 @@ async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[s
             row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
 
 
-async def _once(client: Client, watch: _Watch, pause: float) -> dict[str, Any]:
+async def _once(client: Client, watch: _Watch, interval_seconds: float) -> dict[str, Any]:
     await watch.poll(client, None)
-    await asyncio.sleep(pause)
+    await asyncio.sleep(interval_seconds)
     return await watch.poll(client, None)
 
 
-async def _live(client: Client, watch: _Watch, pause: float) -> None:
+async def _live(client: Client, watch: _Watch, interval_seconds: float) -> None:
     from rich.console import Console
     from rich.live import Live
 
@@ -141,10 +141,10 @@ async def _live(client: Client, watch: _Watch, pause: float) -> None:
     loop = asyncio.get_running_loop()
     document = await watch.poll(client, console.height)
     with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
-        next_poll = loop.time() + min(pause, 0.5)  # throughput needs a second sample
+        next_poll = loop.time() + min(interval_seconds, 0.5)  # throughput needs a second sample
         while True:
             await asyncio.sleep(max(0.0, next_poll - loop.time()))
-            next_poll = loop.time() + pause
+            next_poll = loop.time() + interval_seconds
             try:
                 document, poll_error = await watch.poll(client, console.height), ""
             except FlyqError as error:

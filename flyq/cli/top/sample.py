@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 MAX_GROUPS = 1_000
 """Maximum number of groups described per sample. Groups with members take priority."""
-_GROUPS_SECONDS = 3.0
+_GROUPS_TIMEOUT_SECONDS = 3.0
 """Reading offsets needs a Raft read barrier, which cannot complete without a quorum."""
 
 
@@ -38,17 +38,17 @@ class SampleRequest(NamedTuple):
 class Sample(msgspec.Struct, frozen=True):
     """The state of a cluster at one poll.
 
-    `logs_at` is the monotonic time, in seconds, at which `logs` was requested. `health` maps brokers to their health
-    problems, and `silent` maps unresponsive brokers to the error message.
+    `logs_requested_at` is the monotonic time, in seconds, at which `logs` was requested. `health` maps brokers to
+    their health problems, and `unresponsive` maps each broker that did not respond to the error message.
     """
 
-    logs_at: float
+    logs_requested_at: float
     wall_ms: int
     cluster: DescribeClusterResponse
     states: list[PartitionDescription]
     logs: dict[tuple[int, int], LogInfo]
     health: dict[int, list[str]]
-    silent: dict[int, str]
+    unresponsive: dict[int, str]
     listings: list[GroupListing]
     groups: dict[bytes, GroupInfo]
     errors: list[str]
@@ -61,18 +61,18 @@ async def take_sample(client: Client, request: SampleRequest) -> Sample:
     if names is not None and request.regex:
         names = await select_topics(client, names, regex=True)
     errors: list[str] = []
-    view = client.admin._cluster
+    cluster_admin = client.admin._cluster
     cluster, health_responses, states, (listings, groups) = await asyncio.gather(
         client.admin.describe_cluster(),
-        view.health(),
+        cluster_admin.health(),
         client.admin.describe_partitions(names),
         _groups(client, request.groups, errors),
     )
-    silent = {broker: error.message for broker, error in health_responses.items() if isinstance(error, FlyqError)}
-    logs_at, wall_ms = clock.monotonic(), clock.wall_ms()
-    logs = await view.leader_logs(states, silent=frozenset(silent))
+    unresponsive = {broker: error.message for broker, error in health_responses.items() if isinstance(error, FlyqError)}
+    logs_requested_at, wall_ms = clock.monotonic(), clock.wall_ms()
+    logs = await cluster_admin.leader_logs(states, silent=frozenset(unresponsive))
     health = {broker: reasons for broker, reasons in health_responses.items() if not isinstance(reasons, FlyqError)}
-    return Sample(logs_at, wall_ms, cluster, states, logs, health, silent, listings, groups, errors)
+    return Sample(logs_requested_at, wall_ms, cluster, states, logs, health, unresponsive, listings, groups, errors)
 
 
 async def _groups(
@@ -80,7 +80,7 @@ async def _groups(
 ) -> tuple[list[GroupListing], dict[bytes, GroupInfo]]:
     listings: list[GroupListing] = []
     try:
-        async with asyncio.timeout(_GROUPS_SECONDS):
+        async with asyncio.timeout(_GROUPS_TIMEOUT_SECONDS):
             all_groups = await client.admin.list_groups()
             selected = (
                 None
@@ -92,7 +92,7 @@ async def _groups(
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)
     except TimeoutError:
-        errors.append(f"groups: the brokers did not return offsets within {_GROUPS_SECONDS:g} s")
+        errors.append(f"groups: the brokers did not return offsets within {_GROUPS_TIMEOUT_SECONDS:g} s")
     except FlyqError as error:
         errors.append(f"groups: {error.message}")
     return listings, {}

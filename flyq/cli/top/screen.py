@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.output import (
-    PARTITION_KEY,
+    PARTITION_ID_COLUMNS,
     Column,
     emit_table,
     format_cell,
@@ -63,7 +63,7 @@ TOPICS = (
     Column("LAG TIME", "replica_lag_seconds", short_seconds, number=True),
 )
 PARTITIONS = (
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("LEADER", "leader", number=True),
     Column("IN SYNC", "isr", number_list),
     Column("REPLICAS", "replicas", number_list),

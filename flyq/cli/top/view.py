@@ -30,7 +30,7 @@ def rates(before: Sample | None, current: Sample) -> dict[Key, Rate]:
     If the log start offset moved or the log shrank, bytes are estimated from the mean record size.
     """
     found: dict[Key, Rate] = {}
-    seconds = current.logs_at - before.logs_at if before is not None else 0.0
+    seconds = current.logs_requested_at - before.logs_requested_at if before is not None else 0.0
     if before is None or seconds <= 0:
         return found
     for key, log in current.logs.items():
@@ -105,18 +105,18 @@ def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
     rows = []
     for broker in current.cluster.brokers:
         led = [row for row in partitions if row["leader"] == broker.broker_id]
-        silent = current.silent.get(broker.broker_id)
+        unresponsive = current.unresponsive.get(broker.broker_id)
         rows.append(
             {
                 "broker": broker.broker_id,
-                "state": "fenced" if broker.fenced else "silent" if silent is not None else "live",
+                "state": "fenced" if broker.fenced else "silent" if unresponsive is not None else "live",
                 "controller": broker.broker_id == current.cluster.controller,
                 "leads": broker.leads,
                 "replicas": broker.replicas,
                 "in_sync": broker.in_sync,
                 "records_per_second": total(row["records_per_second"] for row in led),
                 "bytes_per_second": total(row["bytes_per_second"] for row in led),
-                "reasons": current.health.get(broker.broker_id, []) if silent is None else [silent],
+                "reasons": current.health.get(broker.broker_id, []) if unresponsive is None else [unresponsive],
             }
         )
     return rows
@@ -198,7 +198,7 @@ def view(before: Sample | None, current: Sample, *, sort: str, every_partition: 
     cluster = current.cluster
     return {
         "at_ms": current.wall_ms,
-        "seconds": None if before is None else round(current.logs_at - before.logs_at, 3),
+        "seconds": None if before is None else round(current.logs_requested_at - before.logs_requested_at, 3),
         "cluster_id": cluster.cluster_id,
         "controller": cluster.controller,
         "topics_total": cluster.topics,

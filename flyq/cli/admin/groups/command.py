@@ -34,13 +34,13 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
-    numbers_option,
+    partitions_option,
     regex_option,
     target_options,
     usage_errors,
     with_client,
 )
-from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit, emit_json, emit_table, note, short_seconds
+from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit, emit_json, emit_table, note, short_seconds
 from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
@@ -190,7 +190,7 @@ MEMBER_COLUMNS = (
 )
 OFFSET_COLUMNS = (
     Column("GROUP", "group"),
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("COMMITTED", "committed", number=True),
     Column("END", "end", number=True),
     Column("LAG", "lag_records", number=True),
@@ -218,8 +218,8 @@ async def delete(
     The groups must have no members; see remove-members.
     """
     results = Results()
-    known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-    wanted = select_groups(names, known, regex=regex)
+    existing_groups = [listing.group for listing in await client.admin.list_groups()] if regex else []
+    wanted = select_groups(names, existing_groups, regex=regex)
     if regex and not wanted and not if_exists:
         raise UnknownGroup(_NO_MATCH)
     if wanted and not dry_run:
@@ -291,7 +291,7 @@ def remove_members(
 @groups.command("reset-offsets", epilog=EXIT_CODES)
 @click.argument("name", metavar="GROUP")
 @click.argument("topics", nargs=-1, metavar="[TOPIC]...")
-@numbers_option
+@partitions_option
 @click.option("--to-earliest", is_flag=True, help="Reset to the log start offset.")
 @click.option("--to-latest", is_flag=True, help="Reset to the end of the log.")
 @click.option(
@@ -313,7 +313,7 @@ def reset_offsets(
     target: Target,
     name: str,
     topics: tuple[str, ...],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     to_earliest: bool,
     to_latest: bool,
     to_offset: int | None,
@@ -354,7 +354,9 @@ def reset_offsets(
     if selected[0].kind is ResetKind.TIME:
         note(f"the target time is {describe_time(selected[0].value)}")
     offsets = parse_offsets(read_file(from_file)) if from_file is not None else None
-    results = target.run(_reset, name, topics, numbers, selected[0], offsets, regex=regex, dry_run=dry_run, yes=yes)
+    results = target.run(
+        _reset, name, topics, partition_numbers, selected[0], offsets, regex=regex, dry_run=dry_run, yes=yes
+    )
     return print_results(results, form)
 
 
@@ -367,7 +369,7 @@ async def _reset(
     client: Client,
     name: str,
     topics: Sequence[str],
-    numbers: list[int] | None,
+    partition_numbers: list[int] | None,
     reset_target: ResetTarget,
     offsets: Sequence[FileOffset] | None,
     *,
@@ -375,31 +377,36 @@ async def _reset(
     dry_run: bool,
     yes: bool,
 ) -> Results:
-    known = [listing.group for listing in await client.admin.list_groups()] if regex else []
-    groups = select_groups([name], known, regex=regex)
+    existing_groups = [listing.group for listing in await client.admin.list_groups()] if regex else []
+    groups = select_groups([name], existing_groups, regex=regex)
     if not groups:
         raise UnknownGroup(_NO_MATCH)
     all_topics = await fetch_topics(client)
-    selected = await find_partitions(client, topics, numbers, regex=regex, changing=True) if topics else None
+    selected = (
+        await find_partitions(client, topics, partition_numbers, regex=regex, for_update=True) if topics else None
+    )
     if offsets is not None:
         keep = None if selected is None else frozenset(selected)
-        wanted = {group: _select_file_offsets(offsets, group, keep, numbers) for group in groups}
+        wanted = {group: _select_file_offsets(offsets, group, keep, partition_numbers) for group in groups}
         plans = await plan_from_file(client, wanted, all_topics)
     else:
-        plans = await plan_reset(client, groups, selected, numbers, reset_target, all_topics)
+        plans = await plan_reset(client, groups, selected, partition_numbers, reset_target, all_topics)
     return await apply_plans(client, plans, all_topics, dry_run=dry_run, yes=yes)
 
 
 def _select_file_offsets(
-    offsets: Sequence[FileOffset], group: bytes, keep: frozenset[TopicPartition] | None, numbers: list[int] | None
+    offsets: Sequence[FileOffset],
+    group: bytes,
+    selected_partitions: frozenset[TopicPartition] | None,
+    partition_numbers: list[int] | None,
 ) -> list[FileOffset]:
     """Select the file's offsets for this group and these partitions. Raises `UsageError` if there are none."""
     found = [
         entry
         for entry in offsets
         if entry.group in (None, group)
-        and (keep is None or TopicPartition(entry.topic, entry.partition) in keep)
-        and (numbers is None or entry.partition in numbers)
+        and (selected_partitions is None or TopicPartition(entry.topic, entry.partition) in selected_partitions)
+        and (partition_numbers is None or entry.partition in partition_numbers)
     ]
     if not found:
         raise UsageError("the file has no offsets for this group and these partitions")

@@ -17,7 +17,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from flyq.cli.common.csv_table import read_table, safe_cell, whole_number
+from flyq.cli.common.csv_table import escape_cell, read_table, whole_number
 from flyq.cli.common.group_names import group_bytes, id_bytes, id_text
 from flyq.model.errors import UsageError
 from flyq.model.limits import MAX_OFFSET_METADATA, MIB
@@ -51,7 +51,7 @@ def csv_text(offsets: Iterable[FileOffset]) -> str:
             entry.offset,
             id_text(entry.metadata),
         )
-        writer.writerow([safe_cell(str(cell)) for cell in cells])
+        writer.writerow([escape_cell(str(cell)) for cell in cells])
     return out.getvalue()
 
 

@@ -10,8 +10,8 @@ from flyq.cli.admin.groups.offset_plan import Bounds, CurrentOffset, Move, Reset
 from flyq.cli.admin.groups.view import group_error
 from flyq.cli.common.group_names import id_text
 from flyq.cli.common.options import confirm
-from flyq.cli.common.output import JSON, PARTITION_KEY, Column, emit_json, emit_table, note
-from flyq.cli.common.results import Results, error_from
+from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note
+from flyq.cli.common.results import Results, catch_error
 from flyq.model.errors import FlyqError, GroupHasMembers, UnknownGroup, UnknownPartition, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import ResetPartition
@@ -84,7 +84,7 @@ async def plan_reset(
     client: Client,
     groups: Sequence[bytes],
     selected: Sequence[TopicPartition] | None,
-    numbers: Sequence[int] | None,
+    partition_numbers: Sequence[int] | None,
     reset_target: ResetTarget,
     topics: Topics,
 ) -> list[GroupPlan]:
@@ -95,7 +95,9 @@ async def plan_reset(
     for group in groups:
         candidates = committed[group] if selected is None else selected
         partitions[group] = [
-            tp for tp in candidates if selected is not None or numbers is None or tp.partition in numbers
+            tp
+            for tp in candidates
+            if selected is not None or partition_numbers is None or tp.partition in partition_numbers
         ]
     bounds = await fetch_bounds(client, (tp for tps in partitions.values() for tp in tps), reset_target)
     plans = []
@@ -193,7 +195,7 @@ async def apply_plans(
             request = client.admin._groups.reset_offsets(
                 group_plan.group, resets, timeout_ms=timeout_ms, dry_run=dry_run
             )
-            error = await error_from(request)
+            error = await catch_error(request)
         _add_results(results, group_plan, error, dry_run=dry_run)
     return results
 
@@ -241,7 +243,7 @@ def _print_preview(plans: Sequence[GroupPlan]) -> None:
 
 MOVE_COLUMNS = (
     Column("GROUP", "group"),
-    *PARTITION_KEY,
+    *PARTITION_ID_COLUMNS,
     Column("BEFORE", "before", number=True),
     Column("AFTER", "after", number=True),
     Column("ASKED", "asked", number=True),

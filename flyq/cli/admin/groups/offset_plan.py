@@ -88,7 +88,7 @@ def plan(
                 after,
                 requested,
                 log_bounds.end,
-                _commit_id(committed),
+                _commit_index(committed),
                 metadata,
             )
         )
@@ -97,7 +97,7 @@ def plan(
     return moves
 
 
-def _commit_id(committed: CurrentOffset | None) -> int:
+def _commit_index(committed: CurrentOffset | None) -> int:
     return 0 if committed is None else committed.entry
 
 

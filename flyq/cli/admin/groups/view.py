@@ -86,7 +86,7 @@ def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, n
     """Build a group's `describe` document. An unknown lag is None, as is any total that includes it."""
     offsets = offset_rows(info, names, lags, now_ms)
     committed = [row for row in offsets if row["committed"] is not None]
-    known = [row for row in committed if row["lag_records"] is not None]
+    rows_with_lag = [row for row in committed if row["lag_records"] is not None]
     seconds = [row["lag_seconds"] for row in committed]
     return {
         "group": id_text(info.group),
@@ -94,7 +94,9 @@ def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, n
         "coordinator": None if info.coordinator < 0 else info.coordinator,
         "leader_epoch": info.leader_epoch,
         "configs": dict(sorted(info.configs.items())),
-        "lag_records": sum(row["lag_records"] for row in known) if len(known) == len(committed) else None,
+        "lag_records": sum(row["lag_records"] for row in rows_with_lag)
+        if len(rows_with_lag) == len(committed)
+        else None,
         "lag_seconds": max(seconds, default=0.0) if None not in seconds else None,
         "members": [member_row(member, names) for member in info.members],
         "offsets": offsets,
@@ -133,15 +135,15 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
         entry, owner = entries.get(tp), owners.get(tp)
         measured = lags.get((info.group, tp))
         offset_lag = measured if isinstance(measured, OffsetLag) else None
-        committed = entry is not None and offset_lag is not None
+        lag_known = entry is not None and offset_lag is not None
         rows.append(
             {
                 "topic": tp.topic,
                 "partition": tp.partition,
                 "committed": None if entry is None else entry.offset,
                 "end": offset_lag.end if offset_lag is not None else None,
-                "lag_records": offset_lag.lag if committed and offset_lag is not None else None,
-                "lag_seconds": lag_seconds(offset_lag, now_ms) if committed else None,
+                "lag_records": offset_lag.lag if lag_known and offset_lag is not None else None,
+                "lag_seconds": lag_seconds(offset_lag, now_ms) if lag_known else None,
                 "committed_at_ms": None if entry is None else entry.time_ms,
                 "metadata": None if entry is None else id_text(entry.metadata),
                 "member": None if owner is None else member_text(owner.member),
