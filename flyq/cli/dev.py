@@ -40,6 +40,8 @@ META_FILE = "flyq.meta"
 LOCK = ".lock"
 _WRITTEN_BEFORE_META_FILE = {LOCK, "raft"}
 """Entries that an interrupted first start may leave before `META_FILE` is written."""
+# The files and directories, other than partitions, that a broker creates in its data directory.
+# "ballast" is the disk reserve.
 _FILES = {LOCK, META_FILE, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
 _FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
 _DIRECTORIES = frozenset(("audit", "raft", "set-aside", QUARANTINE))

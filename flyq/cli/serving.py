@@ -23,7 +23,8 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 def create_broker(config: BrokerConfig) -> Broker:
     """Configure logging, the open file limit, the allocator and the garbage collector; return an unstarted broker."""
-    gc.disable()  # objects created by imports are permanent; freezing them shortens later collection pauses
+    # Objects created by imports are never freed. Excluding them from garbage collection shortens later pauses.
+    gc.disable()
     try:
         from flyq.app.broker import Broker
         from flyq.telemetry.logs import setup_logging
@@ -32,6 +33,7 @@ def create_broker(config: BrokerConfig) -> Broker:
     finally:
         gc.enable()
     raise_open_files_limit()
+    # Tune glibc's allocator: reuse large buffers instead of mapping them again, and use one heap for all threads.
     reuse_freed_memory()
     use_one_heap()
     setup_logging(config.telemetry.log_level, config.telemetry.log_format)
@@ -79,7 +81,7 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
         starting.cancel()  # a cancelled start stops the components it has already started
         await asyncio.gather(starting, return_exceptions=True)
         return False
-    except BrokerUnreachable as error:  # cannot bind its own address: exit as "failed", not "unreachable"
+    except BrokerUnreachable as error:  # the broker cannot bind its address: exit with FAILED, not UNREACHABLE
         raise FlyqError(error.message) from None
     finally:
         stopped.cancel()

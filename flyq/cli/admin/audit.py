@@ -56,6 +56,7 @@ def list_events(path: str, count: int, events: tuple[str, ...], who: str | None,
                 line = read_line(data)
             except msgspec.MsgspecError:
                 continue  # `verify` reports malformed lines
+            # `who` is a principal: the --who option, and the field of an audit line.
             user_matches = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
             if line.at_ms >= start and user_matches and (not events or line.event in events):
                 row = msgspec.structs.asdict(line)
@@ -98,6 +99,7 @@ def verify_log(path: str, head: str | None, form: str) -> int:
             "first": verification.first,
             "last": verification.last,
             "head": verification.head,
+            # Whether the log ends with a partial line.
             "torn": verification.torn,
         }
         emit_json({"path": path, "healthy": not faults, **lines, "faults": faults})

@@ -225,6 +225,7 @@ def _select_topics(manifest: Manifest, names: tuple[str, ...], regex: bool) -> l
 def _verify(
     directory: BackupDirectory, manifest: Manifest, topics: list[str] | None, no_progress: bool
 ) -> dict[str, str]:
+    # Tune the allocator, so that the buffer for each read is reused instead of mapped again.
     reuse_freed_memory()
     files = list(manifest.files(topics))
     with _progress("verifying", sum(file.size for file in files), no_progress) as advance:

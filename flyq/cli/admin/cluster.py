@@ -117,7 +117,10 @@ async def _health_problems(client: Client) -> list[tuple[str, str, str]]:
 
 
 async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
-    """Return each broker's problems as (code, reason). Older brokers report no codes, so `NOT_TOLD` is used."""
+    """Return each broker's problems as (code, reason).
+
+    Older brokers report no codes, so their problems get the code `NOT_TOLD`.
+    """
     responses = await client.admin.describe_brokers()
     reported: dict[int, list[tuple[str, str]]] = {}
     for broker, response in responses.items():

@@ -140,6 +140,7 @@ def _pass_document(finished_pass: CompactionPass | None) -> dict[str, Any] | Non
 
 
 def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
+    # "held" lists the bytes that cannot be cleaned yet, by reason.
     uncleanable = [f"{format_size(part['size'])} {part['reason']}" for part in row["held"]]
     last = row["last"]
     last_text = "-"
@@ -235,6 +236,7 @@ async def run(
 
 def _add_outcome(results: Results, outcome: CompactionOutcome, *, dry_run: bool) -> None:
     finished_pass = _pass_document(outcome.done)
+    # An attempt number of 0 means that the broker started no pass.
     if not outcome.attempt:
         result = "nothing to do"
     elif dry_run:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from flyq.client.admin.indexes import BrokerIndex
 
 OFFSETS_AND_TIMES = "offset,time"
-"""`kind` of the two indexes that every log has."""
+"""The `kind` value of the offset and time indexes, which every log has and which are listed as one row."""
 
 
 def sort_by_replica(indexes: Iterable[BrokerIndex]) -> list[BrokerIndex]:
@@ -32,7 +32,7 @@ def secondary_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _secondary_state(row: dict[str, Any]) -> str:
-    """Summarize the state. The state `follows` is normal: only the newest records are not indexed yet."""
+    """Summarize a secondary index's state. `follows` is normal: only the newest records are not indexed yet."""
     if not row["rebuilding"]:
         return "ok" if row["health"] == "ok" else "follows"
     return f"building, {100 * (1 - row['stale_bytes'] / max(row['log_size'], 1)):.0f}% done"

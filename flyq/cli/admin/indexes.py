@@ -240,6 +240,7 @@ def _would_rebuild(found: Iterable[BrokerIndex]) -> list[IndexRebuild]:
         index = item.index
         if not index.error:
             by_replica.setdefault((item.broker_id, index.topic, index.partition), []).append(index.kind)
+            # Only sealed segments are rebuilt, so the active segment is not counted.
             segments[item.broker_id, index.topic, index.partition] = max(index.segments - 1, 0)
     return [
         IndexRebuild(

@@ -197,6 +197,7 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
             "broker": broker,
             "role": "leader" if is_leader else "fenced" if follower is not None and follower.fenced else "follower",
             "in_sync": "yes" if broker in state.isr else "eligible" if broker in state.elr else "no",
+            # The offset up to which the replica has the leader's records.
             "matched": state.log_end_offset
             if is_leader
             else follower.matched
@@ -342,6 +343,7 @@ async def _cutoff_offsets(
 async def _delete(
     client: Client, tp: TopicPartition, offset: int, results: Results, timeout_ms: int, *, dry_run: bool
 ) -> None:
+    # "cut" is the JSON value of the result; the text output says "records deleted".
     if dry_run:
         results.add(str(tp), "would be cut", before_offset=offset)
         return

@@ -38,7 +38,7 @@ async def offset_ranges(
 
 
 async def preview_deletion(client: Client, topic: str, before: Mapping[TopicPartition, int] | None = None) -> None:
-    """Count and print the records to delete. A topic that is offline or not readable can still be deleted."""
+    """Print how many records would be deleted. Failing to count is not an error: offline topics can be deleted."""
     try:
         async with asyncio.timeout(_COUNT_TIMEOUT_SECONDS):
             ranges = await offset_ranges(client, topic, before)

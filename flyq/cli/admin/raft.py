@@ -73,8 +73,10 @@ def node_rows(by_node: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict
                 "commit": response.commit if response else None,
                 "applied": response.applied if response else None,
                 "last": response.last if response else None,
+                # The index at which the Raft log starts; earlier entries are only in the snapshot.
                 "base": response.base if response else None,
                 "behind": leader.last - match_index if leader is not None and match_index >= 0 else None,
+                # A node is not a full member, and does not vote, while it rejoins the cluster.
                 "votes": response.full if response else None,
                 "lease": response.has_lease if response else None,
                 "pending_proposals": response.pending_proposals if response else None,

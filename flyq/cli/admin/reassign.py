@@ -106,6 +106,7 @@ async def wait_with_progress(admin: Admin, partitions: Iterable[TopicPartition])
     with progress.Progress("{task.description}", *columns, console=console, transient=True, disable=hidden) as bar:
         task = bar.add_task("", total=None)
         while True:
+            # The key None stands for a failed request, which concerns no single partition.
             problems: dict[TopicPartition | None, str]
             try:
                 running = {

@@ -32,7 +32,8 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
         text: The decoded file.
         columns: The column names in lower case. The header may have them in any order and case. Other columns are
             ignored with a warning, unless one looks like a misspelling.
-        required: The columns that must be present, in the order of a file without a header. The last is a number.
+        required: The columns that must be present, in the order that a file without a header has them. The last
+            one must be numeric, so that a data row can be told from a header.
 
     Yields:
         The line number and the untrimmed cells of each row, by column name.
@@ -47,6 +48,7 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
         if line <= header_line or _column_names(cells) == names:
             continue
         pairs = list(zip_longest(names, cells))
+        # Reject a row that lacks a cell for one of `columns`, or has a value in a column without a name.
         if any((cell is None and name in columns) if name else cell and cell.strip() for name, cell in pairs):
             raise UsageError(
                 f"line {line} of the file has the wrong number of values for {','.join(filter(None, names))}"

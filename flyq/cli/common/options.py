@@ -88,7 +88,7 @@ def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
 def with_client(function: Callable[..., Awaitable[Any]]) -> Callable[..., Any]:
     """Add the options of `target_options`, and run an async command with a connected client as its first argument.
 
-    A command that validates its arguments or prompts before it connects uses `target_options` and `Target.run`.
+    A command that must validate or prompt before connecting should use `target_options` and `Target.run` instead.
     """
 
     @functools.wraps(function)
@@ -130,6 +130,7 @@ def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
     for key, text in configs.items():
         if key.endswith((".ms", ".bytes")):
             with usage_errors(key):
+                # For a retention period, reject `6M`, which could mean months or minutes.
                 check_unambiguous(text, months_plausible=is_retention_period(key))
         with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic
             configs[key] = rewrite_value(key, text)

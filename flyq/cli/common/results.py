@@ -20,7 +20,7 @@ _RESULT_TEXT = {
     "not there": "does not exist",
     "on its way out": "removal requested",
 }
-"""Text wording for results whose JSON value must not change, because scripts compare it."""
+"""Maps a result's JSON value, which scripts compare and which must not change, to its wording in text output."""
 
 
 def error_document(error: FlyqError | None) -> dict[str, Any] | None:

@@ -37,7 +37,8 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
         import uvloop
     except ImportError:
         return asyncio.new_event_loop
-    # Older versions can close a connecting socket twice, and with it a log file that has reused the descriptor.
+    # Older uvloop versions can close a connecting socket twice. The second close can hit a log file that has since
+    # been opened with the same file descriptor.
     if tuple(map(int, uvloop.__version__.split(".")[:2])) < (0, 24):  # type: ignore[attr-defined, unused-ignore]
         return asyncio.new_event_loop
     return uvloop.new_event_loop

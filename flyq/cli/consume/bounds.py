@@ -59,7 +59,8 @@ def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool
 async def _last_records(consumer: Consumer, tp: TopicPartition, count: int, low: int, high: int) -> tuple[int, int]:
     """Return the start and end offsets of the last `count` records, allowing for gaps left by compaction.
 
-    If a batch cannot be decoded, the remaining records are assumed to have no gaps. The main read reports the error.
+    If a batch cannot be decoded, the remaining records are assumed to have no gaps. The error is reported later, when
+    the command reads that batch for printing.
     """
     start, remaining = high, count
     try:

@@ -211,7 +211,7 @@ async def _read_in_group(
         async def at_end() -> bool:
             return end is not None and await end.is_reached()
 
-        # No stop offsets: every returned record counts as processed, so none may be dropped.
+        # Pass no stop offsets: the consumer commits every record that it returns, so all of them must be printed.
         await copy_records(client, consumer, job, {}, at_end, counter)
 
 
@@ -230,6 +230,7 @@ async def copy_records(
             max_records = _MAX_POLL_RECORDS if remaining is None else min(remaining, _MAX_POLL_RECORDS)
             found = await consumer.getmany(timeout_ms=_POLL_MS, max_records=max_records)
         except (CorruptBatch, CorruptLog, UnsupportedCodec) as error:
+            # A "conversion" error means that the log is intact, but a batch cannot be converted for this client.
             if isinstance(error, CorruptLog) and not error.details.get("conversion"):
                 raise  # skipping disk corruption could also skip intact records
             if not job.skip_corrupt:

@@ -50,6 +50,7 @@ def group_consumer(
         enable_auto_commit=commit,
         auto_offset_reset=_RESET[spec.kind],
     )
+    # With --no-commit, the consumer must not commit its initial positions either.
     consumer.stores_start_offsets = commit
     return consumer
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flyq.client.consumer.consumer import Consumer
 
 MAX_LINES = 1_000_000
-"""Bounds memory: records are read newest first and written oldest first, so all must be buffered."""
+"""Maximum for --lines. It limits memory use: records are read newest first, and buffered to print oldest first."""
 
 
 @click.command(epilog=EXIT_CODES)

@@ -36,7 +36,7 @@ PARTITIONS = 6
 REPLICAS = 3
 MIN_FILES = 500
 KILL_AT_FRACTION = 0.35
-"""Fraction of a phase after which a leader is killed."""
+"""Fraction of a phase (producing or consuming) after which a leader is killed."""
 WAIT_FOR_KILL_FRACTION = 0.6
 """Fraction at which a phase waits for the kill, so that even a fast machine cannot finish first."""
 _IDLE_TIMEOUT_SECONDS = 30

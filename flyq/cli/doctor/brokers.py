@@ -110,7 +110,7 @@ def versions(facts: Facts) -> Iterator[Finding]:
 
 
 def _actual_version(version: str, level: int | None) -> str:
-    """Correct the version of release 0.2.0, which reports 0.1.0 but supports a higher feature level."""
+    """Return a broker's real version. 0.2.0 brokers report "0.1.0", and are recognized by their feature level."""
     if version != "0.1.0":
         return version
     if level is None:
@@ -144,6 +144,7 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         observation = "the broker is fenced after missing heartbeats and leads no partitions"
         advice = "start the broker, or check its log for connection errors"
         yield Finding(ERROR, codes.BROKER_FENCED, f"broker {broker_id}", observation, advice)
+    # `about` holds the diagnostics that a broker reported about itself, or None if the request failed.
     for described in facts.cluster.brokers if facts.cluster else ():
         about = facts.brokers.get(described.broker_id, BrokerFacts()).about
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
@@ -182,6 +183,7 @@ def _reported_problems(
 
 
 def _clock(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
+    # The broker's clock is `ahead_ms` ahead of this machine's. Subtract `unsure_ms`, the error of that measurement.
     skew_ms = abs(broker.ahead_ms) - broker.unsure_ms
     if diagnostics.wall_ms >= 0 and skew_ms > CLOCK_SKEW_WARNING_MS:
         direction = "ahead of" if broker.ahead_ms > 0 else "behind"

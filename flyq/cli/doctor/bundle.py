@@ -44,7 +44,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "indexes.json": _json([{"broker": broker, **info} for broker, info in document["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        "not_told.json": _json(document["failed_checks"]),  # released name; scripts may read it
+        "not_told.json": _json(document["failed_checks"]),  # the failed checks; scripts may depend on this name
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
 

@@ -16,6 +16,7 @@ RECENT_MS = 3_600_000
 def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
     """Report the topics that recently received records older than their `retention.ms`."""
     records: Counter[str] = Counter()
+    # `about` holds the diagnostics that a broker reported, or None if the request failed.
     for about in (broker.about for broker in facts.brokers.values() if broker.about is not None):
         for info in about.expired:
             if about.wall_ms - info.last_ms < RECENT_MS:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _PROBE_TIMEOUT_SECONDS = 5.0
 _REQUEST_TIMEOUT_SECONDS = 12.0
-"""Bounds a request and its retries. Some requests never complete in a cluster without a controller."""
+"""Timeout for a request with its retries. Some requests never complete in a cluster without a controller."""
 
 
 class Probe(msgspec.Struct):
@@ -134,6 +134,7 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
     facts.cluster = await _request_or_default(facts, "cluster", admin.describe_cluster())
     requests: dict[str, tuple[Awaitable[Any], Any]] = {
         "raft": (admin.describe_raft(), {}),
+        # `ask_brokers` calls the function with a connection to each broker.
         "brokers": (admin.ask_brokers(_describe_broker), {}),
         "partitions": (admin.describe_partitions(unhealthy_only=True), []),
         "topics": (admin.describe_topics(raise_errors=False), {}),

@@ -16,6 +16,7 @@ _GROUP = ("consumergroup",)
 _GROUP_TOPIC = (*_GROUP, "topic")
 _GROUP_PARTITION = (*_GROUP, *_PARTITION)
 
+# The arguments of `Metric` are the name, type, description, labels and the value to alert on.
 SECTIONS: dict[str, tuple[Metric, ...]] = {
     "Exporter metrics": (
         Metric(

@@ -33,6 +33,7 @@ def batch_row(batch: FoundBatch) -> dict[str, Any]:
         "size": header.size,
         "codec": codec_name(header.codec),
         "magic": header.magic,
+        # A hole is a placeholder batch for offsets whose records compaction removed.
         "hole": header.is_hole,
         "leader_epoch": header.leader_epoch,
         "crc": header.crc,

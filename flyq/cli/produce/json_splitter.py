@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from flyq.cli.produce.record_lines import MAX_LINE, LineSplitter
 from flyq.model.errors import UsageError
 
+# Input that is still too short to show whether records are single lines or span several.
 _LAYOUT_UNDECIDED = re.compile(rb"\s*(\{[ \t\r]*)?")
 _MULTI_LINE = re.compile(rb"\s*(\[|\{[ \t\r]*\n)")
 _SEPARATORS = re.compile(rb"(?:[\s,]|\xef\xbb\xbf)*+")

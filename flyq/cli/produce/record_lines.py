@@ -87,7 +87,10 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
 
 
 def _delimited_parser(raw_delimiter: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
-    """Return the parser for -K. Escapes are expanded, unless the first line has only the unexpanded delimiter."""
+    """Return the parser for -K.
+
+    Escapes in the delimiter, such as `\\t`, are expanded, unless the first line contains the delimiter only as typed.
+    """
     expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), raw_delimiter)
     delimiter = b""
 
@@ -159,11 +162,15 @@ def parse_json(line: bytes) -> Message:
 
 
 def _convert_record(raw: dict[str, msgspec.Raw]) -> JsonRecord:
-    """Convert an object that FlyQ did not write. Data in an unknown field must never turn into a tombstone."""
+    """Convert a JSON object in another layout, such as kcat's.
+
+    An object with unknown fields and no `value` is rejected: it would become a tombstone, and its data would be lost.
+    """
     fields: dict[str, Any] = dict(raw)
     headers = _JSON_HEADERS.decode(raw.get("headers", _NULL))
     if "value" not in fields and "payload" in fields and fields.keys() <= _KCAT_FIELDS:
         fields = {"value": raw["payload"], "key": raw.get("key"), "timestamp": raw.get("ts"), "headers": headers}
+        # kcat can write headers as a flat list: name, value, name, value.
         if isinstance(headers, list) and headers and memoryview(headers[0])[0] == ord('"'):
             fields["headers"] = [headers[index : index + 2] for index in range(0, len(headers), 2)]
     if isinstance(headers, dict):

@@ -98,7 +98,7 @@ class _Watch:
 
 
 async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[str, Any]]) -> None:
-    """Fill in `lag_seconds` for the displayed groups only, because it requires reading records."""
+    """Fill in `lag_seconds` for the displayed groups only, because measuring it requires reading records."""
     from flyq.cli.admin.groups.view import lag_seconds, measure_group_lags, positions
     from flyq.cli.common.group_names import id_bytes
     from flyq.client.consumer.lag import OffsetLag

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 MAX_GROUPS = 1_000
 """Maximum number of groups described per sample. Groups with members take priority."""
 _GROUPS_TIMEOUT_SECONDS = 3.0
-"""Reading offsets needs a Raft read barrier, which cannot complete without a quorum."""
+"""Timeout for reading group offsets. The read needs a Raft quorum, and would otherwise hang without one."""
 
 
 class SampleRequest(NamedTuple):

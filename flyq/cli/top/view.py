@@ -109,6 +109,7 @@ def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
         rows.append(
             {
                 "broker": broker.broker_id,
+                # "silent" means that the broker did not respond.
                 "state": "fenced" if broker.fenced else "silent" if unresponsive is not None else "live",
                 "controller": broker.broker_id == current.cluster.controller,
                 "leads": broker.leads,
@@ -160,6 +161,7 @@ def health_key(row: Row) -> tuple[Any, ...]:
     """Sort key for topic and partition rows, least healthy first."""
     return (
         -row.get("leaderless", int(row["leader"] is None if "leader" in row else 0)),
+        # "troubled" is the number of a topic's partitions that have a problem.
         -row.get("troubled", len(row.get("problems", ()))),
         -(row["replica_lag"] or 0),
     )

@@ -137,6 +137,7 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
         return results.report_errors()
+    # (whether to show, rows, columns). The group summary is omitted if only one of --members and --offsets is given.
     tables = [
         (members == offsets, documents, GROUP_COLUMNS),
         (members or not offsets, list(_flatten(documents, "members")), MEMBER_COLUMNS),
@@ -152,6 +153,7 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
     """Describe the selected groups; a missing one carries an error. Raises `UnknownGroup` if no pattern matches."""
 
+    # The group IDs to describe and, if the groups were listed, the number of committed offsets of each.
     expected: Mapping[bytes, int] | Iterable[bytes]
     if regex:
         listed = {listing.group: listing.partitions for listing in await client.admin.list_groups()}
@@ -185,6 +187,7 @@ MEMBER_COLUMNS = (
     Column("HOST", "host"),
     Column("INSTANCE", "instance"),
     Column("EPOCH", "epoch", number=True),
+    # "away" marks a static member that has left temporarily.
     Column("STATE", "away", lambda away: "away" if away else "here"),
     Column("ASSIGNED", "assigned", assigned_text),
 )
@@ -282,6 +285,7 @@ def remove_members(
             await client.admin.remove_group_members(group, to_remove, timeout_ms=client.settings.request_timeout_ms)
         for member in current if everyone else wanted:
             missing = unknown_member(group, member) if member not in current else None
+            # "on its way out" is the JSON value; the text output says "removal requested".
             results.add(member_text(member), "would be removed" if dry_run else "on its way out", missing)
         return results
 
@@ -362,6 +366,7 @@ def reset_offsets(
 
 def _time_ago(duration: str) -> int:
     with usage_errors("--by-duration"):
+        # `months_plausible` rejects `6M`, which could mean months or minutes.
         return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
 
 

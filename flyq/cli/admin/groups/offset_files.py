@@ -127,11 +127,12 @@ def _from_json(text: str) -> list[FileOffset]:
 
 
 def _parse_row(row: dict[str, str], line: int) -> FileOffset:
-    # Topic names have no spaces, so a padded topic shows that the whole row is padded.
+    # Topic names contain no spaces, so spaces around the topic mean that all cells of the row need trimming.
     if row["topic"] != row["topic"].strip():
         row = {name: cell.strip() for name, cell in row.items()}
     group = row.get("group", "")
-    if tuple(row) != FIELDS:  # older exports did not escape the spaces of an ID
+    # Trim the group ID unless the row has exactly the exported columns: older exports left spaces in IDs unescaped.
+    if tuple(row) != FIELDS:
         group = group.strip()
     try:
         fields = {

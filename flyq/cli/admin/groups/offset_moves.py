@@ -216,6 +216,7 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
             partition=move.tp.partition,
             before=move.before,
             after=move.after,
+            # The offset before it was clamped to the log's range.
             asked=move.requested,
             lag=move.lag,
         )

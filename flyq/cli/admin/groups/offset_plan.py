@@ -27,7 +27,7 @@ class ResetTarget(NamedTuple):
 
 
 class CurrentOffset(NamedTuple):
-    """A committed offset. `entry` identifies the commit, so that a reset can detect a concurrent change."""
+    """A committed offset. `entry` is the commit's Raft index, used to detect a concurrent commit."""
 
     offset: int
     entry: int
@@ -45,7 +45,8 @@ class Bounds(NamedTuple):
 class Move(NamedTuple):
     """One partition's offset change.
 
-    `after` is `requested` clamped to the log's range. `entry` identifies the current commit, or is 0 if there is none.
+    `after` is `requested` clamped to the log's range. `entry` is the Raft index of the current
+    commit, or 0 if there is none.
     """
 
     tp: TopicPartition

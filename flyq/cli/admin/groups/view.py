@@ -111,6 +111,7 @@ def member_row(member: MemberInfo, names: Mapping[int, str]) -> dict[str, Any]:
         "client_id": member.client_id,
         "host": member.host,
         "epoch": member.epoch,
+        # Whether this is a static member that has left temporarily.
         "away": member.away,
         "topics": list(member.topics),
         "assigned": [{"topic": topic, "partition": partition} for topic, partition in assigned],
