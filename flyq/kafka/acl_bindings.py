@@ -60,6 +60,7 @@ def to_binding(acl: AclInfo) -> AclBinding | None:
         return None
     name = _CLUSTER if acl.resource_kind is ResourceKind.CLUSTER else acl.pattern
     if acl.resource_kind in _ESCAPED:
+        # Undo the `\xNN` escaping of `resource_name`.
         name = name.encode().decode("unicode_escape").encode("latin-1").decode(errors="backslashreplace")
     return AclBinding(
         _KIND_CODES[acl.resource_kind],

@@ -39,7 +39,7 @@ class Api:
         serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
         throttled: Requests are delayed while the client exceeds a rate quota.
         pipelined: A request may start while earlier requests of this API are in flight on its connection.
-        errors: Overrides for the error codes that `error_response` sends. If None, it sends no response.
+        errors: Overrides for the error codes that `error_response` sends. If None, errors close the connection.
     """
 
     key: int
@@ -55,7 +55,7 @@ class Api:
 
     @cached_property
     def name(self) -> str:
-        """The label in metrics, shared with the native API of the same name."""
+        """The label in metrics: the title in snake case. A native API of the same name has the same label."""
         return re.sub(r"(?<=.)(?=[A-Z])", "_", self.title).lower()
 
     def is_flexible(self, version: int) -> bool:
@@ -106,7 +106,7 @@ def api(
 
 
 def when_replied(result: ServiceResult[R_co], respond: Callable[[Reply[R_co]], Body]) -> Result:
-    """Encode a service's reply as soon as it is available, without a task."""
+    """Encode a service's reply as soon as it is available, without creating an asyncio task for that."""
     if isinstance(result, Reply):
         return respond(result)
     assert result is not None

@@ -64,7 +64,7 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
     features = (("flyq.feature.level", HIGHEST_LEVEL, level), ("group.version", 1, 1))
     response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]
     response.finalized_features = [FinalizedFeature(name, active, active) for name, _, active in features]
-    response.finalized_features_epoch = level  # it rises with every change of a finalized feature
+    response.finalized_features_epoch = level  # the level rises whenever a finalized feature changes
     return response
 
 

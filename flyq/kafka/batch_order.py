@@ -12,7 +12,10 @@ _SEQUENCES = 2**31
 
 
 class BatchOrder:
-    """The unacknowledged batches of one connection. A stream is a hash of partition, producer id and epoch."""
+    """The sequence of the newest unacknowledged batch of each stream on one connection.
+
+    A stream is one producer's batches to one partition, identified by a hash of partition, producer id and epoch.
+    """
 
     __slots__ = ("_newest",)
 

@@ -40,7 +40,7 @@ KAFKA_NAMES = {
     BROKER: _BROKER_NAMES,
     GROUP: {key: f"consumer.{key}" for key in (SESSION_MS, HEARTBEAT_MS)},
 }
-"""Kafka's config names, by resource type and FlyQ key. Settings that Kafka lacks are absent and keep their names."""
+"""Kafka's config names, by resource type and FlyQ key. A setting that is not listed is reported under its FlyQ key."""
 FLYQ_KEYS = {kind: {name: key for key, name in names.items()} for kind, names in KAFKA_NAMES.items()}
 LISTS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "validators"} | {
     key for key in KAFKA_ONLY_KEYS if key.endswith(".replicas")

@@ -55,6 +55,7 @@ _PRODUCE, _FETCH = 0, 1
 _RATES: dict[int, tuple[str, ...]] = {key: (REQUESTS,) for key, api in APIS.items() if api.throttled}
 _RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
+# Requests that exceed a quota are delayed, never refused.
 _POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses=False)
 _PIPELINED = frozenset(key for key, api in APIS.items() if api.pipelined)
 _HANDSHAKE = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
@@ -83,7 +84,7 @@ class _Exchange(msgspec.Struct):
 
 
 class KafkaConnection(BaseServerConnection):
-    """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive it."""
+    """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
     def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]]) -> None:
         super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _POLICY)
@@ -101,7 +102,8 @@ class KafkaConnection(BaseServerConnection):
         counts.open += 1
         remote, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         counts.refused += counts.open > counts.limit
-        # A starting broker does not know its users yet, and clients never retry a failed login.
+        # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
+        # and Kafka clients never retry a failed login.
         if counts.open > counts.limit or not (remote and local and session.broker.is_serving):
             self._failed = True
             self._loop.call_soon(self.abort)
@@ -119,7 +121,8 @@ class KafkaConnection(BaseServerConnection):
         super().connection_lost(exc)
 
     def check_deadlines(self, now: float) -> None:
-        """Check the deadlines. If memory is scarce, also close when large requests queue behind a slow request."""
+        """Check the deadlines. If memory is scarce, also disconnect when large requests queue behind a slow one."""
+        # No deadline applies while the broker itself delays the response to a failed login.
         if self._session.login_penalty and self._exchanges:
             return
         super().check_deadlines(now)
@@ -132,11 +135,12 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty:
             self.close()
         else:
-            self._drop_waiting(keep_unacknowledged=True)  # refusing them would also drop the acks=0 writes behind them
+            # Drop queued requests instead of failing them: a failure would also drop the acks=0 writes behind it.
+            self._drop_waiting(keep_unacknowledged=True)
             super().shut_down()
 
     def _session_expired(self) -> None:
-        """Note the expiry, but act only at the next request: Kafka clients reauthenticate only before they send."""
+        """Note the expiry, but enforce it at the next request: Kafka clients reauthenticate only before they send."""
         self._expired = self.peer.session
 
     def _is_unacknowledged(self, frame: Frame) -> bool:
@@ -148,6 +152,7 @@ class KafkaConnection(BaseServerConnection):
             reader.take(max(reader.unpack(_HEADER)[1], 0))
             reader.tags()
             reader.string()  # the transactional id
+            # The next field is acks. With acks=0, the client expects no response.
             return not reader.unpack(INT16)[0]
         except FlyqError:
             return False
@@ -219,7 +224,7 @@ class KafkaConnection(BaseServerConnection):
             raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
         if reader.flexible:
             reader.tags()
-            if api is not API_VERSIONS:  # the client reads this header before it knows the broker's versions
+            if api is not API_VERSIONS:  # an ApiVersions response header never has tagged fields
                 exchange.response_header += b"\0"
         exchange.stages = registry.stages_of(api, exchange.arrived)
         call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
@@ -255,6 +260,7 @@ class KafkaConnection(BaseServerConnection):
             self._drop_waiting()
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
+            # End the last stage of the latency measurement, without starting another.
             exchange.stages.mark("")
         self._send_finished()
         if api is not None:

@@ -160,7 +160,7 @@ def kafka_code(error: e.FlyqError | int, overrides: Overrides = NO_OVERRIDES) ->
 
 
 def partition_code(result: Result, overrides: Overrides) -> Code:
-    """Translate the result of a request that carried the client's leader epoch."""
+    """Translate a partition's result. A client's leader epoch newer than the broker's gives UNKNOWN_LEADER_EPOCH."""
     if result.error == e.NotReady.code and "leader_epoch" in (result.details or ()):
         return Code.UNKNOWN_LEADER_EPOCH
     return kafka_code(result.error, overrides)

@@ -69,9 +69,9 @@ class KafkaBroker:
         self.logins = core.logins
         self.registry = core.registry
         self.password_check = asyncio.Lock()
-        """Limits PLAIN logins to one core, and makes concurrent guesses count towards the backoff."""
+        """Runs PLAIN password checks one at a time: they use one CPU core, and parallel guesses cannot skip backoff."""
         digest = hashlib.sha256(core.cluster_id.encode()).digest()
-        # With the top bit clear, the base64 form cannot start with "-", which command-line tools take for an option.
+        # With the top bit clear, a topic UUID in base64 cannot start with "-", which tools take for an option.
         self._uuid_prefix = bytes((digest[0] & 127,)) + digest[1:8]
 
     @property
@@ -138,7 +138,7 @@ class Call:
         self.rates: Sequence[str] = ()
         """The rate quotas that determine the throttle time of this API."""
         self.settled: asyncio.Future[object] | None = None
-        """See `Reply.settled`."""
+        """If set, the request's buffer stays in use after the response, until this future completes."""
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call a service with a message that is known to be within the limits of its type."""

@@ -2,4 +2,5 @@
 
 from flyq._aliases import forward_released_names
 
+# Keep the import paths of earlier releases working.
 forward_released_names(__name__)

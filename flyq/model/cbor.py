@@ -15,7 +15,7 @@ from cbor2 import CBORDecoder, CBORError, dumps
 from flyq.model.errors import MalformedCbor
 from flyq.model.limits import KIB, MAX_CBOR_DEPTH
 
-# Every tag that cbor2 interprets itself; the others reach the tag hook. A test detects new ones.
+# Every tag that cbor2 interprets itself; the others reach the tag hook. A test fails if cbor2 adds a tag.
 KNOWN_TAGS = (
     0,
     1,

@@ -7,7 +7,7 @@ PRODUCER_OWNERS_LEVEL = 3
 START_OFFSETS_LEVEL = 4
 """Start offsets: where a consumer group starts in a partition before its first commit."""
 EVICTION_LEVEL = 4
-"""Eviction of idle producers. Every broker must support this level, but it need not be active."""
+"""Eviction of idle producers. Every broker must support this level, but the cluster need not have enabled it."""
 KAFKA_LEVEL = 5
 """Batches with magic 2, and the groups and offset commits of Kafka clients."""
 REASSIGNMENT_LEVEL = 5

@@ -38,7 +38,7 @@ MAX_HANDSHAKES = 256
 HANDSHAKES_PER_SECOND = 200
 """Each handshake takes nearly 1 ms of event loop time. Further connections wait in the kernel's backlog."""
 HANDSHAKE_SHARE = 0.2
-"""Maximum share of event loop time for handshakes. P-384 takes six times as long as P-256."""
+"""Maximum fraction of event loop time for TLS handshakes. Their cost varies: P-384 takes six times as long as P-256."""
 HANDSHAKE_TIMEOUT_MS = 10_000
 """Deadline for a TLS handshake."""
 SHUTDOWN_CLOSE_TIMEOUT_MS = 3_000
@@ -50,8 +50,8 @@ FRAME_TIMEOUT_MS = 60_000
 MEMORY_TIMEOUT_MS = 25_000
 """Longest wait for request memory, below the 30 s after which a client resends. It does not apply to acks=0 writes."""
 STALL_TIMEOUT_MS = 10_000
-"""Longest pause while sending a frame. A client may leave responses unread for six times as long. Both are limited
-because they occupy memory that all connections share."""
+"""Longest time that a client may pause in the middle of a frame. It may leave responses unread for six times as long.
+Both are limited because partial frames and unsent responses occupy memory that other connections need."""
 CONTENDED_STALL_TIMEOUT_MS = 1_000
 """Replaces `STALL_TIMEOUT_MS` for a large frame once other connections have waited that long for memory. A sender that
 was queued has had time to fill its socket buffer, so it should not pause."""
@@ -72,7 +72,7 @@ MAX_REWRITTEN_BYTES = 32 * MIB
 MAX_HEADER_PAIRS_PER_BATCH = 1_000_000
 """Checked before decoding, because a 3-byte header takes about 200 bytes in memory."""
 MAX_HEADERS_PER_RECORD = 1_000
-"""Headers are for tracing and routing, not for payload."""
+"""Record headers are meant for small values such as trace ids, so a record needs few of them."""
 
 # -- storage ----------------------------------------------------------------------------------------------
 MAX_SEGMENT_BYTES = GIB
@@ -108,7 +108,7 @@ PRODUCER_EXPIRY_MS = 24 * 60 * 60 * 1000
 MAX_IDEMPOTENT_DELIVERY_MS = PRODUCER_EXPIRY_MS // 10
 """Longest delivery timeout of an idempotent producer, so that its state outlives its retries (P4)."""
 PRODUCER_ID_BLOCK = 1_000
-"""Producer ids that a broker takes from the metadata at a time."""
+"""Producer ids that a broker reserves with one metadata command."""
 
 # -- metadata ---------------------------------------------------------------------------------------------
 MAX_TOPIC_NAME = 249
@@ -229,7 +229,7 @@ MAX_RAFT_UNFLUSHED_BYTES = 64 * MIB
 
 # -- between brokers --------------------------------------------------------------------------------------
 MAX_PEER_HEAD = 5 * MIB
-"""Metadata of one message: a complete client response and its principal."""
+"""Metadata of one message between brokers. It must fit the metadata of a forwarded response, and a principal."""
 MAX_PEER_PAYLOAD = MAX_PAYLOAD + 4 * MIB
 """Payload of one message: a complete client request, or the largest batch with a producer state snapshot (F6)."""
 MAX_PEER_UNSENT = 64 * MIB

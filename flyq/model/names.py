@@ -10,7 +10,7 @@ from flyq.model.limits import MAX_TOPIC_NAME
 _TOPIC = re.compile(r"[A-Za-z0-9._-]+\Z")
 _TEXT_MEMBER = re.compile(rb"(?![0-9A-Fa-f ]*\Z)[ -~]{17,}\Z")
 INTERNAL_TOPICS = frozenset({"__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"})
-"""Only the first exists. The others are Kafka's, and are reserved for future use."""
+"""Only `__consumer_offsets` exists in FlyQ. The names of Kafka's other internal topics are reserved for future use."""
 
 
 def check_topic_name(name: str) -> str:

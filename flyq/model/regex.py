@@ -1,4 +1,7 @@
-"""RE2, which Kafka uses and which matches in linear time, and its differences from Python's `re`."""
+"""Compiles regular expressions with RE2, and translates between its syntax and that of Python's `re`.
+
+Kafka uses RE2 for subscription patterns. It matches in linear time.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def to_python_syntax(pattern: str) -> str:
 
 def compile_re2(pattern: str) -> Callable[[str], bool]:
     """Return a function that tests whether a whole name matches. Raises `ValueError` if RE2 refuses the pattern."""
-    import re2  # 3 MiB, which most processes never need
+    import re2  # imported late: it takes 3 MiB, and most processes never need it
 
     options = re2.Options()
     options.log_errors = False
@@ -46,7 +49,7 @@ def compile_re2(pattern: str) -> Callable[[str], bool]:
         compiled = re2.compile(pattern.encode(), options)
     except re2.error as error:
         raise ValueError(error.args[0].decode(errors="replace")) from None
-    re2.purge()  # its cache would keep 128 patterns of up to 8 MiB
+    re2.purge()  # clear re2's cache, which would keep 128 patterns of up to 8 MiB
     return lambda name: compiled.fullmatch(name.encode()) is not None
 
 

@@ -93,7 +93,8 @@ class Reply(msgspec.Struct, Generic[R_co], frozen=True):
 
 
 ServiceResult: TypeAlias = Reply[R_co] | Awaitable[Reply[R_co] | None] | None
-"""A reply, or None for no response (acks=0). An awaitable for None completes when the request's payload is released."""
+"""A reply, or None for no response (acks=0). An awaitable that yields None completes when the service no longer
+uses the request's payload."""
 ServiceHandler: TypeAlias = Callable[[ServiceRequest[Q_co]], ServiceResult[R_co]]
 
 

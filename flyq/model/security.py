@@ -36,7 +36,7 @@ _PATTERNS = {
     "transactional_id": _ESCAPED,
     "user": _USER,
 }
-"""The valid resource names of each kind. See `resource_name` for groups."""
+"""The valid resource names of each kind. Group ids and transactional ids are escaped with `resource_name`."""
 
 
 class Operation(StrEnum):

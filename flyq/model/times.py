@@ -72,7 +72,8 @@ def _from_date(text: str) -> int:
     iso = re.sub(r"\A([0-9]{4})/([0-9]{2})/", r"\1-\2-", text.upper())
     iso = re.sub(r" ?(UTC|GMT|Z)\Z", "+00:00", iso)
     iso = re.sub(r" (?=[+-][0-9:]+\Z)", "", iso)
-    # fromisoformat accepts any separator, so it would read an offset or a second date as the time of day.
+    # fromisoformat accepts any character between date and time, so it would read a UTC offset or a second date as the
+    # time of day. Insert midnight before such an offset, and reject a second date.
     iso = re.sub(r"\A([0-9]{4}-?[0-9]{2}-?[0-9]{2})\+", r"\1T00:00+", iso)
     if re.match(r"[0-9]{9}|[0-9-]{8,10}:[0-9]{8}", iso):
         raise _not_a_time(text)

@@ -302,6 +302,7 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
         if config_key is not None:
             fields[field_name(key)] = config_key.parse(text)
     if RESTORE_INCOMPLETE in canonical:
+        # Until the restore is complete, neither retention nor compaction may remove records.
         fields.update(cleanup_policy="delete", retention_strategy="none", flush_policy="group")
         return RestoringConfig(**fields)
     return TopicConfig(**fields)

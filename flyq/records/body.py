@@ -35,7 +35,8 @@ _NULL = 0xF6
 _I32_SIZE = 4
 _I64 = struct.Struct("<q")
 _MAX_UNSCANNED_BYTES = 256 * KIB
-"""Headers columns up to this size skip `check_header_column`: decoded, they take at most 60 times their size."""
+"""A headers column up to this size is decoded without `check_header_column` first: it takes at most 60 times its size
+in memory."""
 
 
 class Columns(msgspec.Struct):

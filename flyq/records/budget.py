@@ -1,7 +1,7 @@
 """The memory budget for decompressing and decoding batches, shared by all threads of a broker.
 
 Work on a small batch takes a few MiB and never waits; the number of threads bounds its total memory. All other work
-must hold one of two locks, called shares: `MEDIUM` or `LARGE`. Each is granted in order of arrival. Because they are
+must hold one of two locks: `MEDIUM` or `LARGE`. Each is granted in order of arrival. Because they are
 separate, medium batches do not queue for `LARGE`. The holder of `MEDIUM` may wait for `LARGE` but not the reverse, and
 every holder has a thread to run on, so there is no deadlock.
 
@@ -25,7 +25,7 @@ _T = TypeVar("_T")
 
 
 class Share:
-    """A first-in, first-out lock. A waiter is a callback, which returns False if it no longer wants the share."""
+    """A first-in, first-out lock. A waiter is a callback, which returns False if it no longer wants the lock."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -38,7 +38,7 @@ class Share:
         return len(self._waiters)
 
     def request(self, granted: Callable[[], bool]) -> None:
-        """Call `granted` when the share is free, in this thread or in the one that releases it."""
+        """Call `granted` when the lock is free, in this thread or in the one that releases it."""
         with self._lock:
             self._waiters.append(granted)
             if self._locked:
@@ -47,7 +47,7 @@ class Share:
         self.release()
 
     def release(self) -> None:
-        """Pass the share to the next waiter."""
+        """Pass the lock to the next waiter."""
         while True:
             with self._lock:
                 if not self._waiters:
@@ -81,7 +81,7 @@ _thread = _ThreadState()
 
 @contextmanager
 def hold(share: Share) -> Iterator[None]:
-    """Hold a share, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
+    """Hold a budget lock, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
     already_held = _thread.held
     if already_held is share or already_held is LARGE:
         yield
@@ -107,8 +107,8 @@ def hold(share: Share) -> Iterator[None]:
 async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
     """Run `work` in `executor`, without ever blocking one of its threads on the budget.
 
-    If `work` needs a share, it is aborted. It is then run again from the start in a new thread, once the share is free.
-    It must therefore be repeatable. It keeps the share until it returns, so it should process at most one large batch.
+    If `work` needs a lock, it is aborted. It is then run again from the start in a new thread, once the lock is free.
+    It must therefore be repeatable. It keeps the lock until it returns, so it should process at most one large batch.
 
     Raises:
         BrokerBusy: No thread can be started.
@@ -132,7 +132,7 @@ def release_frames(error: BaseException | None) -> None:
 
 
 def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
-    """Call `work` without waiting for the budget. If it needs a share beyond `held`, abort it and return that share."""
+    """Call `work` without waiting for the budget. If it needs a lock beyond `held`, abort it and return that lock."""
     _thread.held, _thread.may_block = held, False
     try:
         return work()

@@ -30,7 +30,7 @@ from flyq.records.message import Headers, Message, copy_headers
 
 RECORD_OVERHEAD = 72
 """Bytes counted per record for the CBOR heads of its key and value (at most 10) and for its list entries in memory.
-Without the list entries, a buffer of tiny records could use ten times the memory that `BatchBuilder.size` reports."""
+If those were not counted, a buffer of tiny records could use ten times the memory in `BatchBuilder.size`."""
 BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
 
@@ -188,7 +188,7 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
 
 
 def has_large_values(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
-    """Return whether to use `body_parts`, judging by the size of the first value.
+    """Return whether the values are large enough for `body_parts` to be faster, judging by the first value.
 
     Encoding 64 values of 16 KiB took 179 us with cbor2 and 60 us with `body_parts`; at 1 KiB the two were equal.
     """

@@ -52,8 +52,8 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
 def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], aliased: Collection[str] | None) -> None:
     """Raise `ValueError` if decoding `data` changes a secret, a non-finite number or an aliased field of `value`.
 
-    `aliased` names the aliased fields; None means that any field may be one. Other differences are assumed to be the
-    model's own conversions. Error messages name the field but not its value.
+    `aliased` names the aliased fields; None means that any field may be one. Other differences are assumed to be
+    conversions that the model makes on purpose. Error messages name the field but not its value.
     """
     non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
     try:
@@ -105,7 +105,7 @@ def pydantic_validator(adapter: Any) -> tuple[Any, set[str] | None]:
         return adapter, None
     if not aliased:
         return adapter, set()
-    try:  # the classes' own validators lack the aliases
+    try:  # do not reuse the validators built into the model classes: they lack the added aliases
         return SchemaValidator(schema, _use_prebuilt=False), aliased
     except TypeError:  # older versions of pydantic
         return SchemaValidator(schema), aliased

@@ -32,7 +32,7 @@ if accelerator.ENABLED:
     from flyq.records import _transcode
 
 RUN_BYTES = 8 * MIB
-"""The output at which `convert` may stop early. A batch can compress far worse when it is split into parts."""
+"""The output size at which `convert` may stop early. A batch can grow a lot, because its parts compress worse."""
 _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
@@ -88,7 +88,7 @@ def convert(
 
 
 def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> Part | None:
-    """Transcode a body if the budget has room for a copy of it."""
+    """Convert a batch in one step. Return None if that fails, or the memory budget has no room for a second body."""
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:

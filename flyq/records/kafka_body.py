@@ -27,13 +27,16 @@ class Scan(NamedTuple):
 
     largest_timestamp_delta: int
     keyless: Sequence[int] = ()
-    """Positions of the records without a key. Filled only if the scan was called with `keyed`."""
+    """Positions of the records without a key. Filled only with `keyed`, which means that records must have keys."""
     sequential: bool = True
     """Whether the offset deltas are 0, 1, 2 and so on."""
 
 
 def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
-    """Check the structure of an uncompressed body without copying its records. Raises `CorruptBatch`."""
+    """Check the structure of an uncompressed body without copying its records. Raises `CorruptBatch`.
+
+    With `keyed`, which means that records must have keys, the result also lists the records without a key.
+    """
     largest, keyless, sequential = -(2**63), array("i"), True
     position = pairs = number = 0
     try:
@@ -196,7 +199,7 @@ def _read_varint(data: Buffer, position: int) -> tuple[int, int]:
 
 
 def _read_int(data: Buffer, position: int) -> tuple[int, int]:
-    """Read a varint of at most five bytes, which is all that Kafka's Java client reads."""
+    """Read a varint of at most five bytes, the most that Kafka's Java client accepts for a 32-bit field."""
     value = data[position]
     if value < 0x80:
         return (value >> 1) ^ -(value & 1), position + 1

@@ -17,7 +17,7 @@ from flyq.records.compression import NONE, codec_name, codec_number, load_codec
 _LZ4, _SNAPPY, _ZSTD = map(codec_number, ("lz4", "snappy", "zstd"))
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _GROWTH = 8
-_BUFFER_FULL = "failed to write whole buffer"  # cramjam has one exception class for all errors
+_BUFFER_FULL = "failed to write whole buffer"  # matched by text: cramjam has one exception class for all errors
 
 _XERIAL_MAGIC = b"\x82SNAPPY\x00"
 _XERIAL_HEADER = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)

@@ -73,7 +73,7 @@ class InlineCheck:
             batch, header
         ):
             return None
-        self._remaining_bytes = 0  # a failed attempt may have used the whole allowance
+        self._remaining_bytes = 0  # stays 0 on failure, because a failed attempt may have done all the allowed work
         try:
             body = bounded.small_body(batch, header, limit)
             if body is None:
@@ -94,7 +94,7 @@ class RecordCheck:
         data: The batches, whose maximum timestamps may be corrected in place.
         batches: The result of `check_produced`.
         keyed: Whether every record needs a key (S8).
-        now_ms: Used as the maximum timestamp of a batch without timestamps, or retention would delete it at once.
+        now_ms: The maximum timestamp for a batch without timestamps, which retention would otherwise delete at once.
         max_batch_bytes: The size limit of a rewritten batch.
     """
 
@@ -217,7 +217,7 @@ def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -
 
 def _key_required(keyless: Sequence[int], header: BatchHeader, first: int) -> KeyRequired:
     others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
-    # A small compressed batch must not cause a large response.
+    # Limit the number of reported positions by the batch size, so that a small batch cannot cause a large response.
     positions = [first + number for number in keyless[: min(MAX_REPORTED_RECORDS, header.size // 8)]]
     return KeyRequired(
         f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": positions}

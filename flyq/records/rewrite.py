@@ -27,7 +27,8 @@ def filter_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seq
     base, deltas = header.base_timestamp, columns.timestamps
     times = [base] if deltas is None else [base + deltas[i] for i in kept]
     new_header = header._replace(record_count=len(kept))
-    # Kafka records may have no timestamp (-1), and a produced body may hold any delta.
+    # Update the header's timestamps only if all are valid. Kafka records may have none (-1), and a producer can send a
+    # delta that overflows 64 bits.
     if min(times) >= 0 and max(times) < 2**63:
         new_header = new_header._replace(
             base_timestamp=times[0] if header.magic == MAGIC else base, max_timestamp=max(times)

@@ -34,14 +34,15 @@ def _max_timestamp(header: BatchHeader, slices: Slices, kept: Sequence[int]) -> 
     for number in kept:
         wanted[number] = True
     for _, timestamp in compress(offsets_and_timestamps(slices), wanted):
-        if not 0 <= timestamp < 2**63:  # Kafka records may have no timestamp, and a stored body may hold any delta
+        # Keep the old maximum if a timestamp is invalid: Kafka records may have none (-1), and a delta may overflow.
+        if not 0 <= timestamp < 2**63:
             return header.max_timestamp
         largest = max(largest, timestamp)
     return largest
 
 
 class _Runs:
-    """Groups increasing numbers into ranges. Recomputed on each iteration, as half a million are too many to store."""
+    """Groups increasing numbers into ranges. To save memory, the ranges are recomputed on each iteration."""
 
     def __init__(self, numbers: Sequence[int]) -> None:
         self._numbers = numbers

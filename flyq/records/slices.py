@@ -41,7 +41,7 @@ if accelerator.ENABLED:
 SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
-"""More bytes of a key or value than a secondary index, a lookup or a page of records in a response ever needs."""
+"""How much of a long key or value is copied. No secondary index, lookup or page of records in a response needs more."""
 _UNBUDGETED_BYTES = 32 * KIB
 _MAX_WHOLE_PAIRS = 65_536
 _PAIR = 0x82
@@ -231,7 +231,7 @@ def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
     elif accelerator.ENABLED:
         native = _transcode.to_native(body, count, header.last_offset_delta, 0)
         columns = None if native is None else _decode_if_few_headers(native, count)
-    elif len(body) <= MIB:  # this decoder needs less than half the memory per header
+    elif len(body) <= MIB:  # the Kafka decoder needs less than half as much memory per header as the CBOR one
         columns = kafka_body.decode_body(body, count, header.last_offset_delta)
     if columns is not None:
         check_offsets(header, columns.offsets)

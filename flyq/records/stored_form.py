@@ -40,7 +40,7 @@ def check_timestamps(batch: Buffer, header: BatchHeader, config: TopicConfig, no
     with open_body(batch, header) as body:
         times = (header.base_timestamp + delta for delta in _deltas(body, header))
         outside = ((n, time) for n, time in enumerate(times) if time != _NO_TIMESTAMP and not low <= time <= high)
-        # A small compressed batch must not cause a large response.
+        # Limit the reported positions by the batch size, so that a small batch cannot cause a large response.
         violations = list(islice(outside, min(MAX_REPORTED_RECORDS, header.size // 8)))
     if violations:
         number, time = violations[0]

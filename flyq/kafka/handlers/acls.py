@@ -20,7 +20,7 @@ from flyq.model.messages import security as s
 
 _ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.INVALID_REQUEST}
 _AUTHORIZE = s.AlterAclsRequest(validate_only=True)
-"""Changes nothing, but needs the permission to alter ACLs, and brings the broker's metadata up to date."""
+"""An empty request, sent only to check the permission to alter ACLs and to bring the broker's metadata up to date."""
 
 
 async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
@@ -78,7 +78,7 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
         return t.DeleteAclsResponse(0, results)
     index = BindingIndex([binding for _, binding in existing])
     for wanted, result in zip(request.filters, results, strict=True):
-        if len(entries) > MAX_ACLS:  # bounds the response to overlapping filters
+        if len(entries) > MAX_ACLS:  # overlapping filters could otherwise make the response huge
             report(result, e.InvalidRequest(f"the preceding filters already have more than {MAX_ACLS} matches"))
             continue
         found = [
@@ -93,7 +93,10 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
 
 
 async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
-    """Apply ACL changes with a result for each. The service is all or nothing, so a rejected batch is halved."""
+    """Apply ACL changes, with a result for each.
+
+    The service applies all changes or none, so a rejected list is retried in halves to find the invalid changes.
+    """
     if not 0 < len(entries) <= MAX_ACLS_PER_COMMAND:
         for position in range(0, len(entries), MAX_ACLS_PER_COMMAND):
             await _apply(call, entries[position : position + MAX_ACLS_PER_COMMAND], add=add)

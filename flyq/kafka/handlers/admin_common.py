@@ -46,7 +46,7 @@ async def in_chunks(
 ) -> AsyncIterator[tuple[T, R]]:
     """Yield each item with its result, calling `run(chunk, ms_left)`. If that raises, the chunk's items all fail."""
     now = asyncio.get_running_loop().time
-    # Clients send 0 to skip waiting for the result, but still expect the change.
+    # A timeout of 0 is replaced with 30 s: clients send it to skip waiting, but still expect the change to be made.
     deadline = now() + (min(max(timeout_ms / 1000, 1), 300) if timeout_ms > 0 else 30)
     for index in range(0, len(items), _CHUNK):
         chunk = list(items[index : index + _CHUNK])

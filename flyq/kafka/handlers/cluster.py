@@ -25,7 +25,8 @@ _RECOVER = "an unclean election can lose records; use flyq admin partitions reco
 
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
-    await call.run(m.MetadataRequest([]), m.MetadataResponse)  # authorize like Metadata, which reveals as much
+    # An empty Metadata request checks the client's permission. Both APIs reveal the same information about brokers.
+    await call.run(m.MetadataRequest([]), m.MetadataResponse)
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:
         known = request.endpoint_type == _CONTROLLERS

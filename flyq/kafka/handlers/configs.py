@@ -156,6 +156,7 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
     """Change replication throttles and topic defaults. These are two commands, so validate both before applying one."""
     keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
+    # Each of the next two is a pair: the values to set, and the keys to reset.
     throttles = {key: values[key] for key in values if key in keys}, [key for key in removed if key in keys]
     defaults = {key: values[key] for key in values if key not in keys}, [key for key in removed if key not in keys]
     for only_validate in (True, False) if keys and any(defaults) and not dry_run else (dry_run,):
@@ -231,7 +232,7 @@ APIS = (
     api(32, "DescribeConfigs", (1, 4), 4, t.DescribeConfigsRequest, t.DescribeConfigsResponse, describe, large=True),
     api(33, "AlterConfigs", (0, 2), 2, t.AlterConfigsRequest, t.AlterConfigsResponse, replace_all),
     api(44, "IncrementalAlterConfigs", (0, 1), 1, t.IncrementalAlterConfigsRequest, t.AlterConfigsResponse, alter),
-    # Version 0 lists only client metrics subscriptions.
+    # Version 0 is not offered: it lists only client metrics subscriptions, which FlyQ does not have.
     api(
         74, "ListConfigResources", (1, 1), 0,
         t.ListConfigResourcesRequest, t.ListConfigResourcesResponse, list_resources, errors=CLUSTER_ERRORS, large=True,

@@ -63,6 +63,8 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
     if call.version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
     partitions = [
+        # The fetch service reads a `max_bytes` of 1 (`ONE_BATCH`) as "one batch of any size". For a Kafka client it is
+        # an ordinary limit, so it is passed on as 0.
         m.KafkaFetchPartition(topic_id, number, offset, size if size > m.ONE_BATCH else 0, epoch)
         for number, epoch, offset, size in rows
     ]

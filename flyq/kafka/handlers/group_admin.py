@@ -55,6 +55,7 @@ def _protocol_type(group: o.GroupListing | o.GroupInfo) -> str:
 
 def _assignor(group: o.GroupInfo) -> str:
     name = group.configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
+    # Kafka's "uniform" assignor is FlyQ's "sticky".
     return "uniform" if name == "sticky" else name
 
 
@@ -155,6 +156,7 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
     return t.ConsumerMember(
         member_id=_member_id(group, member),
         instance_id=optional_text(member.instance),
+        # A static member that has left temporarily is reported with the epoch `LEAVE_STATIC` (-2).
         member_epoch=LEAVE_STATIC if member.away else short_epoch(member.epoch),
         client_id=member.client_id,
         client_host=_host(member),

@@ -14,7 +14,7 @@ K = TypeVar("K")
 T = TypeVar("T")
 
 GROUP_ERRORS: Overrides = {
-    # Most other codes are fatal to a consumer, even those that a producer retries.
+    # Retriable errors become COORDINATOR_NOT_AVAILABLE, because Kafka consumers treat most other codes as fatal.
     **{kind: Code.COORDINATOR_NOT_AVAILABLE for kind in e.error_table().values() if kind.retriable},
     e.OutcomeUnknown: Code.COORDINATOR_NOT_AVAILABLE,
     e.StorageFailed: Code.NOT_COORDINATOR,

@@ -42,7 +42,7 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
         message = KafkaCommitRequest(
             group_id(request.group_id),
             offsets,
-            request.member_id.encode()[:MAX_MEMBER_ID],  # a longer id is unknown, not invalid
+            request.member_id.encode()[:MAX_MEMBER_ID],  # so a longer id fails as unknown, not as invalid
             request.generation_id_or_member_epoch,
             optional_bytes(request.group_instance_id),
         )
@@ -80,7 +80,8 @@ async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
         code = kafka_code(error, GROUP_ERRORS)
         if code is Code.COORDINATOR_NOT_AVAILABLE:  # not every client retries this code for OffsetFetch
             code = Code.NOT_COORDINATOR
-    # The partitions repeat the group's error: a client that overlooked it would reset its position.
+    # Repeat the group's error for each partition. Otherwise a client that checks only the partitions would conclude
+    # that nothing is committed, and reset its position.
     results = (
         (o.topic, t.PartitionOffset(o.partition, o.offset, o.leader_epoch, text(o.metadata), code or _code(o)))
         for o in offsets

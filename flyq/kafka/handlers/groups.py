@@ -85,7 +85,7 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
         require_member_id=call.version >= 4,
         can_skip_assignment=call.version >= 9,
     )
-    if len(message.member) > MAX_MEMBER_ID:  # issued by Kafka, before the client was moved to FlyQ
+    if len(message.member) > MAX_MEMBER_ID:  # such an id came from a Kafka broker, before a migration to FlyQ
         raise UnknownMember
     try:
         joined = await call.run(message, k.JoinGroupResponse)
@@ -130,6 +130,7 @@ def _sender(request: t.SyncGroupRequest | t.HeartbeatRequest) -> tuple[bytes, by
 
 async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupResponse:
     members = request.members if call.version >= 3 else [t.LeavingMember(request.member_id)]
+    # A member that leaves sends only its own id. Any other request is taken to be an administrator's, and is audited.
     kind = k.LeaveGroupRequest if len(members) == 1 and members[0].member_id else k.EvictMembersRequest
     ids = [(member.member_id.encode(), optional_bytes(member.group_instance_id)) for member in members]
     response = await call.run(kind(group_id(request.group_id), ids), k.LeaveGroupResponse)

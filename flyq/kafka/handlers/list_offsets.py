@@ -13,7 +13,7 @@ from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 
 _SPECIAL = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
-"""-4 is the earliest offset on local disk."""
+"""The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
 _LATEST_TIERED = -5
 _NO_RECORD = 2**63 - 1
 """A timestamp that matches nothing, for queries about tiered storage."""

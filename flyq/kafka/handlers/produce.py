@@ -35,7 +35,11 @@ _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog
 
 
 class _Write(msgspec.Struct, gc=False):
-    """One partition of a request. `stream` is None without idempotence; see `BatchOrder`."""
+    """One partition of a request.
+
+    `stream` identifies an idempotent producer's batches to this partition, and is None for other producers. `oldest`
+    is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
+    """
 
     partition: int
     batch: memoryview
@@ -60,7 +64,7 @@ def produce(call: Call, reader: Reader) -> Result:
     acks, timeout_ms = reader.unpack(_OPTIONS)
     topics: _Topics = []
     writes, wanted = [], []
-    # With acks=0 the outcome is needed too, because a failure closes the connection.
+    # acks=0 is served as acks=1: the handler needs the result, because a failed write must close the connection.
     required = acks or 1
     for _ in range(reader.count()):
         start = reader.position
@@ -81,6 +85,7 @@ def produce(call: Call, reader: Reader) -> Result:
                 writes.append(write)
                 wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.oldest))
                 if write.stream is not None:
+                    # An idempotent write always waits for all in-sync replicas.
                     required = -1
         reader.tags()
     request = m.ProduceRequest(wanted, required, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA)
@@ -107,7 +112,7 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
 
 
 def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
-    """Move the batches to the start of the request's buffer, so that they take no memory outside the budget."""
+    """Join the batches in place, at the start of the request's buffer. A copy would not count as request memory."""
     end = 0
     for write in writes:
         start, end = end, end + len(write.batch)
@@ -149,7 +154,10 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
 
 
 def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
-    """Return the positions of the records that caused an error (KIP-467). A plugin may have set the details."""
+    """Return the positions of the records that caused an error (KIP-467).
+
+    The positions are checked, because they may come from a validator plugin.
+    """
     details = result.details or {}
     named = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
     if result.error == e.InvalidBatch.code:

@@ -1,4 +1,4 @@
-"""DescribeQuorum. Raft's log stands for Kafka's metadata partition, and a term for a leader epoch."""
+"""DescribeQuorum. The Raft log is reported as Kafka's metadata partition, and the Raft term as its leader epoch."""
 
 from __future__ import annotations
 

@@ -49,7 +49,10 @@ async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.
 
 
 async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.PartitionResult]], deadline: float) -> None:
-    """Apply reassignments with a result for each. The service is all or nothing, so a rejected batch is halved."""
+    """Apply reassignments, with a result for each.
+
+    The service applies all of them or none, so a rejected list is retried in halves to find the invalid ones.
+    """
     left_ms = int((deadline - asyncio.get_running_loop().time()) * 1000)
     try:
         if left_ms <= 0:

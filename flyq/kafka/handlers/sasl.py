@@ -43,7 +43,7 @@ async def authenticate(call: Call, request: t.SaslAuthenticateRequest) -> t.Sasl
 
 
 async def bare_token(session: Session, token: Buffer) -> Body:
-    """Handle a token that follows SaslHandshake v0."""
+    """Handle a SASL token without a request header, as clients send it after SaslHandshake v0."""
     return [await _step(session, token)]
 
 

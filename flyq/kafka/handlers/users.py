@@ -62,7 +62,7 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
         else:
             changes.append(_change(call, item))
     async for change, outcome in in_chunks(changes, run, s.UserResult):
-        if outcome.error == e.UserExists.code:  # created concurrently
+        if outcome.error == e.UserExists.code:  # another request created the user in the meantime
             retries.append(replace(change, change=s.Change.ALTER))
         else:
             report(results[change.name], outcome, _ERRORS)
@@ -81,7 +81,9 @@ def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
         else:
             change.scram_sha512 = s.ScramSha512(*fields)
         new = call.broker.image.security.user(item.name) is None
-        if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):  # or a denial would reveal `new`
+        # Without the permission to create users, keep ALTER: a refused CREATE would reveal that the user does not
+        # exist.
+        if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):
             change.change = s.Change.CREATE
     return change
 

@@ -1,4 +1,4 @@
-"""Fetch. The handler is hand-written, and tested against these definitions."""
+"""Fetch. For speed, the handler parses and encodes by hand. Tests compare it with these definitions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Produce and InitProducerId. The Produce handler is hand-written, and tested against these definitions."""
+"""Produce and InitProducerId. The Produce handler parses and encodes by hand; tests compare it with these classes."""
 
 from __future__ import annotations
 

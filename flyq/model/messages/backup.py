@@ -77,7 +77,7 @@ class ClusterMetadata(Message):
 
 
 class ExportMetadataRequest(Message):
-    """Pages after the first contain only groups."""
+    """Requests one page of the cluster's metadata. Pages after the first contain only groups."""
 
     page: Number = 0
     timeout_ms: Millis = 30_000
@@ -107,7 +107,7 @@ class ExportRecordsResponse(PartitionResult):
     """The payload holds the batches.
 
     Compaction may have removed a record because a newer one with the same key exists below `compactable_to`. A backup
-    must therefore copy at least up to that offset.
+    must therefore copy at least up to that offset. Tombstones below the offset `tombstone_horizon` may have expired.
     """
 
     log_start_offset: int = 0

@@ -27,8 +27,9 @@ class LatencyInfo(Message):
 class CertificateInfo(Message):
     """A certificate that the broker uses.
 
-    `use` is `peer`, `authority` or `client`. The first two are described as loaded at startup, and the client
-    certificate as it is now presented. `problem` says why the files now on disk cannot be used, if so.
+    `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients). The first two
+    are described as loaded at startup, and the last as it is now presented. If the certificate files that are now on
+    disk cannot be used, `problem` says why.
     """
 
     use: str

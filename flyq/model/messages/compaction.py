@@ -69,6 +69,7 @@ class CompactionInfo(PartitionResult):
             `not-compacted`, or the `HeldBack.reason` that blocks all dirty segments.
         reason: The state as a sentence.
         cleanable_bytes: The part of `dirty_bytes` that may be compacted now.
+        pass_bytes: The size of the `pass_segments` segments that a pass would read now.
         held: The segments that cannot be compacted now, by reason.
         last: The most recent finished pass.
         attempts: All attempts, whatever their outcome.

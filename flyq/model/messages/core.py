@@ -140,7 +140,7 @@ class PartitionInfo(Message):
     adding: list[int] = field(default_factory=list)
     """The replicas that a reassignment is adding."""
     data_loss_possible: bool = False
-    """Whether acknowledged records may be lost, and no operator has acknowledged that yet."""
+    """Whether acknowledged records may have been lost. An operator clears the flag by accepting the loss."""
 
 
 class TopicInfo(Result):
@@ -260,7 +260,7 @@ class DescribeTopicsResponse(Message):
 class ProducePartition(PartitionRef):
     """One partition's batches, which are the next `size` bytes of the payload, in list order.
 
-    With `resume`, a producer that the partition does not know may start at any sequence (P6).
+    With `resume`, a producer for which the partition has no state may start at any sequence (P6).
     """
 
     size: Size = 0
@@ -306,7 +306,7 @@ class ProduceResponse(Message):
 
 
 ONE_BATCH = 1
-"""As a partition's `max_bytes`: one batch, limited only by the request's `max_bytes`."""
+"""A special value of a partition's `max_bytes`: return one batch, limited only by the request's `max_bytes`."""
 
 
 class FetchPartition(PartitionRef):
@@ -324,7 +324,10 @@ class FetchPartition(PartitionRef):
 
 
 class KafkaFetchPartition(FetchPartition):
-    """Marks a fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format. Never sent."""
+    """Marks a fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format.
+
+    This class is used only inside a broker, never on the wire.
+    """
 
 
 class FetchRequest(Message):

@@ -86,7 +86,10 @@ class OffsetCommitResponse(Message):
 
 
 class OffsetFetchRequest(Message):
-    """Reads committed offsets after a Raft barrier (O2). If `partitions` is None, it reads all of the group's."""
+    """Reads committed offsets, or all of the group's offsets if `partitions` is None.
+
+    The broker first catches up with the Raft log, so the result includes every earlier commit (O2).
+    """
 
     group: GroupId
     partitions: Annotated[list[PartitionRef], Meta(max_length=MAX_COMMIT_ENTRIES)] | None = None

@@ -175,7 +175,10 @@ class AclInfo(Message):
 
 
 class DescribeAclsRequest(Message):
-    """Lists ACLs in pages. `after` is the previous page's last ACL. For `extended`, see `Acl.is_extended`."""
+    """Lists ACLs in pages. `after` is the previous page's last ACL.
+
+    With `extended`, ACLs that older clients cannot decode are listed too; see `Acl.is_extended`.
+    """
 
     after: AclInfo | None = None
     extended: bool = False
