@@ -20,7 +20,7 @@ _MATCH, _LITERAL, _PREFIXED = 2, 3, 4
 _DENY, _ALLOW = 2, 3
 _ANONYMOUS, _CLUSTER = "User:ANONYMOUS", "kafka-cluster"
 _KINDS = {2: ResourceKind.TOPIC, 3: ResourceKind.GROUP, 4: ResourceKind.CLUSTER, 5: ResourceKind.TRANSACTIONAL_ID}
-_ESCAPED = (ResourceKind.GROUP, ResourceKind.TRANSACTIONAL_ID)
+_ESCAPED_KINDS = (ResourceKind.GROUP, ResourceKind.TRANSACTIONAL_ID)
 _KIND_CODES = {kind: code for code, kind in _KINDS.items()}
 _OPERATION_CODES = {operation: code for code, operation in OPERATIONS.items()}
 
@@ -45,7 +45,7 @@ def to_acl(binding: AclBinding) -> AclInfo:
         if name != _CLUSTER:
             raise InvalidRequest(f"the name of the cluster resource must be {_CLUSTER}")
         name = CLUSTER
-    elif kind in _ESCAPED and (prefix or name != "*"):
+    elif kind in _ESCAPED_KINDS and (prefix or name != "*"):
         name = resource_name(name.encode())
     principal = ANONYMOUS if binding.principal == _ANONYMOUS else binding.principal
     check_principal(principal, allow_wildcard=True)
@@ -59,7 +59,7 @@ def to_binding(acl: AclInfo) -> AclBinding | None:
     if acl.resource_kind not in _KIND_CODES:
         return None
     name = _CLUSTER if acl.resource_kind is ResourceKind.CLUSTER else acl.pattern
-    if acl.resource_kind in _ESCAPED:
+    if acl.resource_kind in _ESCAPED_KINDS:
         # Undo the `\xNN` escaping of `resource_name`.
         name = name.encode().decode("unicode_escape").encode("latin-1").decode(errors="backslashreplace")
     return AclBinding(

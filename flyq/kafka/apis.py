@@ -33,7 +33,7 @@ from flyq.kafka.tables.handshake import (
 )
 from flyq.model.feature_levels import HIGHEST_LEVEL
 
-_FAMILIES: tuple[tuple[Api, ...], ...] = (
+_API_FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_admin.APIS,
     group_offsets.APIS,
     groups.APIS,
@@ -71,4 +71,4 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
 API_VERSIONS = api(
     18, "ApiVersions", (0, 4), 3, ApiVersionsRequest, ApiVersionsResponse, _api_versions, throttled=False
 )
-APIS: dict[int, Api] = {declared.key: declared for family in ((API_VERSIONS,), *_FAMILIES) for declared in family}
+APIS: dict[int, Api] = {declared.key: declared for family in ((API_VERSIONS,), *_API_FAMILIES) for declared in family}

@@ -8,7 +8,7 @@ starting sequence of such a producer.
 from __future__ import annotations
 
 MAX_STREAMS = 4_096
-_SEQUENCES = 2**31
+_SEQUENCE_MODULUS = 2**31
 
 
 class BatchOrder:
@@ -17,10 +17,10 @@ class BatchOrder:
     A stream is one producer's batches to one partition, identified by a hash of partition, producer id and epoch.
     """
 
-    __slots__ = ("_newest",)
+    __slots__ = ("_newest_sequence",)
 
     def __init__(self) -> None:
-        self._newest: dict[int, int] = {}
+        self._newest_sequence: dict[int, int] = {}
 
     def received(self, stream: int, sequence: int) -> bool:
         """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
@@ -28,12 +28,12 @@ class BatchOrder:
         Clients retry in order, so a sequence no higher than the previous one is the first batch of a retry. This rule
         also unblocks a client that gave up on the refused batch or delivered it to another leader.
         """
-        previous = self._newest.pop(stream, None)
-        self._newest[stream] = sequence
-        if len(self._newest) > MAX_STREAMS:
-            del self._newest[next(iter(self._newest))]
-        return previous is None or (previous - sequence) % _SEQUENCES < _SEQUENCES // 2
+        previous = self._newest_sequence.pop(stream, None)
+        self._newest_sequence[stream] = sequence
+        if len(self._newest_sequence) > MAX_STREAMS:
+            del self._newest_sequence[next(iter(self._newest_sequence))]
+        return previous is None or (previous - sequence) % _SEQUENCE_MODULUS < _SEQUENCE_MODULUS // 2
 
     def acknowledged(self, stream: int, sequence: int) -> None:
-        if self._newest.get(stream) == sequence:
-            del self._newest[stream]
+        if self._newest_sequence.get(stream) == sequence:
+            del self._newest_sequence[stream]

@@ -101,12 +101,12 @@ def _kind(hint: Any) -> Any:
 @cache
 def _structure(kind: type[Message], version: int, flexible: bool) -> _Codec:
     codecs = [(field, _value(field.kind, field.nullable, version, flexible)) for field in fields(kind, version)]
-    plain = [(field.name, *codec) for field, codec in codecs if field.tag is None]
+    untagged = [(field.name, *codec) for field, codec in codecs if field.tag is None]
     tagged = sorted((field.tag, field.name, codec) for field, codec in codecs if field.tag is not None)
     defaults = kind()
 
     def read(reader: Reader) -> Message:
-        values = {name: read_field(reader) for name, read_field, _ in plain}
+        values = {name: read_field(reader) for name, read_field, _ in untagged}
         if present := reader.tags():
             for tag, name, codec in tagged:
                 if tag in present:
@@ -117,7 +117,7 @@ def _structure(kind: type[Message], version: int, flexible: bool) -> _Codec:
         return kind(**values)
 
     def write(message: Message) -> bytes:
-        parts = [write_field(getattr(message, name)) for name, _, write_field in plain]
+        parts = [write_field(getattr(message, name)) for name, _, write_field in untagged]
         if flexible:
             tags = []
             for tag, name, codec in tagged:

@@ -42,13 +42,13 @@ KAFKA_NAMES = {
 }
 """Kafka's config names, by resource type and FlyQ key. A setting that is not listed is reported under its FlyQ key."""
 FLYQ_KEYS = {kind: {name: key for key, name in names.items()} for kind, names in KAFKA_NAMES.items()}
-LISTS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "validators"} | {
+LIST_KEYS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "validators"} | {
     key for key in KAFKA_ONLY_KEYS if key.endswith(".replicas")
 }
 
 _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "group": 8}
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
-_TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LISTS, _LIST)
+_TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
 _UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
 _KAFKA_DEFAULTS = {key: ConfigValue(kafka_key.default, "default") for key, kafka_key in KAFKA_ONLY_KEYS.items()}

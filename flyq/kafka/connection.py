@@ -57,8 +57,8 @@ _RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 # Requests that exceed a quota are delayed, never refused.
 _POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses=False)
-_PIPELINED = frozenset(key for key, api in APIS.items() if api.pipelined)
-_HANDSHAKE = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
+_PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
+_HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
 
 class ConnectionCounts(Protocol):
@@ -93,8 +93,8 @@ class KafkaConnection(BaseServerConnection):
         self._tasks = tasks
         self._exchanges: deque[_Exchange] = deque()
         self._admitted_principal = ""  # the principal whose connection quota was checked
-        self._expired: Login | None = None
-        self._in_sequence = True  # False once a response was skipped; later ones must then not be sent
+        self._expired_login: Login | None = None
+        self._responses_in_sequence = True  # False once a response was skipped; later ones must then not be sent
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -126,7 +126,7 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty and self._exchanges:
             return
         super().check_deadlines(now)
-        if self._exchanges and self._registry.budget.waiting and self._exchanges[0].key not in _PIPELINED:
+        if self._exchanges and self._registry.budget.waiting and self._exchanges[0].key not in _PIPELINED_APIS:
             stalled = stopwatch() - self._exchanges[0].arrived > limits.STALL_TIMEOUT_MS / 1000
             if stalled and sum(frame.cost for frame in self._waiting) > RECEIVE_BUFFER:
                 self._fail(BrokerBusy("large requests are queued behind a slow one, and request memory is exhausted"))
@@ -141,7 +141,7 @@ class KafkaConnection(BaseServerConnection):
 
     def _session_expired(self) -> None:
         """Note the expiry, but enforce it at the next request: Kafka clients reauthenticate only before they send."""
-        self._expired = self.peer.session
+        self._expired_login = self.peer.session
 
     def _is_unacknowledged(self, frame: Frame) -> bool:
         version = frame.header.api_version
@@ -163,10 +163,10 @@ class KafkaConnection(BaseServerConnection):
         turn_ends = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
             key = waiting[0].header.api_key
-            if exchanges and (key != exchanges[0].key or key not in _PIPELINED or self._session.mechanism):
+            if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break
-            expired = self._expired is not None and self._expired is self.peer.session
-            if expired and not (key in _HANDSHAKE or self._session.mechanism or self._failed):
+            expired = self._expired_login is not None and self._expired_login is self.peer.session
+            if expired and not (key in _HANDSHAKE_APIS or self._session.mechanism or self._failed):
                 super()._session_expired()
                 break
             if self._registry.meter is not None and self._is_held(waiting[0]):
@@ -204,8 +204,8 @@ class KafkaConnection(BaseServerConnection):
         session, registry, version = self._session, self._registry, frame.header.api_version
         if registry.is_closing and not self._is_unacknowledged(frame):
             raise BrokerShuttingDown
-        if session.bare_tokens:
-            return sasl.bare_token(session, frame.payload)
+        if session.headerless_tokens:
+            return sasl.headerless_token(session, frame.payload)
         api = exchange.api = APIS.get(exchange.key)
         if api is None:
             raise UnknownApi(f"Kafka API {exchange.key} is not supported")
@@ -220,7 +220,7 @@ class KafkaConnection(BaseServerConnection):
                 return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
             raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
         anonymous = self.peer.session is None and session.broker.logins.requires_login()
-        if (anonymous or session.mechanism) and api.key not in _HANDSHAKE:
+        if (anonymous or session.mechanism) and api.key not in _HANDSHAKE_APIS:
             raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
         if reader.flexible:
             reader.tags()
@@ -246,11 +246,11 @@ class KafkaConnection(BaseServerConnection):
         api, call, code = exchange.api, exchange.call, 0
         if isinstance(result, Exception):
             code = result.code if isinstance(result, FlyqError) else FlyqError.code
-            paused_login = isinstance(result, BrokerBusy) and self._session.mechanism
+            login_in_backoff = isinstance(result, BrokerBusy) and self._session.mechanism
             if (
                 api
                 and call
-                and not paused_login
+                and not login_in_backoff
                 and isinstance(result, FlyqError)
                 and not isinstance(result, MalformedFrame | FrameTooLarge)
             ):
@@ -260,7 +260,7 @@ class KafkaConnection(BaseServerConnection):
             self._drop_waiting()
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
-            # End the last stage of the latency measurement, without starting another.
+            # An empty name leaves the time since the previous mark out of the latency stages.
             exchange.stages.mark("")
         self._send_finished()
         if api is not None:
@@ -277,13 +277,13 @@ class KafkaConnection(BaseServerConnection):
                 self._has_written = True
                 self._has_unacknowledged |= result is None
             if isinstance(result, list):
-                if self._in_sequence and (self._failure is None or exchange.key == _PRODUCE):
+                if self._responses_in_sequence and (self._failure is None or exchange.key == _PRODUCE):
                     self._send(exchange.key, exchange.response_header, result)
             elif result is not None:
                 if not isinstance(result, FlyqError):
                     _log.error("Kafka request %s from %s failed", exchange.key, self.peer.remote, exc_info=result)
                     result = FlyqError()
-                self._in_sequence = False
+                self._responses_in_sequence = False
                 self._fail(result)
             self._release(exchange.cost, None if exchange.call is None else exchange.call.settled)
 

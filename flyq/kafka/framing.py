@@ -12,7 +12,7 @@ from flyq.protocol.frame import FrameHeader, Kind
 MAX_REQUEST = 8 * MIB
 """The size limit for requests other than Produce. The largest of them is SyncGroup, which carries assignments."""
 
-_START = struct.Struct(">ihh")
+_SIZE_KEY_VERSION = struct.Struct(">ihh")
 _PRODUCE = 0
 _EMPTY = memoryview(b"")
 
@@ -29,7 +29,7 @@ class KafkaAssembler(FrameAssembler):
     def _split_frames(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         position, shared = 0, self._shared
         while end - position >= 8:
-            size, key, version = _START.unpack_from(shared, position)
+            size, key, version = _SIZE_KEY_VERSION.unpack_from(shared, position)
             limit = self.max_payload if key == _PRODUCE else min(self.max_payload, MAX_REQUEST)
             if not 4 <= size <= limit:
                 raise _invalid_size(bytes(shared[position : position + 4]), size, limit)

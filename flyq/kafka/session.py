@@ -32,7 +32,7 @@ OPERATIONS = {
     11: Operation.ALTER_CONFIGS, 12: Operation.IDEMPOTENT_WRITE,
 }  # fmt: skip
 """By Kafka's ACL operation code."""
-_APPLICABLE = {
+_OPERATION_CODES_BY_KIND = {
     ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
     ResourceKind.GROUP: (3, 6, 8, 10, 11),
     ResourceKind.CLUSTER: (5, 7, 8, 9, 10, 11, 12),
@@ -107,7 +107,7 @@ class Session(msgspec.Struct):
     Attributes:
         confidential: The connection uses TLS or loopback, so it may carry a password.
         mechanism: The SASL mechanism, while authentication is in progress.
-        bare_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
+        headerless_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
         closing: Close the connection after the current response.
         login_penalty: Seconds by which the response to a failed login is delayed.
     """
@@ -116,7 +116,7 @@ class Session(msgspec.Struct):
     peer: Peer
     confidential: bool = False
     mechanism: str = ""
-    bare_tokens: bool = False
+    headerless_tokens: bool = False
     scram: ScramServer | None = None
     closing: bool = False
     login_penalty: float = 0.0
@@ -173,14 +173,14 @@ class Call:
                 nodes[broker_id] = Node(host, endpoint.port, state.rack)
         return nodes
 
-    def missing_topic(self, name: str) -> Code:
+    def missing_topic_error(self, name: str) -> Code:
         """Return the error for a missing topic. A client that may not describe it gets an authorization error."""
         visible = self.allows(Operation.DESCRIBE, ResourceKind.TOPIC, name)
         return Code.UNKNOWN_TOPIC_OR_PARTITION if visible else Code.TOPIC_AUTHORIZATION_FAILED
 
     def authorized_operations(self, kind: ResourceKind, name: str) -> int:
         """Return the operations that the client may perform on a resource, as Kafka's bit field."""
-        return sum(1 << code for code in _APPLICABLE[kind] if self.allows(OPERATIONS[code], kind, name))
+        return sum(1 << code for code in _OPERATION_CODES_BY_KIND[kind] if self.allows(OPERATIONS[code], kind, name))
 
     def allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
         """Return whether the client has a permission, without auditing. Enforcement is left to the services."""

@@ -17,7 +17,7 @@ INT16 = struct.Struct(">h")
 INT32 = struct.Struct(">i")
 _TRUNCATED = "the request is truncated"
 _NULL = "a required field is null"
-_SMALL = [bytes((value,)) for value in range(128)]
+_ONE_BYTE_VARINTS = [bytes((value,)) for value in range(128)]
 
 
 class Reader:
@@ -117,7 +117,7 @@ def partition_count(reader: Reader) -> int:
 
 def pack_varint(value: int) -> bytes:
     if value < 128:
-        return _SMALL[value]
+        return _ONE_BYTE_VARINTS[value]
     return bytes((value & 127 | 128,)) + pack_varint(value >> 7)
 
 

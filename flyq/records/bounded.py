@@ -45,11 +45,11 @@ def open_body(batch: Buffer, header: BatchHeader) -> Iterator[Buffer]:
         if header.magic == MAGIC
         else kafka_compression.min_plain_size(codec, stored)
     )
-    for share, limit in ((budget.MEDIUM, MEDIUM_BODY_BYTES), (budget.LARGE, MAX_DECOMPRESSED_BYTES)):
+    for lock, limit in ((budget.MEDIUM, MEDIUM_BODY_BYTES), (budget.LARGE, MAX_DECOMPRESSED_BYTES)):
         if min_size <= limit:
-            with budget.hold(share), scratch_memory(limit) as target:
+            with budget.hold(lock), scratch_memory(limit) as target:
                 # Before decompressing a body that is very large or of unknown size, return unused heap to the OS.
-                if share is budget.LARGE and not 0 < min_size <= 4 * MEDIUM_BODY_BYTES:
+                if lock is budget.LARGE and not 0 < min_size <= 4 * MEDIUM_BODY_BYTES:
                     release_freed_memory()
                 if (size := module.decompress_into(codec, stored, target)) is not None:
                     yield target[:size]

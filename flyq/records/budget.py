@@ -69,39 +69,39 @@ class _ThreadState(threading.local):
     may_block = True
 
 
-class _ShareNeeded(BaseException):
+class _LockNeeded(BaseException):
     """Aborts `attempt`. Not an `Exception`, so that `except Exception` in the work does not catch it."""
 
-    def __init__(self, share: Share) -> None:
-        self.share = share
+    def __init__(self, lock: Share) -> None:
+        self.lock = lock
 
 
 _thread = _ThreadState()
 
 
 @contextmanager
-def hold(share: Share) -> Iterator[None]:
+def hold(lock: Share) -> Iterator[None]:
     """Hold a budget lock, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
     already_held = _thread.held
-    if already_held is share or already_held is LARGE:
+    if already_held is lock or already_held is LARGE:
         yield
         return
     if not _thread.may_block:
-        raise _ShareNeeded(share)
+        raise _LockNeeded(lock)
     granted = threading.Event()
 
     def wake() -> bool:
         granted.set()
         return True
 
-    share.request(wake)
+    lock.request(wake)
     granted.wait()
-    _thread.held = share
+    _thread.held = lock
     try:
         yield
     finally:
         _thread.held = already_held
-        share.release()
+        lock.release()
 
 
 async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
@@ -119,9 +119,9 @@ async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
     return outcome
 
 
-def run_holding(share: Share, work: Callable[[], _T]) -> asyncio.Future[_T | Share]:
-    """One step of `run`: wait for `share`, then call `attempt` in a new thread."""
-    return asyncio.wrap_future(_submit(work, share))
+def run_holding(lock: Share, work: Callable[[], _T]) -> asyncio.Future[_T | Share]:
+    """One step of `run`: wait for `lock`, then call `attempt` in a new thread."""
+    return asyncio.wrap_future(_submit(work, lock))
 
 
 def release_frames(error: BaseException | None) -> None:
@@ -136,8 +136,8 @@ def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
     _thread.held, _thread.may_block = held, False
     try:
         return work()
-    except _ShareNeeded as needed:
-        return needed.share
+    except _LockNeeded as needed:
+        return needed.lock
     except Exception as error:
         release_frames(error)
         raise
@@ -145,16 +145,16 @@ def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
         _thread.held, _thread.may_block = None, True
 
 
-def _submit(work: Callable[[], _T], share: Share) -> Future[_T | Share]:
+def _submit(work: Callable[[], _T], lock: Share) -> Future[_T | Share]:
     future: Future[_T | Share] = Future()
 
     def main() -> None:
         try:
-            future.set_result(attempt(work, share))
+            future.set_result(attempt(work, lock))
         except BaseException as error:
             future.set_exception(error)
         finally:
-            share.release()
+            lock.release()
 
     def start() -> bool:
         if not future.set_running_or_notify_cancel():
@@ -166,5 +166,5 @@ def _submit(work: Callable[[], _T], share: Share) -> Future[_T | Share]:
             return False
         return True
 
-    share.request(start)
+    lock.request(start)
     return future

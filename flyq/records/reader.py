@@ -38,7 +38,7 @@ def decode_columns(batch: Buffer, header: BatchHeader) -> Columns:
         columns = decode_plain(plain_body(batch, header), header)
         check_offsets(header, columns.offsets)
     except (CorruptBatch, UnsupportedCodec) as error:
-        raise undecodable(header, error) from None
+        raise undecodable_error(header, error) from None
     return columns
 
 
@@ -50,7 +50,7 @@ def check_decodable(header: BatchHeader) -> None:
         raise CorruptBatch(f"a batch of {header.record_count} records exceeds the limit of {MAX_RECORDS_PER_BATCH}")
 
 
-def undecodable(header: BatchHeader, error: FlyqError) -> FlyqError:
+def undecodable_error(header: BatchHeader, error: FlyqError) -> FlyqError:
     """Return the error with the batch's offsets added."""
     message = f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: {error.message}"
     return type(error)(message, {"offset": header.base_offset, "last_offset": header.last_offset})

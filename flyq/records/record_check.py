@@ -20,7 +20,7 @@ from flyq.records import bounded, budget, compression, kafka_body
 from flyq.records.builder import LARGEST_TIMESTAMP
 from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
 from flyq.records.kafka_body import Scan
-from flyq.records.reader import decode_records, plain_body, undecodable
+from flyq.records.reader import decode_records, plain_body, undecodable_error
 from flyq.records.slices import Slices, slice_body
 
 if accelerator.ENABLED:
@@ -33,12 +33,12 @@ INLINE_BYTES = 256 * KIB
 MAX_REPORTED_RECORDS = 10_000
 """Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
 
-_MIN_COST = 2 * KIB  # each decompression has a fixed cost
-_PYTHON_RECORD_COST = 128  # without the accelerator, each record also has a fixed cost
+_MIN_COST_BYTES = 2 * KIB  # each decompression has a fixed cost
+_PYTHON_RECORD_COST_BYTES = 128  # without the accelerator, each record also has a fixed cost
 _TYPICAL_COMPRESSION_RATIO = 4
 _LZ4 = compression.codec_number("lz4")
 _LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
-_LINKED_BLOCKS = "Kafka's Java client cannot read lz4 frames with linked blocks"
+_LINKED_BLOCKS_MESSAGE = "Kafka's Java client cannot read lz4 frames with linked blocks"
 
 
 class InlineCheck:
@@ -68,7 +68,10 @@ class InlineCheck:
 
     def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
         codec, limit = header.codec, self._remaining_bytes
-        cost = max(_MIN_COST if codec else 0, 0 if accelerator.ENABLED else _PYTHON_RECORD_COST * header.record_count)
+        cost = max(
+            _MIN_COST_BYTES if codec else 0,
+            0 if accelerator.ENABLED else _PYTHON_RECORD_COST_BYTES * header.record_count,
+        )
         if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or _has_linked_blocks(
             batch, header
         ):
@@ -131,11 +134,11 @@ class RecordCheck:
             batch = self._data[position : position + header.size]
             try:
                 with bounded.open_body(batch, header) as body:
-                    remaining_bytes -= max(len(body), _MIN_COST)
+                    remaining_bytes -= max(len(body), _MIN_COST_BYTES)
                     parts.append(self._check_batch(batch, header, body))
             except CorruptBatch as error:
                 budget.release_frames(error)
-                raise undecodable(header, error) from None
+                raise undecodable_error(header, error) from None
         checked, position = [], 0
         for part in parts:
             checked.append((position, parse_header(part)))
@@ -146,7 +149,7 @@ class RecordCheck:
     def _check_batch(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
         """Return `batch`, or a rewritten copy."""
         if _has_linked_blocks(batch, header):
-            raise CorruptBatch(_LINKED_BLOCKS)
+            raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
         magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
         delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
         scan = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
@@ -176,10 +179,10 @@ def check_stored(batch: Buffer, header: BatchHeader) -> None:
     if decode_records(batch, header) and header.magic != MAGIC:
         try:
             if _has_linked_blocks(batch, header):
-                raise CorruptBatch(_LINKED_BLOCKS)
+                raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
             kafka_body.scan_body(plain_body(batch, header), header.record_count, keyed=False)
         except CorruptBatch as error:
-            raise undecodable(header, error) from None
+            raise undecodable_error(header, error) from None
 
 
 def lacks_max_timestamp(header: BatchHeader) -> bool:

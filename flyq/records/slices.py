@@ -32,7 +32,7 @@ from flyq.records.reader import (
     record_offsets,
     record_timestamps,
     stored_records,
-    undecodable,
+    undecodable_error,
 )
 
 if accelerator.ENABLED:
@@ -42,8 +42,8 @@ SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
 """How much of a long key or value is copied. No secondary index, lookup or page of records in a response needs more."""
-_UNBUDGETED_BYTES = 32 * KIB
-_MAX_WHOLE_PAIRS = 65_536
+_MAX_UNBUDGETED_BYTES = 32 * KIB
+_MAX_UNSLICED_HEADERS = 65_536
 _PAIR = 0x82
 
 
@@ -90,9 +90,9 @@ class Slices:
         self.starts = [0]
         """The offset delta at which each slice begins."""
         self._header = header
-        self._whole = _decode_whole(header, body)
+        self._unsliced_columns = _decode_whole(header, body)
         self._runs: list[range] = []
-        if self._whole is not None:
+        if self._unsliced_columns is not None:
             return
         self.layout = (NativeLayout if header.magic == MAGIC else KafkaLayout)(memoryview(body), header.record_count)
         count, start = header.record_count, 0
@@ -112,7 +112,7 @@ class Slices:
 
     def __getitem__(self, number: int) -> Slice:
         if self.layout is None:
-            return Slice(self._header, cast(Columns, self._whole))
+            return Slice(self._header, cast(Columns, self._unsliced_columns))
         run = self._runs[number]
         header = self._header._replace(record_count=len(run))
         if self.layout.position(run.stop) - self.layout.position(run.start) <= SLICE_BYTES:
@@ -144,7 +144,7 @@ class Slices:
 
     def close(self) -> None:
         """Release the decoded records."""
-        self._whole = self.layout = None
+        self._unsliced_columns = self.layout = None
 
     def _validate(self) -> None:
         previous, pairs = -1, 0
@@ -175,15 +175,15 @@ def open_slices(batch: Buffer, header: BatchHeader) -> Iterator[Slices]:
             slices = stack.enter_context(slice_body(header, body))
         except (CorruptBatch, UnsupportedCodec) as error:
             budget.release_frames(error)
-            raise undecodable(header, error) from None
+            raise undecodable_error(header, error) from None
         yield slices
 
 
 @contextmanager
 def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
     """Like `open_slices`, for a body from `open_body`."""
-    share = budget.hold(budget.MEDIUM) if len(body) > _UNBUDGETED_BYTES else nullcontext()
-    with share, closing(Slices(header, body)) as slices:
+    budget_lock = budget.hold(budget.MEDIUM) if len(body) > _MAX_UNBUDGETED_BYTES else nullcontext()
+    with budget_lock, closing(Slices(header, body)) as slices:
         yield slices
 
 
@@ -208,7 +208,7 @@ def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
 async def find_first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
     """Call `first_timestamp` from the event loop, in a thread unless the data is small."""
     work = partial(first_timestamp, data, offset)
-    if len(data) <= _UNBUDGETED_BYTES and not any(header.codec for _, header in iter_headers(data)):
+    if len(data) <= _MAX_UNBUDGETED_BYTES and not any(header.codec for _, header in iter_headers(data)):
         return work()
     return await budget.run(None, work)
 
@@ -240,7 +240,7 @@ def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
 
 def _decode_if_few_headers(body: bytes | bytearray, count: int) -> Columns | None:
     # Every header starts with the byte `_PAIR`, so counting that byte gives an upper bound for the number of headers.
-    return decode_body(body, count) if body.count(_PAIR) <= _MAX_WHOLE_PAIRS else None
+    return decode_body(body, count) if body.count(_PAIR) <= _MAX_UNSLICED_HEADERS else None
 
 
 def _field(view: memoryview | None) -> bytes | None:

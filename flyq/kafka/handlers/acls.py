@@ -19,11 +19,11 @@ from flyq.model.limits import MAX_ACLS, MAX_ACLS_PER_COMMAND
 from flyq.model.messages import security as s
 
 _ERRORS: Overrides = {**CLUSTER_ERRORS, e.InvalidName: Code.INVALID_REQUEST}
-_AUTHORIZE = s.AlterAclsRequest(validate_only=True)
+_PERMISSION_CHECK = s.AlterAclsRequest(validate_only=True)
 """An empty request, sent only to check the permission to alter ACLs and to bring the broker's metadata up to date."""
 
 
-async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
+async def _existing_acls(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
     found, after = [], None
     while True:
         page = await call.run(s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
@@ -36,7 +36,7 @@ async def _existing(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
 
 async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
     resources: dict[tuple[int, str, int], list[t.AclEntry]] = {}
-    bindings = [binding for _, binding in await _existing(call)]
+    bindings = [binding for _, binding in await _existing_acls(call)]
     for position in BindingIndex(bindings).find(request):
         match = bindings[position]
         entry = t.AclEntry(match.principal, match.host, match.operation, match.permission_type)
@@ -47,21 +47,21 @@ async def describe(call: Call, request: t.AclFilter) -> t.DescribeAclsResponse:
 async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsResponse:
     results, entries = [t.CreatedAcl() for _ in request.creations], []
     try:
-        await call.run(_AUTHORIZE, s.AlterAclsResponse)
+        await call.run(_PERMISSION_CHECK, s.AlterAclsResponse)
     except e.FlyqError as error:
         _report_all(results, error)
         return t.CreateAclsResponse(0, results)
     # Check the ACL limit here, where it is cheap. Each refusal by the service costs a pass over all ACLs.
-    known = set(map(astuple, call.broker.image.security.acls))
+    stored_acls = set(map(astuple, call.broker.image.security.acls))
     for binding, result in zip(request.creations, results, strict=True):
         try:
             acl = to_acl(binding)
-            if len(known) >= MAX_ACLS and astuple(acl) not in known:
+            if len(stored_acls) >= MAX_ACLS and astuple(acl) not in stored_acls:
                 raise e.InvalidRequest(TOO_MANY_ACLS)
         except e.FlyqError as error:
             report(result, error, _ERRORS)
         else:
-            known.add(astuple(acl))
+            stored_acls.add(astuple(acl))
             entries.append((acl, result))
     await _apply(call, entries, add=True)
     return t.CreateAclsResponse(0, results)
@@ -71,8 +71,8 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
     results = [t.FilterResult() for _ in request.filters]
     entries: list[tuple[s.AclInfo, t.DeletedAcl]] = []
     try:
-        await call.run(_AUTHORIZE, s.AlterAclsResponse)
-        existing = await _existing(call)
+        await call.run(_PERMISSION_CHECK, s.AlterAclsResponse)
+        existing = await _existing_acls(call)
     except e.FlyqError as error:
         _report_all(results, error)
         return t.DeleteAclsResponse(0, results)

@@ -15,9 +15,9 @@ T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=Result)
 
-RETRY: Overrides = dict.fromkeys((e.BrokerShuttingDown, e.NotReady, e.NotLeader), Code.REQUEST_TIMED_OUT)
+RETRY_ERRORS: Overrides = dict.fromkeys((e.BrokerShuttingDown, e.NotReady, e.NotLeader), Code.REQUEST_TIMED_OUT)
 """Error codes for requests that any broker can serve: a retriable timeout, because "not leader" would mislead."""
-CLUSTER_ERRORS: Overrides = {**RETRY, e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED}
+CLUSTER_ERRORS: Overrides = {**RETRY_ERRORS, e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED}
 _CHUNK = 100
 """Items per service request: within every service's limits, and few enough not to stall the event loop."""
 

@@ -21,7 +21,7 @@ _BROKERS, _CONTROLLERS = 1, 2
 _PREFERRED, _UNCLEAN = 0, 1
 _PAGE_PARTITIONS = 2_000
 _ELECTION_ERRORS: Overrides = {**CLUSTER_ERRORS, e.NotEnoughReplicas: Code.PREFERRED_LEADER_NOT_AVAILABLE}
-_RECOVER = "an unclean election can lose records; use flyq admin partitions recover"
+_UNCLEAN_ELECTION_MESSAGE = "an unclean election can lose records; use flyq admin partitions recover"
 
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
@@ -29,8 +29,8 @@ async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.D
     await call.run(m.MetadataRequest([]), m.MetadataResponse)
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:
-        known = request.endpoint_type == _CONTROLLERS
-        code = Code.MISMATCHED_ENDPOINT_TYPE if known else Code.UNSUPPORTED_ENDPOINT_TYPE
+        wants_controllers = request.endpoint_type == _CONTROLLERS
+        code = Code.MISMATCHED_ENDPOINT_TYPE if wants_controllers else Code.UNSUPPORTED_ENDPOINT_TYPE
         return t.DescribeClusterResponse(0, code, "FlyQ has only broker endpoints; use bootstrap.servers")
     brokers = [t.ClusterBroker(key, *node) for key, node in live.items()]
     for key, state in broker.image.brokers.items():
@@ -143,7 +143,7 @@ async def _elect(call: Call, topics: list[t.TopicElections], unclean: bool, time
             elif not unclean:
                 wanted.append((c.Election(*state.id), result))
             elif state.leader is None:
-                fail(result, Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, _RECOVER)
+                fail(result, Code.ELIGIBLE_LEADERS_NOT_AVAILABLE, _UNCLEAN_ELECTION_MESSAGE)
             else:
                 fail(result, Code.ELECTION_NOT_NEEDED, "the partition has a leader")
     async for (_, result), outcome in in_chunks(wanted, elect, c.ElectionResult, timeout_ms):

@@ -14,12 +14,12 @@ from flyq.kafka.config_names import (
     FLYQ_KEYS,
     GROUP,
     KAFKA_NAMES,
-    LISTS,
+    LIST_KEYS,
     TOPIC,
     config_entries,
 )
 from flyq.kafka.errors import Code, Overrides
-from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, RETRY, duplicates, in_chunks, report
+from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, RETRY_ERRORS, duplicates, in_chunks, report
 from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
@@ -37,9 +37,9 @@ _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 _DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
-    TOPIC: RETRY,
+    TOPIC: RETRY_ERRORS,
     BROKER: CLUSTER_ERRORS,
-    GROUP: {**RETRY, e.NotAuthorized: Code.GROUP_AUTHORIZATION_FAILED},
+    GROUP: {**RETRY_ERRORS, e.NotAuthorized: Code.GROUP_AUTHORIZATION_FAILED},
 }
 
 
@@ -76,19 +76,19 @@ async def describe(call: Call, request: t.DescribeConfigsRequest) -> t.DescribeC
         if found.error:
             report(result, found, _ERRORS[result.resource_type])
             continue
-        configs, fixed = found.configs, {}
+        configs, read_only_configs = found.configs, {}
         if result.resource_type == BROKER and result.resource_name:
-            fixed = _read_only(call)
+            read_only_configs = _read_only_configs(call)
         elif result.resource_type == BROKER:
             configs = {name: config for name, config in configs.items() if config.origin == "cluster"}
-        entries = config_entries(result.resource_type, configs | fixed, **options)
+        entries = config_entries(result.resource_type, configs | read_only_configs, **options)
         result.configs = [entry for entry in entries if not keys or entry.name in keys]
         for entry in result.configs:
-            entry.read_only = entry.name in fixed
+            entry.read_only = entry.name in read_only_configs
     return t.DescribeConfigsResponse(0, results)
 
 
-def _read_only(call: Call) -> dict[str, m.ConfigValue]:
+def _read_only_configs(call: Call) -> dict[str, m.ConfigValue]:
     broker = call.broker
     values = {
         "auto.create.topics.enable": str(broker.settings.auto_create_topics).lower(),
@@ -127,7 +127,7 @@ async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: 
                 raise e.InvalidRequest("the request names this resource more than once")
             await _alter(call, resource_request, replace, request.validate_only)
         except e.FlyqError as error:
-            report(result, error, _ERRORS.get(resource_request.resource_type, RETRY))
+            report(result, error, _ERRORS.get(resource_request.resource_type, RETRY_ERRORS))
         await asyncio.sleep(0)  # a refused change may never yield to the event loop, and there can be thousands
     return t.AlterConfigsResponse(0, results)
 
@@ -136,8 +136,8 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
     kind, name = wanted.resource_type, wanted.resource_name
     resource = _resource(call, kind, name)
     changes = [change for change in wanted.configs if not _deletes_unknown_key(kind, change)]
-    reads = not changes or any(change.config_operation > _DELETE for change in changes)
-    values, removed = _changes(kind, changes, await _current(call, resource) if reads else {})
+    needs_current_values = not changes or any(change.config_operation > _DELETE for change in changes)
+    values, removed = _changes(kind, changes, await _current_values(call, resource) if needs_current_values else {})
     if replace:
         known = (*KAFKA_NAMES[kind], *(BROKER_CONFIG_KEYS if kind == BROKER else ()))
         removed += [key for key in known if key not in values and key not in removed]
@@ -155,12 +155,18 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
     """Change replication throttles and topic defaults. These are two commands, so validate both before applying one."""
-    keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
+    throttle_keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
     # Each of the next two is a pair: the values to set, and the keys to reset.
-    throttles = {key: values[key] for key in values if key in keys}, [key for key in removed if key in keys]
-    defaults = {key: values[key] for key in values if key not in keys}, [key for key in removed if key not in keys]
-    for only_validate in (True, False) if keys and any(defaults) and not dry_run else (dry_run,):
-        if keys:
+    throttles = (
+        {key: values[key] for key in values if key in throttle_keys},
+        [key for key in removed if key in throttle_keys],
+    )
+    defaults = (
+        {key: values[key] for key in values if key not in throttle_keys},
+        [key for key in removed if key not in throttle_keys],
+    )
+    for only_validate in (True, False) if throttle_keys and any(defaults) and not dry_run else (dry_run,):
+        if throttle_keys:
             await call.run(kc.AlterBrokerConfigsRequest(broker_id, *throttles, only_validate), m.Result)
         if any(defaults):
             await call.run(c.AlterConfigsRequest(*defaults, validate_only=only_validate), c.AlterConfigsResponse)
@@ -178,7 +184,7 @@ def _deletes_unknown_key(kind: int, change: t.ConfigChange) -> bool:
     return kind == TOPIC and change.config_operation == _DELETE and not known
 
 
-async def _current(call: Call, resource: ka.ConfigResource) -> dict[str, str]:
+async def _current_values(call: Call, resource: ka.ConfigResource) -> dict[str, str]:
     [found] = await _read(call, [resource])
     _check(found)
     return {key: config.value for key, config in found.configs.items()}
@@ -205,7 +211,7 @@ def _changes(kind: int, changes: Sequence[t.ConfigChange], current: dict[str, st
             values[key] = change.value
         elif operation not in (_APPEND, _SUBTRACT):
             raise e.InvalidRequest(f"unknown configuration operation {operation}")
-        elif key not in LISTS:
+        elif key not in LIST_KEYS:
             raise e.InvalidConfig(f"{change.name[:100]} is not a list")
         else:
             old, given = _items(current.get(key, "")), _items(change.value)

@@ -22,7 +22,7 @@ from flyq.records.header import MAGIC_KAFKA
 _OPTIONS = struct.Struct(">iiix")
 _SESSION_EPOCH = struct.Struct(">4xi")
 _RESULT = struct.Struct(">ihqqq")
-_BY_UUID = 13
+_FIRST_UUID_VERSION = 13
 # The Java consumer treats errors that Kafka does not send in a fetch, such as a timeout, as fatal.
 _ERRORS: Overrides = dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.RequestTimedOut), Code.KAFKA_STORAGE_ERROR)
 _UUID_ERRORS: Overrides = {**_ERRORS, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
@@ -52,11 +52,11 @@ def fetch(call: Call, reader: Reader) -> Result:
 
 def _read_topic(call: Call, reader: Reader) -> _Topic:
     start, error = reader.position, Code.NONE
-    if call.version >= _BY_UUID:
+    if call.version >= _FIRST_UUID_VERSION:
         if (topic_id := call.broker.id_of_uuid(bytes(reader.take(16)))) is None:
             topic_id, error = 0, Code.UNKNOWN_TOPIC_ID
     elif (topic_id := call.broker.topic_id(name := reader.name())) is None:
-        topic_id, error = 0, call.missing_topic(name)
+        topic_id, error = 0, call.missing_topic_error(name)
     count = partition_count(reader)
     header = bytes(reader.data[start : reader.position])
     rows = _read_rows(reader, _row_layout(call.version), count)
@@ -98,11 +98,11 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
     version, flexible = call.version, call.flexible
     results, payload = iter(reply.message.partitions), iter(reply.payload)
     isolated: bool | None = None
-    errors = _UUID_ERRORS if version >= _BY_UUID else _ERRORS
+    errors = _UUID_ERRORS if version >= _FIRST_UUID_VERSION else _ERRORS
     tags = b"\0" * flexible
     # No aborted transactions and no preferred read replica.
-    constant = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
-    no_records = constant + pack_length(0, flexible) + tags
+    fixed_fields = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
+    no_records = fixed_fields + pack_length(0, flexible) + tags
     body: list[Buffer] = []
     out = bytearray(INT32.pack(call.throttle_ms(reply.payload)))
     out += bytes(6 if version >= 7 else 0) + pack_length(len(topics), flexible)  # error code 0, session id 0
@@ -125,7 +125,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
             if not size:
                 out += no_records
                 continue
-            out += constant + pack_length(size, flexible)
+            out += fixed_fields + pack_length(size, flexible)
             body.append(out)
             while size:
                 body.append(piece := next(payload))

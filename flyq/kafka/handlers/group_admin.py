@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from flyq.groups.classic.consumer_protocol import CONSUMER, encode_assignment, encode_subscription
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
-from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, paced, text
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, text, with_loop_yields
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_admin as t
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
@@ -92,7 +92,7 @@ def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGrou
 
 async def describe_groups(call: Call, request: t.DescribeGroupsRequest) -> t.DescribeGroupsResponse:
     """Also describes KIP-848 and native groups, for tools that lack ConsumerGroupDescribe."""
-    groups = [await _classic_group(call, name) async for name in paced(dict.fromkeys(request.groups))]
+    groups = [await _classic_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.groups))]
     if request.include_authorized_operations:
         _add_operations(call, groups)
     return t.DescribeGroupsResponse(groups=groups)
@@ -128,7 +128,7 @@ async def _classic_group(call: Call, name: str) -> t.ClassicGroup:
 
 
 async def consumer_describe(call: Call, request: t.ConsumerGroupDescribeRequest) -> t.ConsumerGroupDescribeResponse:
-    groups = [await _consumer_group(call, name) async for name in paced(dict.fromkeys(request.group_ids))]
+    groups = [await _consumer_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.group_ids))]
     if request.include_authorized_operations:
         _add_operations(call, groups)
     return t.ConsumerGroupDescribeResponse(groups=groups)
@@ -145,7 +145,7 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
         current_or_target for member in members for current_or_target in (member.assignment, member.target_assignment)
     )
     topics = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
-    if any(call.missing_topic(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
+    if any(call.missing_topic_error(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
         return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
     epoch = short_epoch(max((member.epoch for member in info.members), default=0))
     return t.ConsumerGroup(0, None, name, _state(info), epoch, epoch, _assignor(info), members)
@@ -170,7 +170,7 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
 
 async def delete_groups(call: Call, request: t.DeleteGroupsRequest) -> t.DeleteGroupsResponse:
     results = []
-    async for name in paced(dict.fromkeys(request.groups_names)):
+    async for name in with_loop_yields(dict.fromkeys(request.groups_names)):
         try:
             code = (await call.run(o.DeleteGroupsRequest([group_id(name)]), o.GroupResults)).groups[0].error
         except FlyqError as error:

@@ -66,7 +66,7 @@ def by_topic(items: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
     return topics
 
 
-async def paced(groups: Iterable[T]) -> AsyncIterator[T]:
+async def with_loop_yields(groups: Iterable[T]) -> AsyncIterator[T]:
     """Let other requests run between the groups of a batched request."""
     for index, group in enumerate(groups):
         if index:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from flyq.kafka.api import api
 from flyq.kafka.errors import Code, kafka_code
-from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, paced, text
+from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.model.errors import FlyqError, GroupFull, NotAuthorized
@@ -65,7 +65,9 @@ async def offset_fetch(call: Call, request: t.OffsetFetchRequest) -> t.OffsetFet
     if call.version >= 8:
         # Each group is read once, so that repeating it cannot multiply the response.
         queries = {query.group_id: query for query in request.groups}
-        return t.OffsetFetchResponse(groups=[await _fetch(call, query) async for query in paced(queries.values())])
+        return t.OffsetFetchResponse(
+            groups=[await _fetch(call, query) async for query in with_loop_yields(queries.values())]
+        )
     found = await _fetch(call, t.GroupQuery(request.group_id, topics=request.topics))
     return t.OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
 

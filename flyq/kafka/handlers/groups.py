@@ -12,8 +12,8 @@ from flyq.kafka.handlers.group_common import (
     group_id,
     optional_bytes,
     optional_text,
-    paced,
     text,
+    with_loop_yields,
 )
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
@@ -50,7 +50,9 @@ _JOIN_ERRORS = {
 
 async def find_coordinator(call: Call, request: t.FindCoordinatorRequest) -> t.FindCoordinatorResponse:
     if call.version >= 4:
-        found = [await _coordinator(call, request.key_type, key) async for key in paced(request.coordinator_keys)]
+        found = [
+            await _coordinator(call, request.key_type, key) async for key in with_loop_yields(request.coordinator_keys)
+        ]
         return t.FindCoordinatorResponse(coordinators=found)
     coordinator = await _coordinator(call, request.key_type, request.key)
     return t.FindCoordinatorResponse(
@@ -105,7 +107,7 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
 
 async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResponse:
     message = k.SyncGroupRequest(
-        *_sender(request),
+        *_member_fields(request),
         [(item.member_id.encode(), item.assignment) for item in request.assignments],
         optional_bytes(request.protocol_type),
         optional_bytes(request.protocol_name),
@@ -119,11 +121,11 @@ async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResp
 
 
 async def heartbeat(call: Call, request: t.HeartbeatRequest) -> t.HeartbeatResponse:
-    await call.run(k.ClassicHeartbeatRequest(*_sender(request)), Result)
+    await call.run(k.ClassicHeartbeatRequest(*_member_fields(request)), Result)
     return t.HeartbeatResponse()
 
 
-def _sender(request: t.SyncGroupRequest | t.HeartbeatRequest) -> tuple[bytes, bytes, int, bytes | None]:
+def _member_fields(request: t.SyncGroupRequest | t.HeartbeatRequest) -> tuple[bytes, bytes, int, bytes | None]:
     instance = optional_bytes(request.group_instance_id)
     return group_id(request.group_id), request.member_id.encode(), request.generation_id, instance
 

@@ -12,7 +12,7 @@ from flyq.model.errors import BrokerBusy, FlyqError, NotAvailable
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import core as m
 
-_SPECIAL = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
+_SPECIAL_TIMESTAMPS = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
 """The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
 _LATEST_TIERED = -5
 _NO_RECORD = 2**63 - 1
@@ -21,7 +21,10 @@ _NO_RECORD = 2**63 - 1
 
 async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffsetsResponse:
     queries = [
-        (topic.name, m.OffsetQuery(0, p.partition_index, _position(p.timestamp), max(p.current_leader_epoch, -1)))
+        (
+            topic.name,
+            m.OffsetQuery(0, p.partition_index, _native_timestamp(p.timestamp), max(p.current_leader_epoch, -1)),
+        )
         for topic in request.topics
         for p in topic.partitions
     ]
@@ -39,8 +42,8 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
     return t.ListOffsetsResponse(0, topics)
 
 
-def _position(timestamp: int) -> int:
-    return timestamp if timestamp >= 0 else _SPECIAL.get(timestamp, _NO_RECORD)
+def _native_timestamp(timestamp: int) -> int:
+    return timestamp if timestamp >= 0 else _SPECIAL_TIMESTAMPS.get(timestamp, _NO_RECORD)
 
 
 async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.OffsetForLeaderEpochResponse:
@@ -63,15 +66,15 @@ async def _query(
 ) -> Iterator[tuple[Code, m.OffsetResult]]:
     """Fill in the topic ids, and return each query's error code and result in order."""
     errors: Overrides = {NotAvailable: unavailable, BrokerBusy: unavailable}
-    results, known = {}, []
+    results, valid_indexes = {}, []
     for index, (name, query) in enumerate(queries):
         if (topic_id := call.broker.topic_id(name)) is None or query.partition < 0:
-            results[index] = call.missing_topic(name), m.OffsetResult()
+            results[index] = call.missing_topic_error(name), m.OffsetResult()
         else:
             query.topic_id = topic_id
-            known.append(index)
-    for start in range(0, len(known), MAX_PARTITIONS_PER_REQUEST):
-        chunk = known[start : start + MAX_PARTITIONS_PER_REQUEST]
+            valid_indexes.append(index)
+    for start in range(0, len(valid_indexes), MAX_PARTITIONS_PER_REQUEST):
+        chunk = valid_indexes[start : start + MAX_PARTITIONS_PER_REQUEST]
         try:
             request = m.ListOffsetsRequest([queries[index][1] for index in chunk])
             found = (await call.run(request, m.ListOffsetsResponse)).partitions

@@ -20,7 +20,7 @@ _CREATE_TIMEOUT_MS = 2_000
 """Short, because the connection's other requests wait. The client retries if the topic is not ready by then."""
 _MAX_CREATED = 100
 """The most topics that one request creates. The client's retries create the rest."""
-_FINAL = (Code.TOPIC_AUTHORIZATION_FAILED, Code.INVALID_TOPIC_EXCEPTION, Code.POLICY_VIOLATION)
+_PERMANENT_ERRORS = (Code.TOPIC_AUTHORIZATION_FAILED, Code.INVALID_TOPIC_EXCEPTION, Code.POLICY_VIOLATION)
 
 
 async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse:
@@ -95,7 +95,7 @@ async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.M
     refreshed = {topic.name: topic for topic in await describe_topics(call, names)}
     for name, code in codes.items():
         if refreshed[name].error_code == unknown:
-            refreshed[name].error_code = code if code in _FINAL else Code.LEADER_NOT_AVAILABLE
+            refreshed[name].error_code = code if code in _PERMANENT_ERRORS else Code.LEADER_NOT_AVAILABLE
     return [refreshed.get(topic.name, topic) for topic in topics]
 
 

@@ -27,7 +27,7 @@ _RESULT = struct.Struct(">ihqq")
 """Partition, error code, base offset and log append time."""
 _LOCAL_TIMEOUT_MS = 30_000
 """The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
-_RECORD_MESSAGES = 10
+_MAX_RECORD_ERROR_MESSAGES = 10
 """How many record errors repeat the error message. For the others, clients report the partition's message."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
 """Every client retries this error, and knows that nothing was written."""
@@ -37,7 +37,7 @@ _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog
 class _Write(msgspec.Struct, gc=False):
     """One partition of a request.
 
-    `stream` identifies an idempotent producer's batches to this partition, and is None for other producers. `oldest`
+    `stream` identifies an idempotent producer's batches to this partition, and is None for other producers. `is_oldest`
     is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
     """
 
@@ -45,7 +45,7 @@ class _Write(msgspec.Struct, gc=False):
     batch: memoryview
     stream: int | None = None
     sequence: int = -1
-    oldest: bool = False
+    is_oldest: bool = False
     code: int = 0
     message: str | None = None
     offset: int = -1
@@ -65,7 +65,7 @@ def produce(call: Call, reader: Reader) -> Result:
     topics: _Topics = []
     writes, wanted = [], []
     # acks=0 is served as acks=1: the handler needs the result, because a failed write must close the connection.
-    required = acks or 1
+    effective_acks = acks or 1
     for _ in range(reader.count()):
         start = reader.position
         name, count = reader.name(), partition_count(reader)
@@ -79,16 +79,18 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code, write.message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS
             elif not -1 <= acks <= 1:
                 write.code = Code.INVALID_REQUIRED_ACKS
-            elif topic_id is None or (write.code and call.missing_topic(name) == Code.TOPIC_AUTHORIZATION_FAILED):
-                write.code, write.message = call.missing_topic(name), ""
+            elif topic_id is None or (write.code and call.missing_topic_error(name) == Code.TOPIC_AUTHORIZATION_FAILED):
+                write.code, write.message = call.missing_topic_error(name), ""
             elif not write.code:
                 writes.append(write)
-                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.oldest))
+                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest))
                 if write.stream is not None:
                     # An idempotent write always waits for all in-sync replicas.
-                    required = -1
+                    effective_acks = -1
         reader.tags()
-    request = m.ProduceRequest(wanted, required, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA)
+    request = m.ProduceRequest(
+        wanted, effective_acks, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA
+    )
     try:
         result = call.execute(request, writes[0].batch if len(writes) == 1 else _gather(reader.data, writes))
     except e.FlyqError as error:
@@ -104,7 +106,7 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
         base_offset, length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
         if producer_id >= 0:
             write.stream = hash((topic, partition, producer_id, epoch))
-            write.oldest = call.session.batch_order.received(write.stream, write.sequence)
+            write.is_oldest = call.session.batch_order.received(write.stream, write.sequence)
         if length + PREFIX_SIZE == size and not base_offset:
             return write
     write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
@@ -159,10 +161,10 @@ def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
     The positions are checked, because they may come from a validator plugin.
     """
     details = result.details or {}
-    named = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
+    positions = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
     if result.error == e.InvalidBatch.code:
-        named = details.get("timestamps", named)
-    return [number for number in named or () if type(number) is int and 0 <= number < MAX_RECORDS_PER_BATCH]
+        positions = details.get("timestamps", positions)
+    return [number for number in positions or () if type(number) is int and 0 <= number < MAX_RECORDS_PER_BATCH]
 
 
 def _result_end(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
@@ -174,7 +176,7 @@ def _result_end(version: int, message: str | None, invalid_records: Sequence[int
     text, null = pack_string(message, flexible) + tags, pack_string(None, flexible) + tags
     parts = [b"\xff" * 8, pack_length(len(invalid_records), flexible)]
     for position, number in enumerate(invalid_records):
-        parts += INT32.pack(number), text if position < _RECORD_MESSAGES else null
+        parts += INT32.pack(number), text if position < _MAX_RECORD_ERROR_MESSAGES else null
     return b"".join(parts) + text
 
 
@@ -183,7 +185,7 @@ _SUCCESS_END = [_result_end(version, None) for version in range(12)]
 
 def _error_code(write: _Write, result: m.ProduceResult) -> Code:
     details = result.details or {}
-    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.oldest:
+    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.is_oldest:
         return _RETRY
     if result.error == e.FencedProducer.code and "principal" in details:
         return Code.CLUSTER_AUTHORIZATION_FAILED

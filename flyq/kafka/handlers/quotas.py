@@ -70,8 +70,8 @@ async def _alter_entity(call: Call, entry: t.EntityChanges, validate_only: bool,
     try:
         subject, (limits, removed) = to_subject(entry.entity), to_limits(entry.ops)
         await change(subject, limits, removed)
-        overlay = call.broker.image.security.quotas.get(EVERY_USER) if subject == DEFAULT else None
-        if overlay and (replaced := [name for name in (*limits, *removed) if name in overlay.limits]):
+        wildcard_quota = call.broker.image.security.quotas.get(EVERY_USER) if subject == DEFAULT else None
+        if wildcard_quota and (replaced := [name for name in (*limits, *removed) if name in wildcard_quota.limits]):
             await change(EVERY_USER, {}, replaced)
     except e.FlyqError as error:
         return Result(**error_fields(error))

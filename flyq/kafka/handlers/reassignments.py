@@ -13,14 +13,14 @@ from flyq.model import errors as e
 from flyq.model.ids import PartitionId
 from flyq.model.messages import reassignment as r
 
-_TIMEOUT_MS = (1_000, 300_000)
+_TIMEOUT_RANGE_MS = (1_000, 300_000)
 _ERRORS: Overrides = {e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED}
-_INVALID = (e.InvalidRequest, e.InvalidReplicationFactor, e.MetadataConflict)
-_PARTITION_ERRORS: Overrides = {**_ERRORS, **dict.fromkeys(_INVALID, Code.INVALID_REPLICA_ASSIGNMENT)}
+_INVALID_ASSIGNMENT_ERRORS = (e.InvalidRequest, e.InvalidReplicationFactor, e.MetadataConflict)
+_PARTITION_ERRORS: Overrides = {**_ERRORS, **dict.fromkeys(_INVALID_ASSIGNMENT_ERRORS, Code.INVALID_REPLICA_ASSIGNMENT)}
 
 
 def _timeout_ms(requested: int) -> int:
-    return min(max(requested, _TIMEOUT_MS[0]), _TIMEOUT_MS[1])
+    return min(max(requested, _TIMEOUT_RANGE_MS[0]), _TIMEOUT_RANGE_MS[1])
 
 
 async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.AlterPartitionReassignmentsResponse:
@@ -60,7 +60,7 @@ async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.Partitio
         message = r.AlterReassignmentsRequest([target for target, _ in entries], None, left_ms)
         response = await call.run(message, r.AlterReassignmentsResponse)
     except e.FlyqError as error:
-        if len(entries) > 1 and isinstance(error, (*_INVALID, e.UnknownTopicId)):
+        if len(entries) > 1 and isinstance(error, (*_INVALID_ASSIGNMENT_ERRORS, e.UnknownTopicId)):
             await _apply(call, entries[: len(entries) // 2], deadline)
             await _apply(call, entries[len(entries) // 2 :], deadline)
             return

@@ -29,7 +29,7 @@ def handshake(call: Call, request: t.SaslHandshakeRequest) -> t.SaslHandshakeRes
         session.closing = True
         code = Code.ILLEGAL_SASL_STATE if session.mechanism else Code.UNSUPPORTED_SASL_MECHANISM
         return t.SaslHandshakeResponse(code, offered)
-    session.mechanism, session.bare_tokens = request.mechanism, call.version == 0
+    session.mechanism, session.headerless_tokens = request.mechanism, call.version == 0
     return t.SaslHandshakeResponse(Code.NONE, offered)
 
 
@@ -42,7 +42,7 @@ async def authenticate(call: Call, request: t.SaslAuthenticateRequest) -> t.Sasl
     return t.SaslAuthenticateResponse(0, None, challenge, 0 if session.mechanism else call.broker.logins.session_ms)
 
 
-async def bare_token(session: Session, token: Buffer) -> Body:
+async def headerless_token(session: Session, token: Buffer) -> Body:
     """Handle a SASL token without a request header, as clients send it after SaslHandshake v0."""
     return [await _step(session, token)]
 
@@ -102,7 +102,7 @@ def _complete_login(session: Session, login: security.Session) -> None:
     if peer.session is not None and peer.principal != login.principal:
         raise AuthenticationFailed(f"already authenticated as {peer.principal}; open a new connection")
     peer.set_session(login)
-    session.mechanism, session.bare_tokens, session.scram = "", False, None
+    session.mechanism, session.headerless_tokens, session.scram = "", False, None
 
 
 APIS = (

@@ -6,7 +6,7 @@ from flyq.kafka.api import api
 from flyq.kafka.codec import NO_UUID
 from flyq.kafka.config_names import TOPIC, config_entries
 from flyq.kafka.errors import Code, Overrides, kafka_code
-from flyq.kafka.handlers.admin_common import RETRY, duplicates, fail, in_chunks, report
+from flyq.kafka.handlers.admin_common import RETRY_ERRORS, duplicates, fail, in_chunks, report
 from flyq.kafka.session import Call
 from flyq.kafka.tables import topics as t
 from flyq.model import errors as e
@@ -17,9 +17,13 @@ from flyq.model.messages import log as lm
 from flyq.model.security import Operation, ResourceKind
 
 _DUPLICATE_MESSAGE = "the request names this topic more than once"
-_EXISTING: Overrides = {**RETRY, e.InvalidName: Code.UNKNOWN_TOPIC_OR_PARTITION}
-_ASSIGNED: Overrides = {**RETRY, e.InvalidReplicationFactor: Code.INVALID_REPLICA_ASSIGNMENT}
-_BY_ID: Overrides = {**RETRY, e.UnknownTopic: Code.UNKNOWN_TOPIC_ID, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
+_BY_NAME_ERRORS: Overrides = {**RETRY_ERRORS, e.InvalidName: Code.UNKNOWN_TOPIC_OR_PARTITION}
+_ASSIGNMENT_ERRORS: Overrides = {**RETRY_ERRORS, e.InvalidReplicationFactor: Code.INVALID_REPLICA_ASSIGNMENT}
+_BY_ID_ERRORS: Overrides = {
+    **RETRY_ERRORS,
+    e.UnknownTopic: Code.UNKNOWN_TOPIC_ID,
+    e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID,
+}
 
 
 async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateTopicsResponse:
@@ -35,10 +39,10 @@ async def create_topics(call: Call, request: t.CreateTopicsRequest) -> t.CreateT
                 raise e.InvalidRequest(_DUPLICATE_MESSAGE)
             wanted.append(_new_topic(call, topic))
         except e.FlyqError as error:
-            report(results[topic.name], error, _ASSIGNED if topic.assignments else RETRY)
+            report(results[topic.name], error, _ASSIGNMENT_ERRORS if topic.assignments else RETRY_ERRORS)
     async for new, outcome in in_chunks(wanted, create, m.TopicResult, request.timeout_ms):
         result = results[new.name]
-        report(result, outcome, _ASSIGNED if new.replicas else RETRY)
+        report(result, outcome, _ASSIGNMENT_ERRORS if new.replicas else RETRY_ERRORS)
         if not outcome.error:
             result.topic_id = NO_UUID if request.validate_only else call.broker.topic_uuid(outcome.topic_id)
             result.num_partitions, result.replication_factor = new.partitions, new.replication_factor
@@ -115,7 +119,7 @@ async def delete_topics(call: Call, request: t.DeleteTopicsRequest) -> t.DeleteT
         else:
             wanted.append((name, topic_id, result))
     async for (name, topic_id, result), outcome in in_chunks(wanted, delete, m.TopicResult, request.timeout_ms):
-        report(result, outcome, _EXISTING if topic_id is None else _BY_ID)
+        report(result, outcome, _BY_NAME_ERRORS if topic_id is None else _BY_ID_ERRORS)
         if not outcome.error:
             result.name, result.topic_id = name, call.broker.topic_uuid(outcome.topic_id)
         elif topic_id is not None and outcome.error == e.NotAuthorized.code:
@@ -139,7 +143,7 @@ async def create_partitions(call: Call, request: t.CreatePartitionsRequest) -> t
             replicas = [list(assignment.broker_ids) for assignment in topic.assignments or ()]
             wanted.append(ka.KafkaAlteration(topic.name, partitions=topic.count, replicas=replicas))
     async for change, outcome in in_chunks(wanted, alter, m.TopicResult, request.timeout_ms):
-        report(results[change.name], outcome, _ASSIGNED if change.replicas else _EXISTING)
+        report(results[change.name], outcome, _ASSIGNMENT_ERRORS if change.replicas else _BY_NAME_ERRORS)
     return t.CreatePartitionsResponse(0, list(results.values()))
 
 
@@ -155,13 +159,15 @@ async def delete_records(call: Call, request: t.DeleteRecordsRequest) -> t.Delet
         topic_id = call.broker.topic_id(topic.name)
         results = [t.LowWatermark(requested.partition_index) for requested in topic.partitions]
         topics.append(t.TopicLowWatermarks(topic.name, results))
-        protected = call.allows(Operation.DELETE, ResourceKind.TOPIC, topic.name) and _only_compacts(call, topic.name)
+        compact_only = call.allows(Operation.DELETE, ResourceKind.TOPIC, topic.name) and _only_compacts(
+            call, topic.name
+        )
         for requested, result in zip(topic.partitions, results, strict=True):
             if requested.offset < -1:
                 result.error_code = Code.OFFSET_OUT_OF_RANGE
             elif topic_id is None or requested.partition_index < 0:
-                result.error_code = call.missing_topic(topic.name)
-            elif protected:
+                result.error_code = call.missing_topic_error(topic.name)
+            elif compact_only:
                 result.error_code = Code.POLICY_VIOLATION
             else:
                 wanted.append(

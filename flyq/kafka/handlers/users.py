@@ -73,10 +73,11 @@ async def alter(call: Call, request: t.AlterCredentialsRequest) -> t.AlterCreden
 
 def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
     # Deleting a credential keeps the user: deleting the user would also delete its ACLs, which Kafka keeps.
-    change = KafkaUserChange(s.Change.ALTER, item.name, only=_MECHANISMS[item.mechanism])
+    algorithm = _MECHANISMS[item.mechanism]
+    change = KafkaUserChange(s.Change.ALTER, item.name, only=algorithm)  # change only this algorithm's credential
     if isinstance(item, t.Upsertion):
-        fields = astuple(salted_credential(item.salted_password, item.salt, item.iterations, change.only))
-        if change.only is ScramHash.SHA_256:
+        fields = astuple(salted_credential(item.salted_password, item.salt, item.iterations, algorithm))
+        if algorithm is ScramHash.SHA_256:
             change.scram = s.Scram(*fields)
         else:
             change.scram_sha512 = s.ScramSha512(*fields)
