@@ -88,6 +88,8 @@ class Broker:
     async def start(self) -> None:
         """Start the broker and return once it serves requests. On `FlyqError`, nothing is left open."""
         config = self._config
+        for warning in config.warnings():
+            _log.warning("%s", warning)
         setup = await asyncio.to_thread(peer_setup, config, self._fs, self._clock)
         if setup is not None and setup.tls is not None:
             await asyncio.to_thread(self._peer_check.attach, setup.tls)

@@ -46,7 +46,7 @@ from flyq.model.limits import (
 )
 from flyq.model.nearest import did_you_mean
 from flyq.model.text import decode_text
-from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
 
 DEFAULT_PORT = 7171
 KAFKA_PORT = 9092
@@ -168,7 +168,20 @@ class BrokerConfig(msgspec.Struct, frozen=True):
         check_cluster(self.broker.id, self.broker.cluster_id, self.cluster, self.peer)
 
     def topic_defaults(self) -> dict[str, str]:
-        """Return the `log` settings that differ from the built-in defaults, as canonical topic configuration."""
+        """Return the `log` settings that take effect and differ from the built-in defaults, as topic configuration."""
+        return broker_defaults(self._log_overrides())
+
+    def warnings(self) -> list[str]:
+        """Return a message for each setting that is accepted, because releases accepted it, but has no effect."""
+        effective = self.topic_defaults()
+        return [
+            f"log.{field_name(key)} = {value} has no effect, because all brokers must agree on {key}; remove it, and "
+            f"set it for the cluster with `flyq admin configs alter --cluster -c {key}={value}`"
+            for key, value in self._log_overrides().items()
+            if key not in effective
+        ]
+
+    def _log_overrides(self) -> dict[str, str]:
         built_in = TopicConfig()
         return {
             key: str(value)

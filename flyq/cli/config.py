@@ -50,4 +50,6 @@ def check(file: str) -> None:
     """Validate a configuration file and the environment."""
     broker_config, _ = load_config(file, os.environ, {})
     check_tls_files(broker_config, note)
+    for warning in broker_config.warnings():
+        note(f"flyq: warning: {warning}")
     note(f"{file} is valid")

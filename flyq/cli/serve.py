@@ -53,6 +53,8 @@ def serve(
     config, _ = load_config(config_file, os.environ, flags)
     if check_config:
         check_tls_files(config, note)
+        for warning in config.warnings():
+            note(f"flyq: warning: {warning}")
         note("the configuration is valid")
         return
     run_async(_run(config))

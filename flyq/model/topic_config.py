@@ -271,6 +271,14 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
 }
 
 
+def broker_defaults(configs: Mapping[str, str]) -> dict[str, str]:
+    """Return those of a broker's `log` settings that take effect.
+
+    The replicated state machine reads `min.insync.replicas` (M0), so one broker's configuration cannot set it.
+    """
+    return {key: value for key, value in configs.items() if key != "min.insync.replicas"}
+
+
 def field_name(key: str) -> str:
     """`segment.bytes` -> `segment_bytes`."""
     return key.replace(".", "_")

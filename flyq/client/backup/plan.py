@@ -14,7 +14,7 @@ from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
 from flyq.model.names import group_text
 from flyq.model.security import EVERY_USER, Acl, Operation, ResourceKind
-from flyq.model.topic_config import FOREVER, describe_config, parse_topic_config
+from flyq.model.topic_config import FOREVER, broker_defaults, describe_config, parse_topic_config
 
 _DEFAULT_REPLICATION_FACTOR = 3
 
@@ -85,8 +85,10 @@ class RestorePlan:
                 f"topic {topic.name!r} {state}, and a restore never overwrites data; "
                 "select other topics, or delete it if its records are no longer needed"
             )
-        defaults = target.broker_configs | target.configs | self.additions.configs
-        inherited, original = describe_config(all=defaults), describe_config(all=source.broker_configs | source.configs)
+        # Older brokers also export the `log` settings that have no effect.
+        defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
+        inherited = describe_config(all=defaults)
+        original = describe_config(all=broker_defaults(source.broker_configs) | source.configs)
         configs = {key: value for key, (value, _) in original.items() if value != inherited[key][0]}
         configs |= {**topic.configs, **self._options.configs}
         factor = topic.replication_factor

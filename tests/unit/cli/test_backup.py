@@ -117,3 +117,13 @@ def test_plan_for_a_cluster_in_use(manifest):
     target.groups = [ExportedGroup(b"billing", 1, {}, [])]
     with pytest.raises(GroupHasMembers):
         RestorePlan(manifest, target, RestoreOptions(), "anonymous", 0)
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_min_insync_replicas_of_a_broker_is_ignored(manifest, side):
+    """Older brokers export `log.min_insync_replicas`, which they never enforced."""
+    target = ClusterMetadata("new", 3)
+    (manifest.metadata if side == "source" else target).broker_configs["min.insync.replicas"] = "1"
+    [topic] = RestorePlan(manifest, target, RestoreOptions(), "anonymous", 0).topics
+    assert topic.min_insync_replicas == 2
+    assert "min.insync.replicas" not in topic.new.configs

@@ -1,0 +1,51 @@
+"""A broker's `log.*` settings are reported only where they apply."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import pytest
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.cli.root import run
+from flyq.client.backup.directory import BackupDirectory
+from flyq.model.messages.core import ConfigValue
+from flyq.model.topic_config import TopicConfig
+from tests.support.backups import back_up
+
+MIN_INSYNC = "min.insync.replicas"
+ADVICE = "flyq admin configs alter --cluster -c min.insync.replicas=3"
+
+
+async def test_min_insync_replicas_is_not_reported_as_enforced(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    config = BrokerConfig(
+        broker=BrokerSection(data_dir=str(tmp_path / "data")),
+        listen=ListenSection(port=0),
+        log=TopicConfig(min_insync_replicas=3, flush_ms=7),
+    )
+    async with Broker(config) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics(["t"])
+        topic = (await client.admin.describe_topics(["t"]))["t"]
+        for configs in topic.configs, await client.admin.describe_cluster_configs():
+            assert configs[MIN_INSYNC] == ConfigValue("2", "default")
+            assert configs["flush.ms"] == ConfigValue("7", "broker")
+        await back_up(client, tmp_path / "backup")
+    assert BackupDirectory(str(tmp_path / "backup")).read_manifest().metadata.broker_configs == {"flush.ms": "7"}
+    assert [record.levelno for record in caplog.records if ADVICE in record.getMessage()] == [logging.WARNING]
+
+
+@pytest.mark.parametrize("command", [("config", "check"), ("serve", "--check-config", "--config")])
+@pytest.mark.parametrize(("value", "warns"), [(3, True), (2, False)])
+def test_configuration_checks_warn_of_min_insync_replicas(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str], command: tuple[str, ...], value: int, warns: bool
+) -> None:
+    file = tmp_path / "flyq.toml"
+    file.write_text(f"[log]\nmin_insync_replicas = {value}\n")
+    assert run([*command, str(file)]) == 0
+    err = capfd.readouterr().err
+    assert ("warning" in err, ADVICE in err) == (warns, warns)
