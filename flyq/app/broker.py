@@ -240,7 +240,11 @@ class Broker:
         # With no address to advertise, Kafka clients are given the address that they connected to.
         advertise_local = listen.host in _ANY_ADDRESS and not (kafka.advertise or listen.advertise)
         settings = KafkaSettings(
-            kafka.auto_create_topics, kafka.num_partitions, advertise_local, self._config.broker.data_dir
+            kafka.auto_create_topics,
+            kafka.num_partitions,
+            advertise_local,
+            self._config.broker.data_dir,
+            self._config.log.cleanup_policy,
         )
         tls = None if self._tls is None else self._tls.get_current
         self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)

@@ -49,6 +49,7 @@ class KafkaSettings(NamedTuple):
     num_partitions: int = 1
     advertise_local: bool = False
     data_dir: str = ""
+    default_cleanup_policy: str = "delete"
 
 
 class Node(NamedTuple):

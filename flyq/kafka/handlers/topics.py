@@ -182,7 +182,8 @@ def _only_compacts(call: Call, name: str) -> bool:
     """Return whether cleanup.policy is exactly `compact`. Kafka refuses DeleteRecords for such a topic."""
     image = call.broker.image
     topic = image.topic(name)
-    return topic is not None and image.effective_configs(topic).get("cleanup.policy") == "compact"
+    default = call.broker.settings.default_cleanup_policy
+    return topic is not None and image.effective_configs(topic).get("cleanup.policy", default) == "compact"
 
 
 APIS = (

@@ -12,9 +12,11 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.cli.root import run
 from flyq.client.backup.directory import BackupDirectory
+from flyq.kafka.tables import topics as t
 from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import TopicConfig
 from tests.support.backups import back_up
+from tests.support.kafka import kafka_broker, raw_client
 
 MIN_INSYNC = "min.insync.replicas"
 ADVICE = "flyq admin configs alter --cluster -c min.insync.replicas=3"
@@ -49,3 +51,15 @@ def test_configuration_checks_warn_of_min_insync_replicas(
     assert run([*command, str(file)]) == 0
     err = capfd.readouterr().err
     assert ("warning" in err, ADVICE in err) == (warns, warns)
+
+
+async def test_kafka_clients_cannot_delete_records_under_a_default_of_compact(tmp_path: Path) -> None:
+    async with (
+        kafka_broker(tmp_path, log=TopicConfig(cleanup_policy="compact")) as broker,
+        flyq.connect(broker.address) as client,
+        raw_client(broker.kafka_address) as raw,
+    ):
+        await client.admin.create_topics({"inherits": None, "deletes": {"configs": {"cleanup.policy": "delete"}}})
+        topics = [t.DeleteRecordsTopic(name, [t.DeleteRecordsPartition(0, 0)]) for name in ("inherits", "deletes")]
+        response = await raw.call(t.DeleteRecordsRequest(topics))
+    assert [topic.partitions[0].error_code for topic in response.topics] == [44, 0]  # POLICY_VIOLATION
