@@ -209,13 +209,29 @@ def _int_option(name: str, spec: Mapping[str, Any], key: str, default: int) -> i
     return value
 
 
+def _configs_option(name: str, spec: Mapping[str, Any], key: str) -> dict[str, str]:
+    configs = spec.get(key) or {}
+    if not hasattr(configs, "items"):
+        raise wrong_type(f"topics[{name!r}][{key!r}]", 'a dict such as {"retention.ms": "7d"}', configs)
+    return config_strings(configs)
+
+
+def _keys_option(name: str, spec: Mapping[str, Any], key: str) -> list[str]:
+    value = spec.get(key) or ()
+    if isinstance(value, Iterable) and not isinstance(value, str | bytes):
+        keys = list(value)
+        if all(isinstance(item, str) for item in keys):
+            return keys
+    raise wrong_type(f"topics[{name!r}][{key!r}]", 'a list of keys such as ["retention.ms"]', value)
+
+
 def _new_topic(name: str, spec: Mapping[str, Any]) -> m.NewTopic:
     _check_keys(name, spec, NEW_TOPIC_KEYS)
     return m.NewTopic(
         name,
         _int_option(name, spec, "num_partitions", 1),
         _int_option(name, spec, "replication_factor", 0),
-        config_strings(spec.get("configs") or {}),
+        _configs_option(name, spec, "configs"),
     )
 
 
@@ -223,8 +239,8 @@ def _alteration(name: str, spec: Mapping[str, Any]) -> m.TopicAlteration:
     _check_keys(name, spec, CHANGE_KEYS)
     return m.TopicAlteration(
         name,
-        config_strings(spec.get("set") or {}),
-        list(spec.get("remove") or ()),
+        _configs_option(name, spec, "set"),
+        _keys_option(name, spec, "remove"),
         _int_option(name, spec, "num_partitions", 0),
     )
 
@@ -237,4 +253,8 @@ def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
 def _config_string(value: object) -> str:
     if isinstance(value, timedelta):
         return f"{to_ms(value)}ms"  # the unit makes settings that expect a size or a count reject the value
+    if isinstance(value, list | tuple):
+        return ",".join(map(str, value))
+    if isinstance(value, set | frozenset):
+        return ",".join(sorted(map(str, value)))
     return str(value).lower() if isinstance(value, bool) else str(value)
