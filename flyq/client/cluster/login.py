@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from flyq.client.cluster.bootstrap import Address
 from flyq.client.cluster.connection import Connection, Connector
-from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, RequestTimedOut, UsageError
+from flyq.model.errors import AuthenticationFailed, ConnectionLost, FlyqError, UsageError
 from flyq.model.messages.authenticate import SCRAM, SCRAM_PLUS, AuthenticateRequest, AuthenticateResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol.apis import AUTHENTICATE
@@ -86,12 +86,16 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
 
 
 async def _reauthenticate(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
-    """Reauthenticate before each session expires. A rejection aborts the connection; reconnecting reports the error."""
+    """Reauthenticate before each session expires. A failure aborts the connection; reconnecting reports a rejection.
+
+    A response can wait behind throttled requests, and an abandoned SCRAM exchange cannot be restarted on the same
+    connection. Each step may therefore take as long as a session lasts.
+    """
     while True:
         await asyncio.sleep(seconds * _REAUTHENTICATION_FRACTION)
         try:
-            seconds = await _scram_login(connection, login, timeout)
-        except (ConnectionLost, RequestTimedOut):
+            seconds = await _scram_login(connection, login, max(timeout, seconds))
+        except ConnectionLost:
             return
         except FlyqError:
             connection.abort()
