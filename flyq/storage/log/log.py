@@ -836,9 +836,11 @@ class Log:
     ) -> None:
         offset = truncated.next_offset
         start = min(self._range.start, offset)  # lower only if the log starts inside the truncated batch (L10)
+        start_epoch = self.start_epoch if start == self._range.start else self.leader_epochs.epoch_at(start - 1)
         state = msgspec.structs.replace(
             self._current_state(),
             log_start_offset=start,
+            start_epoch=start_epoch,
             recovery_offset=min(self._flushed, offset),
             high_watermark=min(self._high_watermark, offset),
             generation=self._state.generation + 1,

@@ -104,6 +104,18 @@ def test_truncate_inside_the_batch_of_the_log_start_moves_it_back(tmp_path: Any)
     assert (again.log_start_offset, again.log_end_offset) == (10, 10)
 
 
+@pytest.mark.parametrize(("start", "later_epoch", "expected"), [(15, 2, -1), (15, 1, 1), (10, 2, 1)])
+def test_start_epoch_after_a_truncation(tmp_path: Any, start: int, later_epoch: int, expected: int) -> None:
+    log = new_log(tmp_path)
+    put(log, batch(10))
+    if later_epoch > 1:
+        log.begin_epoch(later_epoch)
+    put(log, batch(10))
+    log.advance_log_start(start)
+    log.truncate_to(15, below_high_watermark=True)
+    assert (log.log_start_offset, log.start_epoch, reopen(log).start_epoch) == (10, expected, expected)
+
+
 def test_log_start_hides_earlier_records_and_is_durable(tmp_path: Any) -> None:
     log = new_log(tmp_path)
     fill(log, 200)
