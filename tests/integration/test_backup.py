@@ -367,3 +367,29 @@ async def test_groups_are_exported_in_pages(source, monkeypatch):
     for name in names:
         await source.admin.reset_group_offsets(name, {ORDERS: 0})
     assert sorted(group.group for group in (await Remote(source).metadata()).groups) == names
+
+
+@pytest.mark.parametrize("failing", ["request", "write", "sync"])
+async def test_a_failed_copy_closes_its_file(source, path, monkeypatch, failing):
+    await produce(source, "ab", b"first")
+    await produce(source, "cd", b"second")
+    opened, open_new, call_leader = [], BackupDirectory.open_new, Remote.call_leader
+
+    def fail(*_):
+        raise OSError(errno.EIO, "injected")
+
+    def open_and_record(self, name):
+        opened.append(open_new(self, name))
+        return opened[-1]
+
+    monkeypatch.setattr(BackupDirectory, "open_new", open_and_record)
+    if failing == "request":
+        monkeypatch.setattr(Remote, "call_leader", lambda *args: (fail if opened else call_leader)(*args))
+    elif failing == "write":
+        monkeypatch.setattr(partition_copy, "append_all", fail)
+    else:
+        sync = partition_copy.OsFile.sync
+        monkeypatch.setattr(partition_copy.OsFile, "sync", lambda file: (fail if file in opened else sync)(file))
+    with pytest.raises(errors.StorageFailed, match="injected"):
+        await back_up(source, path)
+    assert [file._fd for file in opened] == [-1]

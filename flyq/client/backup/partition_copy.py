@@ -45,6 +45,12 @@ class PartitionCopy:
 
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Continue from `previous` if possible, and otherwise copy the whole partition."""
+        try:
+            return await self._copy(previous, on_progress)
+        finally:
+            self._abandon_file()
+
+    async def _copy(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         for _ in range(_MAX_ATTEMPTS):
             backup = (
                 PartitionBackup(previous.start_offset, list(previous.files)) if previous else PartitionBackup(0, [])
@@ -136,6 +142,17 @@ class PartitionCopy:
     async def _close_file(self) -> None:
         if self._file is not None:
             await self._wait_for_write()
-            await asyncio.wrap_future(self._workers.submit(self._file.sync))
+            self._pending_write = self._workers.submit(self._file.sync)
+            await self._wait_for_write()
             self._file.close()
             self._file = None
+
+    def _abandon_file(self) -> None:
+        """Close the file of a failed or cancelled copy without syncing it, as soon as no worker uses it."""
+        file, self._file = self._file, None
+        if file is None:
+            return
+        if self._pending_write is None:
+            file.close()
+        else:
+            self._pending_write.add_done_callback(lambda _: file.close())
