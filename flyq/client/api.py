@@ -341,6 +341,7 @@ class Client:
         limit: int | None = None,
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
+        max_decompressed_bytes: int = 32 * MIB,
     ) -> AsyncIterator[ConsumerRecord]:
         """Find records through a secondary index. Records written after the search starts are not included.
 
@@ -353,17 +354,27 @@ class Client:
             limit: The maximum number of records, or `None` for all.
             partitions: Partition numbers, or `None` for all.
             start: Where to resume in each partition: the last offset returned, plus one if `newest_first` is false.
+            max_decompressed_bytes: The size limit of a decompressed batch.
 
         Returns:
             An iterator of records, ordered by offset within a partition and by timestamp across partitions.
 
         Raises:
+            CorruptBatch: A batch is corrupt or exceeds `max_decompressed_bytes`.
             UnknownIndex: The field is not indexed.
             UnknownTopic: The topic does not exist.
             UnknownPartition: A partition does not exist.
             UsageError: An argument is invalid.
         """
-        query = build_query(field, value, prefix=prefix, newest_first=newest_first, limit=limit, start=start)
+        query = build_query(
+            field,
+            value,
+            prefix=prefix,
+            newest_first=newest_first,
+            limit=limit,
+            start=start,
+            max_decompressed_bytes=max_decompressed_bytes,
+        )
         async for record in look_up(self._open_cluster(), topic, query, partitions):
             yield record
 

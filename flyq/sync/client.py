@@ -253,6 +253,7 @@ class Client:
         limit: int | None = None,
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
+        max_decompressed_bytes: int = 32 * MIB,
     ) -> Iterator[ConsumerRecord]:
         background = self._ensure_connected()
         inner = self._inner.lookup(
@@ -264,6 +265,7 @@ class Client:
             limit=limit,
             partitions=None if partitions is None else list(partitions),
             start=None if start is None else dict(start),
+            max_decompressed_bytes=max_decompressed_bytes,
         )
 
         async def next_chunk() -> list[ConsumerRecord]:

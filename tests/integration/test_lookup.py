@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -15,18 +16,22 @@ import aiohttp
 import pytest
 
 import flyq
+import flyq.sync
 from flyq import Message
 from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageSection
 from flyq.client.api import Client
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import InvalidConfig, MalformedFrame, UnknownIndex, UnknownPartition, UsageError
+from flyq.model.errors import CorruptBatch, InvalidConfig, MalformedFrame, UnknownIndex, UnknownPartition, UsageError
 from flyq.model.index_fields import index_fields
 from flyq.model.messages.lookup import LookupPartition, LookupRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
+from flyq.records.builder import encode_batch
+from flyq.records.compression import codec_number
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
+from tests.support.kafka_batches import produce_batch
 
 FIELDS = "key,header:trace-id,json:user.id,cbor:x"
 CONFIGS = {"index.secondary": FIELDS, "segment.bytes": "65536", "retention.ms": "-1"}
@@ -320,3 +325,22 @@ async def test_http(broker: Broker, client: Client) -> None:
             assert (status, "error" in page) == (wanted, True), query
         async with session.get(base.replace("/t/", "/none/"), params={"field": "key", "value": "1"}) as answer:
             assert answer.status == 404
+
+
+async def test_the_decompression_limit_can_be_raised(broker: Broker, client: Client) -> None:
+    await client.admin.create_topics({"t": {"configs": {"index.secondary": "key"}}})
+    value = bytes(33 << 20)
+    topic_id = (await client.admin.describe_topics(["t"]))["t"].topic_id
+    batch = encode_batch([int(time.time() * 1000)], [b"k"], [value], codec=codec_number("zstd"))
+    await produce_batch(await client._open_cluster().any_connection(), topic_id, batch)
+    with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
+        await anext(client.lookup("t", "key", "k"))
+    assert [r.value == value async for r in client.lookup("t", "key", "k", max_decompressed_bytes=34 << 20)] == [True]
+    with pytest.raises(UsageError, match="max_decompressed_bytes"):
+        await anext(client.lookup("t", "key", "k", max_decompressed_bytes=0))
+
+    def look_up_blocking() -> list[bool]:
+        with flyq.sync.connect(broker.address) as blocking:
+            return [r.value == value for r in blocking.lookup("t", "key", "k", max_decompressed_bytes=34 << 20)]
+
+    assert await asyncio.to_thread(look_up_blocking) == [True]

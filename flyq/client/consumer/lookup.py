@@ -16,7 +16,6 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
-from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
@@ -44,6 +43,7 @@ class LookupQuery(msgspec.Struct, frozen=True):
     limit: int | None
     start: dict[int, int]
     """The starting offset by partition: inclusive, or an exclusive upper bound with `newest_first`."""
+    max_decompressed_bytes: int
 
 
 def build_query(
@@ -54,6 +54,7 @@ def build_query(
     newest_first: bool,
     limit: int | None,
     start: Mapping[int, int] | None,
+    max_decompressed_bytes: int,
 ) -> LookupQuery:
     if not isinstance(value, bytes | str) or not isinstance(field, str):
         raise UsageError("the lookup field must be str, and the value bytes or str")
@@ -66,7 +67,9 @@ def build_query(
     for partition, offset in start_offsets.items():
         if type(offset) is not int or not 0 <= offset < 2**63:
             raise UsageError(f"start must map partition numbers to offsets; got {offset!r} for {partition!r}")
-    return LookupQuery(field, data, prefix, newest_first, limit, start_offsets)
+    if type(max_decompressed_bytes) is not int or max_decompressed_bytes < 1:
+        raise UsageError(f"max_decompressed_bytes must be a positive integer, not {max_decompressed_bytes!r}")
+    return LookupQuery(field, data, prefix, newest_first, limit, start_offsets, max_decompressed_bytes)
 
 
 class _PartitionMatches:
@@ -93,12 +96,11 @@ class _PartitionMatches:
         return bool(self.records)
 
     def _decoded(self, result: LookupResult, payload: memoryview) -> list[ConsumerRecord]:
-        settings = ConsumerSettings()
         by_offset: dict[int, ConsumerRecord] = {}
         hits = set(result.offsets)
         for position, header in iter_headers(payload):
             batch = payload[position : position + header.size]
-            check(batch, header, check_crc=True, max_decompressed=settings.max_decompressed_bytes)
+            check(batch, header, check_crc=True, max_decompressed=self._query.max_decompressed_bytes)
             records = to_records(self._tp.topic, self._tp.partition, batch, header, 0)
             by_offset.update((record.offset, record) for record in records if record.offset in hits)
         try:
