@@ -302,7 +302,10 @@ class ClientCloser:
 
     @property
     def close_seconds(self) -> float:
-        """The time to allow for closing: one timeout for all producers concurrently, and one for the connections."""
+        """The time to allow at exit: one timeout for all producers concurrently, then one for all consumers.
+
+        Closing the connections needs no time of its own, because the end of the process closes them.
+        """
         return 2 * self._inner.settings.close_timeout_ms / 1000
 
     async def finish(self) -> None:

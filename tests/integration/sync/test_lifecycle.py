@@ -388,3 +388,31 @@ assert os.wait()[1] == 0
 def test_wrong_arguments_raise_in_the_calling_thread(client: sync.Client) -> None:
     with sync.timeout(HANG_SECONDS), pytest.raises(TypeError, match="unexpected keyword argument 'timeout'"):
         client.admin.list_topics(timeout=1)
+
+
+def test_exit_leaves_time_for_a_slow_commit_after_a_stuck_producer(
+    client: sync.Client, topic: str, program: Program
+) -> None:
+    running = program(
+        """
+import asyncio
+from flyq.client.cluster.cluster import Cluster
+from flyq.sync.delivery import Inbox
+client = flyq.sync.connect(address, close_timeout_ms=4000)
+producer = client.producer()
+for value in b"a", b"b":
+    producer.send_and_wait(argv[0], value)
+consumer = client.consumer(argv[0], group_id=argv[0], auto_offset_reset="earliest", auto_commit_interval_ms=600_000)
+records = iter(consumer)
+next(records), next(records)
+request = Cluster.request
+async def slow(*args, **kwargs):
+    await asyncio.sleep(1.2)
+    return await request(*args, **kwargs)
+Cluster.request, Inbox.drain = slow, lambda _: asyncio.sleep(600)
+""",
+        topic,
+    )
+    _, err = running.communicate(timeout=60)
+    assert running.returncode == 0, err
+    assert client.admin.group_offsets(topic)[TopicPartition(topic, 0)].offset == 1
