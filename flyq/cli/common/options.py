@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import re
+import signal
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
@@ -174,6 +176,32 @@ def confirm(question: str, *, yes: bool) -> None:
         return
     if not sys.stdin.isatty():
         raise UsageError(f"{question} Pass --yes to confirm.")
-    if not click.confirm(question, err=True):
+    with _interruptible():
+        confirmed = click.confirm(question, err=True)
+    if not confirmed:
         note("nothing was changed")
         raise click.exceptions.Exit(FAILED)
+
+
+@contextlib.contextmanager
+def _interruptible() -> Iterator[None]:
+    """Make Ctrl-C interrupt a blocking call inside a command's coroutine, as it does outside one.
+
+    The handler of `asyncio.Runner` only cancels the task, which continues until its next suspension. By then, it would
+    have read the user's reply and sent its request.
+    """
+    import asyncio
+
+    handler = signal.getsignal(signal.SIGINT)
+    in_main_thread = threading.current_thread() is threading.main_thread()
+    if not (in_main_thread and callable(handler) and asyncio._get_running_loop()):
+        yield
+        return
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        task = asyncio.current_task()
+        if task is not None and task.cancelling():  # Ctrl-C came just before
+            raise click.Abort
+        yield
+    finally:
+        signal.signal(signal.SIGINT, handler)

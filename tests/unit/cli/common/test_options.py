@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import signal
 
 import click
 import pytest
@@ -10,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.cli.common.options import confirm, matching, parse_configs, parse_numbers
+from flyq.cli.common.runtime import run_async
 from flyq.model.errors import UsageError
 
 
@@ -59,3 +61,27 @@ def test_declining_changes_nothing_and_fails(monkeypatch: pytest.MonkeyPatch) ->
     with pytest.raises(click.exceptions.Exit) as caught:
         confirm("Delete it?", yes=False)
     assert caught.value.exit_code == 1
+
+
+def test_ctrl_c_just_before_a_prompt_skips_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
+    monkeypatch.setattr(click, "confirm", lambda *_, **__: pytest.fail("the prompt was shown"))
+
+    async def command() -> None:
+        signal.raise_signal(signal.SIGINT)
+        confirm("Delete it?", yes=False)
+
+    with pytest.raises(click.Abort):
+        run_async(command())
+
+
+def test_a_prompt_restores_the_signal_handler(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True, raising=False)
+    monkeypatch.setattr(click, "confirm", lambda *_, **__: True)
+
+    async def command() -> None:
+        handler = signal.getsignal(signal.SIGINT)
+        confirm("Delete it?", yes=False)
+        assert signal.getsignal(signal.SIGINT) is handler
+
+    run_async(command())
