@@ -222,12 +222,12 @@ def test_explicit_latest_with_manual_commits_reads_new_partitions(
 def test_a_partition_has_no_leader_at_subscription(address: str, topic: str, monkeypatch: pytest.MonkeyPatch) -> None:
     tp = TopicPartition(topic, 0)
     write(address, topic, 1, b"before")
-    elected, locate = threading.Event(), leaders.locate
+    elected, locate = threading.Event(), leaders.group_by_leader
 
     async def locate_once_elected(*args: Any) -> Any:
         return await locate(*args) if elected.is_set() else ({}, {tp: NotLeader("no leader")})
 
-    monkeypatch.setattr(leaders, "locate", locate_once_elected)
+    monkeypatch.setattr(leaders, "group_by_leader", locate_once_elected)
     with sync.connect(address, request_timeout_ms=2000) as client, client.consumer(topic, group_id=topic) as consumer:
         write(address, topic, 1, b"after")
         elected.set()
