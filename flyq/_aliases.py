@@ -1,6 +1,7 @@
-"""Released import paths of modules that have moved.
+"""Keeps the import paths of earlier FlyQ versions working for modules that have moved.
 
-The parent package of each path, and each path that is now a package, calls `forward_released_names`.
+`ALIASES` maps each old path to the current one. The parent package of each old path, and each old path that is now a
+package, calls `forward_released_names`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ ALIASES = {
 
 
 class AliasImporter:
-    """Import hook that makes a released path and the current path the same module object."""
+    """Import hook that makes an old path and the current path the same module object."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
         # Deriving from importlib.abc.Loader would slow down `import flyq`.
@@ -55,7 +56,7 @@ class AliasImporter:
 
     def exec_module(self, module: ModuleType) -> None:
         target = sys.modules[module.__name__] = import_module(ALIASES[module.__name__])
-        # A thread that imports the same path concurrently may already hold the placeholder.
+        # A thread that imports the same path concurrently may already have the empty `module`, so forward to `target`.
         vars(module)["__getattr__"] = lambda name: getattr(target, name)
 
 

@@ -95,6 +95,7 @@ def json(model: Any = Any) -> Codec[Any]:
 
 
 def _has_nulled_float(value: Any, data: bytes) -> bool:
+    """Return whether `value` holds a NaN or infinity that was encoded as JSON `null`."""
     return b"null" in data and has_non_finite(value)
 
 
@@ -139,7 +140,8 @@ def _codec(
 ) -> Codec[Any]:
     """Return a codec that rejects instances of other classes, and values that would not survive a round trip.
 
-    The round trip is checked only if `may_change(value, data)` is true.
+    The round trip is checked only if `may_change(value, data)` is true. `lossy_fields` names the pydantic fields that
+    have a serialization alias, or is None if they could not be determined.
     """
     is_class = isinstance(model, type) and (
         is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)

@@ -97,7 +97,7 @@ class Client:
         """
         if self._cluster is not None or self._closed:
             raise UsageError("a client can only be started once; create a new one")
-        reuse_freed_memory()
+        reuse_freed_memory()  # tunes malloc for large buffers
         if isinstance(self._ssl, str | bool):
             self._ssl = await asyncio.to_thread(client_tls, self._ssl if isinstance(self._ssl, str) else "")
         self._cluster = Cluster(
@@ -238,7 +238,7 @@ class Client:
         """Create a consumer. Without topics or partitions, it reads nothing until `assign`.
 
         Args:
-            *topics: Topic names, or a list of them. Members of a group share their partitions.
+            *topics: Topic names, or a list of them. In a group, the partitions are divided among the members.
             pattern: Read every topic, including future ones, whose whole name matches this regular expression.
             wait_for_topics: Read missing topics once they are created, instead of raising `UnknownTopic`.
             partitions: Partitions to assign manually. With `group_id`, the consumer commits but does not join.
@@ -251,7 +251,7 @@ class Client:
             listener: A `RebalanceListener`, or an object with some of its methods.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
                 `None` is like `"latest"`, except that an existing group does not skip records. For a group with
-                `pattern` or `wait_for_topics`, it is `"earliest"`.
+                `pattern` or `wait_for_topics`, `None` means `"earliest"`.
             fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that completes a fetch early.
             fetch_max_bytes: The size limit of a fetch response.
@@ -271,7 +271,7 @@ class Client:
             ClientClosed: The client is closed.
         """
         if auto_offset_reset is None and group_id is not None and (pattern is not None or wait_for_topics):
-            auto_offset_reset = "earliest"  # a topic may be created while no member is running
+            auto_offset_reset = "earliest"  # do not skip the records of a topic created while no member was running
         settings = ConsumerSettings(
             auto_offset_reset="latest" if auto_offset_reset is None else auto_offset_reset,
             fetch_max_wait_ms=to_ms(fetch_max_wait_ms),

@@ -1,8 +1,8 @@
 """Checks the arguments of public calls against their annotations, and converts durations and times.
 
-The checks accept the substitutes that programs rely on: any number for an int, a pair for a `TopicPartition`, any
-iterable for a sequence, anything with a truth value for a bool, and an empty value for a parameter whose default is
-empty. Per-record calls do not use `checked`.
+The checks are lenient, so that existing applications keep working. They accept any number for an int, a pair for a
+`TopicPartition`, any iterable for a sequence, anything with a truth value for a bool, and a falsy value for a parameter
+whose default is falsy. For speed, methods that are called for every record do not use the `checked` decorator.
 """
 
 from __future__ import annotations
@@ -80,12 +80,12 @@ def check_records(records: object) -> None:
     """Check the argument of `send_many`, without looking at each record."""
     if not _is_iterable(records):
         raise wrong_type("records", "a list of records", records)
-    if isinstance(records, Mapping):  # not an error, because released versions accept it
+    if isinstance(records, Mapping):  # not an error, because earlier FlyQ versions accepted it
         log.warning("send_many was given a dict and sends only its keys, as values; pass list(records.items())")
 
 
 def check_destination(topic: object, partition: object) -> None:
-    """Check the types of a producer's `topic` and `partition`. Other invalid topic names fail the delivery later."""
+    """Check the types of a producer's `topic` and `partition`. An invalid topic name fails the delivery later."""
     if not isinstance(topic, Hashable):
         raise InvalidName(f"a topic name must be str, not {type(topic).__name__}")
     if partition is not None and not isinstance(partition, int | Real):
@@ -146,7 +146,7 @@ def _mapping_of(key: Callable[[Any], bool], item: Callable[[Any], bool]) -> Call
 def _predicate(hint: Any) -> Callable[[Any], bool]:
     if is_typeddict(hint):  # the broker validates the keys, and may know more of them than this client
         return _mapping_of(_predicate(str), _predicate(_value_type(hint)))
-    if getattr(hint, "_is_protocol", False):  # `check_listener` only warns
+    if getattr(hint, "_is_protocol", False):  # a rebalance listener: accept anything; `check_listener` warns
         return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
@@ -175,7 +175,7 @@ def _predicate(hint: Any) -> Callable[[Any], bool]:
 
 def _checker(function: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[str, Any]], None]:
     parameters, hints = inspect.signature(function).parameters, get_type_hints(function)
-    # `topic_names` checks `*topics`.
+    # A `*topics` parameter is skipped here, because `topic_names` checks it.
     accepts = {
         name: _predicate(hints[name])
         for name, p in parameters.items()

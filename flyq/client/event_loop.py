@@ -12,7 +12,8 @@ from flyq.model.errors import UsageError
 
 _ADVICE = "create a client for each event loop and process, or use flyq.sync from threads"
 _CHECKS_PER_BURST = 32
-"""The number of checks after which `verified` is set. Clearing it needs a loop callback, too costly for few checks."""
+"""The number of `LoopOwner.check` calls after which `verified` is set, so that callers can skip further checks. It is
+not set sooner because clearing it takes an event loop callback, which costs more than a few checks."""
 
 
 def check_loop(owner: asyncio.AbstractEventLoop) -> None:
@@ -38,13 +39,13 @@ class LoopOwner:
 
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs in the owning loop, or that loop is stopped but can run again."""
-        if threading.get_ident() == self.thread and self._loop.is_running():  # `check_loop` costs a system call
+        if threading.get_ident() == self.thread and self._loop.is_running():  # avoids the system call in `check_loop`
             self._checks += 1
             if self._checks == _CHECKS_PER_BURST:
                 self.verify()
             return
         check_loop(self._loop)
-        if self.thread is None:  # After a fork, parent and child would use the same sequence numbers.
+        if self.thread is None:  # in a forked child, which would reuse the parent's producer sequence numbers
             raise UsageError(f"this client was started in another process; {_ADVICE}")
         if asyncio._get_running_loop() is self._loop:
             self.thread = threading.get_ident()
@@ -80,8 +81,9 @@ if hasattr(os, "register_at_fork"):
 class CooperativeYield:
     """Yields to the event loop from calls that would otherwise never suspend.
 
-    A call yields after its work is done, so that later calls cannot overtake it. A cancelled call must have no effect,
-    so a cancellation during the yield is deferred to the task's next await. `deferred` holds the affected tasks.
+    A call such as `Producer.send` yields after its work is done, so that later calls cannot overtake it. By then it
+    must not raise `CancelledError`, which would tell the caller that the call had no effect. A cancellation during the
+    yield is therefore deferred to the task's next await. `deferred` holds the tasks with such a cancellation.
     """
 
     def __init__(self) -> None:
@@ -106,5 +108,5 @@ class CooperativeYield:
         """Deliver a deferred cancellation, unless it was withdrawn, as `asyncio.timeout` does when its block ends."""
         self.deferred.discard(task)
         if task.cancelling():
-            task.uncancel()  # it is the same cancellation, not another one
+            task.uncancel()  # `cancel` below counts the same cancellation again
             task.cancel(*message)

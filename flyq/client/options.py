@@ -1,6 +1,7 @@
 """Types of the client's options and settings dictionaries. `flyq` exports them for use in annotations.
 
-They list the documented spellings. At run time, the client and the broker validate the values themselves.
+These types are for type checkers, and list only the documented keys and values. At run time, the client and the broker
+do their own validation.
 """
 
 from __future__ import annotations
@@ -26,13 +27,14 @@ AutoOffsetReset: TypeAlias = Literal["earliest", "latest", "none"]
 """Where a consumer reads when it has no valid offset."""
 
 Ordering: TypeAlias = Literal["key", "partition"]
-"""Which records `Consumer.run` handles one at a time, in order."""
+"""Whether `Consumer.run` preserves the order of records per key or per partition."""
 
 OffsetPosition: TypeAlias = Literal["earliest", "latest", "log_end"]
 """A named position for `Admin.list_offsets`."""
 
 if TYPE_CHECKING:
-    # Not `Iterable[str]`: every dict with string keys is one, so a dict with wrong settings would be accepted.
+    # `create_topics` takes names or a dict of settings. `Iterable[str]` would match any dict with string keys, so type
+    # checkers would accept a dict with wrong settings.
     TopicNames: TypeAlias = Sequence[str] | Set[str] | Iterator[str] | ValuesView[str]
 else:
     TopicNames = Iterable[str]

@@ -52,10 +52,10 @@ class Retry(msgspec.Struct, frozen=True):
         if isinstance(on, list | set | frozenset | None):
             msgspec.structs.force_setattr(self, "on", (Exception,) if on is None else tuple(on))
         try:
-            isinstance(None, self.on)
+            isinstance(None, self.on)  # raises TypeError unless `on` consists of classes
         except TypeError:
             raise wrong_type("on", "a tuple of exception classes", self.on) from None
-        self.bounds()
+        self.bounds()  # validates `backoff`
 
     def bounds(self) -> tuple[float, float]:
         """Return the initial and maximum delay in seconds.

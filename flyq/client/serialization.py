@@ -16,7 +16,7 @@ T = TypeVar("T")
 Serializer: TypeAlias = Codec[T] | Callable[[T], bytes]
 Deserializer: TypeAlias = Codec[T] | Callable[[bytes], T]
 
-_MAX_CAUSE_LENGTH = 500  # an exception may quote the whole value
+_MAX_CAUSE_LENGTH = 500  # limits error messages, because a codec's exception may quote the whole value
 
 
 def _resolve_function(name: str, codec_or_function: Any, method: str) -> Callable[[Any], Any] | None:

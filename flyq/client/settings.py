@@ -81,7 +81,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(f"max_request_bytes can be at most {MAX_PAYLOAD}, not {self.max_request_bytes}")
         if self.linger_ms > self.delivery_timeout_ms:
             raise UsageError("linger_ms must not exceed delivery_timeout_ms")
-        codec_number(self.compression)
+        codec_number(self.compression)  # raises if the codec is unknown
         self._check_idempotence()
 
     def _check_idempotence(self) -> None:
@@ -132,7 +132,10 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Consumer group settings. `instance` is the static membership ID; an empty `assignor` selects the group's."""
+    """Consumer group settings.
+
+    `instance` is the static membership ID. If `assignor` is an empty string, the group's configured assignor is used.
+    """
 
     group_id: bytes
     instance: bytes | None = None

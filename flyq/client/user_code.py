@@ -46,7 +46,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
     if isinstance(outcome, BaseException):  # SystemExit would stop the event loop
         raise RuntimeError(f"a call in a worker thread raised {outcome!r}") from outcome
     if outcome is not None:
-        await outcome  # a wrapper around a coroutine function has not done its work yet
+        await outcome  # the plain function returned a coroutine, which must still be run
 
 
 def _call_and_capture(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:

@@ -45,7 +45,7 @@ class FlyqBroker(Helpers):
     Use it with `with` or `async with`. Leaving the block stops the broker and deletes its data.
 
     Args:
-        settings: Broker settings, such as `{"kafka.num_partitions": 3}`. The environment is ignored.
+        settings: Broker settings, such as `{"kafka.num_partitions": 3}`. `FLYQ_*` environment variables are ignored.
 
     Raises:
         ConfigError: A setting is unknown or invalid.
@@ -66,7 +66,7 @@ class FlyqBroker(Helpers):
                 "listen.port": 0,
                 "kafka.enabled": True,
                 "kafka.port": 0,
-                # Avoids a warning about the limit on open files, which belongs to the application.
+                # Stay within the test process's limit on open files, so that the broker does not warn about it.
                 "limits.max_connections": min(MAX_CONNECTIONS, descriptor_budget(MAX_OPEN_SEGMENT_FILES).connections),
             }
             config, _ = load_config(None, {}, defaults | self._settings)

@@ -51,7 +51,7 @@ class LocalCluster:
 
     Args:
         directory: An empty directory for configuration, data and logs. The caller removes it.
-        size: Number of voters: 1, 3 or 5. `add_broker` adds further brokers.
+        size: The number of brokers that are Raft voters: 1, 3 or 5. `add_broker` adds further brokers.
         clock: Time source; the system clock by default.
         kafka: Also accept Kafka clients.
         environment: Additional environment variables for the brokers.
@@ -236,7 +236,7 @@ class LocalCluster:
             await self._admin.aclose()
 
     async def restart(self, broker_id: int) -> None:
-        """Start a killed broker and wait until its new incarnation is registered."""
+        """Start a killed broker and wait until it has registered again."""
         old_incarnation = (await self._incarnations()).get(broker_id, 0)
         await self.launch(broker_id)
 
@@ -246,7 +246,7 @@ class LocalCluster:
         await self._wait_until(registered, f"broker {broker_id} has rejoined")
 
     async def add_broker(self, *, rack: str = "") -> int:
-        """Add an observer to a cluster of three or five voters, and wait until it is registered.
+        """Add an observer (a non-voting broker) to a cluster of three or five voters, and wait until it registers.
 
         Args:
             rack: The broker's rack.
@@ -278,7 +278,9 @@ class LocalCluster:
         return broker_id
 
     async def decommission(self, broker_id: int) -> None:
-        """Move all replicas off an observer, remove it and end its process. Brokers may be killed meanwhile.
+        """Move all replicas off an observer, remove it and end its process.
+
+        Failed steps are retried, so a test may kill brokers while this runs.
 
         Args:
             broker_id: An ID that `add_broker` returned.
@@ -328,7 +330,7 @@ class LocalCluster:
         return set(await self._incarnations()) == set(self.ids)
 
     async def _incarnations(self) -> dict[int, int]:
-        """The incarnation (B1) of each unfenced broker."""
+        """The incarnation of each unfenced broker, a number that changes whenever the broker restarts (B1)."""
         assert self._admin is not None
         described = await self._admin.admin.describe_cluster()
         return {broker.broker_id: broker.incarnation for broker in described.brokers if not broker.fenced}

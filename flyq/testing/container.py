@@ -13,7 +13,8 @@ from flyq.app.config import DEFAULT_PORT, KAFKA_PORT
 from flyq.model.errors import FlyqError
 from flyq.testing.settings import as_environment, broker_settings
 
-# The broker must advertise its mapped ports, which are known only after the container has started.
+# The broker must advertise its mapped ports, which are known only after the container has started. The container
+# therefore waits until `start` has written the script that runs the broker.
 _WAIT_FOR_SCRIPT = "until [ -e start.sh ]; do sleep 0.05; done; . ./start.sh"
 _WRITE_SCRIPT = 'printf %s "$1" > start.tmp && mv start.tmp start.sh'
 
@@ -47,7 +48,7 @@ class FlyqContainer(DockerContainer):
         Raises:
             FlyqError: The container's working directory is not writable.
         """
-        self._kwargs["entrypoint"] = "sh"  # set late, because `with_kwargs` replaces all of them
+        self._kwargs["entrypoint"] = "sh"  # set late, because `with_kwargs` replaces all of `_kwargs`
         super().start()
         host = self.get_container_host_ip()
         host = f"[{host}]" if ":" in host else host

@@ -63,7 +63,7 @@ class AsyncClusterHelpers(AsyncHelpers):
         return leader
 
     async def kill(self, broker_id: int) -> None:
-        """Kill a broker with SIGKILL. Its data and ports are kept for `restart`.
+        """Kill a broker with SIGKILL. Its data and ports remain available for `restart`.
 
         Args:
             broker_id: 1, 2 or 3.
@@ -82,7 +82,7 @@ class AsyncClusterHelpers(AsyncHelpers):
         await self._apply(LocalCluster.pause, broker_id)
 
     async def resume(self, broker_id: int) -> None:
-        """Continue a paused broker, and wait as `restart` does.
+        """Continue a paused broker. If a majority of brokers is then running, wait until they are in sync.
 
         Args:
             broker_id: 1, 2 or 3.
@@ -145,7 +145,7 @@ class FlyqCluster(Helpers):
     Use it with `with` or `async with`. Leaving the block kills the brokers and deletes their data.
 
     Args:
-        settings: Settings for every broker, such as `{"kafka.num_partitions": 3}`. The environment is ignored.
+        settings: Settings for every broker, such as `{"kafka.num_partitions": 3}`. `FLYQ_*` variables are ignored.
 
     Raises:
         ConfigError: A setting is unknown or invalid.

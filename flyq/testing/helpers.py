@@ -26,7 +26,7 @@ T = TypeVar("T")
 TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.02
 _GRACE_SECONDS = 5.0
-"""How long the last attempt may run past the timeout, so that even `timeout=0` has something to report."""
+"""How long the last attempt may run past the timeout, so that even `timeout=0` checks the condition once."""
 _RECORDS_SHOWN = 5
 
 
@@ -108,7 +108,7 @@ class AsyncHelpers:
         return await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
 
     async def wait_for_group(self, group: str, *topics: str, timeout: float | timedelta = TIMEOUT_SECONDS) -> None:
-        """Wait until a native or Kafka consumer group has committed every record.
+        """Wait until a native or Kafka consumer group has committed offsets up to the end of every partition.
 
         Args:
             group: The group ID.

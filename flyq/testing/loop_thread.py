@@ -64,7 +64,7 @@ class LoopThread(Generic[S]):
         self._started: Future[S] = Future()
         self._stopped: Future[None] = Future()
         for future in (self._started, self._stopped):
-            future.set_running_or_notify_cancel()  # a cancelled waiter must not cancel it
+            future.set_running_or_notify_cancel()  # so that cancelling a task that awaits the future leaves it intact
         self._stop = asyncio.Event()
         loop = asyncio.SelectorEventLoop()  # independent of the application's event loop policy
         self._task = loop.create_task(self._serve())

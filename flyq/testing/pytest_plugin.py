@@ -34,7 +34,7 @@ def flyq_settings() -> Mapping[str, object]:
 @pytest.fixture
 def flyq_broker(request: pytest.FixtureRequest, flyq_settings: Mapping[str, object]) -> Iterator[FlyqBroker]:
     """A new, empty FlyQ broker for native and Kafka clients."""
-    import flyq.kafka.listener  # noqa: F401  # creates its logger
+    import flyq.kafka.listener  # noqa: F401  # creates the Kafka logger before `_capture_logs` patches the loggers
     from flyq.testing.broker import FlyqBroker
 
     with _capture_logs() as lines:

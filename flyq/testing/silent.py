@@ -1,4 +1,4 @@
-"""Keeps the internal clients, which poll brokers that are down, out of the application's log."""
+"""Discards the events of the test helpers' clients, which would log a warning for each broker that is down."""
 
 from __future__ import annotations
 

@@ -209,7 +209,10 @@ class Admin:
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int | timedelta = 30_000
     ) -> dict[TopicPartition, int]:
-        """Advance the log start offset of partitions. Disk space is freed in whole segments.
+        """Advance the log start offset of partitions.
+
+        Disk space is freed later: fully deleted segments are removed, and one that is at least half deleted is
+        rewritten.
 
         Args:
             before: The first offset to keep in each partition, or -1 for the high watermark.
@@ -384,7 +387,7 @@ class Admin:
 
         Raises:
             InvalidConfig: A configuration key or value is invalid.
-            UnknownGroup: The group does not exist, and a broker is older than 0.3.0.
+            UnknownGroup: The group does not exist and cannot be created, because a broker is older than 0.3.0.
         """
         await self._groups.alter_group(group, set, remove, timeout_ms=to_ms(timeout_ms))
 
@@ -596,7 +599,8 @@ class Admin:
             The result of the election.
 
         Raises:
-            MetadataConflict: The partition's epochs or the broker's incarnation changed after they were described.
+            MetadataConflict: The partition's epochs or the broker's incarnation (registration) changed after they were
+                described.
         """
         request = c.RecoverPartitionRequest(
             topic_id=state.topic_id,
@@ -679,7 +683,9 @@ class Admin:
     async def add_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:
-        """Allow a new observer to join. `flyq admin brokers add` also writes its files.
+        """Allow a new observer (a broker without a Raft vote) to join.
+
+        The command `flyq admin brokers add` does this and also writes the new broker's configuration files.
 
         Args:
             broker_id: An ID that the cluster has never used.
@@ -690,7 +696,8 @@ class Admin:
             False if the ID was already added.
 
         Raises:
-            InvalidRequest: The ID is taken, the cluster is full or has one voter, or a broker needs an upgrade.
+            InvalidRequest: The ID was used before, the cluster has reached its broker limit or has only one voter,
+                or a broker needs an upgrade.
         """
         return await self._cluster.alter_broker(
             c.AlterBrokerRequest(broker_id, "add", to_ms(timeout_ms), validate_only)
@@ -785,7 +792,7 @@ class Admin:
         """Call a coroutine function concurrently with a connection to each broker. Not available in `flyq.sync`.
 
         Args:
-            ask: The function. It must set its own request timeouts.
+            ask: The function. No timeout is applied to it, so it must limit how long its requests take.
             brokers: Broker IDs, or `None` for all brokers.
 
         Returns:
@@ -851,7 +858,7 @@ class Admin:
             validate_only: Validate the request without applying it.
 
         Returns:
-            The outcome for each replica; check its `error`.
+            The outcome for each replica. Failures are reported in its `error`, not raised.
 
         Raises:
             UnknownTopic: A topic does not exist.

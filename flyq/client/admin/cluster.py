@@ -46,6 +46,7 @@ class ClusterAdmin:
         states: dict[tuple[str, int], c.PartitionDescription] = {}
         async for state in self._pages(self._from_any_broker, request):
             states[state.topic, state.partition] = state
+        # Only a leader knows its followers' progress, so the leaders' descriptions replace those from any broker.
         leader_request = msgspec.structs.replace(request, led_only=True)
 
         async def query(connection: Connection) -> list[c.PartitionDescription]:
@@ -133,6 +134,7 @@ class ClusterAdmin:
         return health
 
     async def health(self) -> dict[int, list[str] | FlyqError]:
+        """Return each broker's health problems. They are part of every DescribeLogs response, even for no topics."""
         responses = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
         return {
             broker: response if isinstance(response, FlyqError) else response.health
@@ -142,7 +144,10 @@ class ClusterAdmin:
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
-        """Return the leaders' logs by topic ID and partition. Skip unresponsive brokers and those in `silent`."""
+        """Return the leaders' logs by topic ID and partition, omitting leaders that do not respond.
+
+        `silent` lists brokers that the caller already knows to be unresponsive. They are not queried.
+        """
         by_leader: dict[int, list[m.PartitionRef]] = {}
         for state in states:
             if state.leader is not None and state.leader not in silent:

@@ -32,7 +32,8 @@ class BrokerCompaction(msgspec.Struct, frozen=True):
 class CompactionOutcome(msgspec.Struct):
     """The result of a compaction request for one replica.
 
-    If `attempt` is 0, nothing was started and `reason` says why. After a wait, `done` describes the completed pass.
+    `attempt` is the sequence number of the requested compaction on that replica. If it is 0, nothing was started and
+    `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass.
     """
 
     broker_id: int

@@ -47,7 +47,8 @@ class RequestExecutor:
     async def write(self, api: Api[Q, R], request: Q, timeout_ms: int) -> R:
         """Send a change to the controller or, if it is unreachable, to a broker that forwards it.
 
-        There is no retry: after a lost response, a second attempt could hide that the first succeeded.
+        There is no retry: after a lost response, a second attempt could fail (with `TopicExists`, for example) only
+        because the first succeeded.
         """
         connection = await self._controller_connection()
         seconds = timeout_ms / 1000 + GRACE_SECONDS

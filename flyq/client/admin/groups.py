@@ -33,12 +33,13 @@ _OFFSETS_PER_RESPONSE = 2_000
 """Limits how many groups are described together, to keep responses small."""
 _GROUPS_PER_REQUEST = 500
 _REQUEST_BYTES = 192 * 1024
-"""The size budget for the entries of one request, whose metadata is limited to 256 KiB."""
+"""The size limit for the entries of one request. It leaves a margin below the protocol's limit of 256 KiB."""
 _ENTRY_BYTES = 64
+"""The estimated size of one offset entry, without its metadata string."""
 
 
 class GroupMemberInfo(msgspec.Struct, frozen=True):
-    """A group member. `away` is true for a static member that left and may rejoin."""
+    """A group member. `away` is true for a static member that left and may rejoin. `instance` is its static ID."""
 
     member: bytes
     instance: bytes | None

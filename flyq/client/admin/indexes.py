@@ -24,7 +24,10 @@ VERIFY_SECONDS = 60.0
 
 
 class BrokerIndex(msgspec.Struct, frozen=True):
-    """An index of a replica, and the broker that holds it. `index.kind` is `offset,time` or a field."""
+    """An index of a replica, and the broker that stores it.
+
+    `index.kind` is `offset,time` for the offset and time indexes, or the field name of a secondary index.
+    """
 
     broker_id: int
     index: i.IndexInfo

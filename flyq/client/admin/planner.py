@@ -1,7 +1,7 @@
 """Plan replica placement with few moves. Deterministic and without I/O.
 
 Spreading a partition over racks comes first, then equal replica counts per broker, then equal counts per topic.
-A broker without a rack is a rack of its own. Log sizes only decide whether a replica fits on a broker.
+A broker without a rack counts as a separate rack. Log sizes only decide whether a replica fits on a broker.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Planner:
         def towards_mean(topic: str, old: int, new: int) -> bool:
             return load[old] > mean > load[new]
 
-        # The stricter conditions come first, so that a replica rarely goes to a broker that later loses one.
+        # Make the most useful moves first, so that a broker rarely receives a replica and then has to give one up.
         self._move_while(lambda *move: towards_mean(*move) and self._topic_gap(*move) > 1)
         self._move_while(towards_mean)
         self._move_while(lambda *move: True)
@@ -163,11 +163,12 @@ class Planner:
     def _adjust_load(self, tp: TopicPartition, broker: int, change: int) -> None:
         self._load[broker] += change
         self._topic_load[tp.topic, broker] += change
-        # An existing replica frees its space only after the copying has ended.
+        # Removing an existing replica adds no free space here, because it is deleted only when its move has finished.
         if broker in self._free_bytes and broker not in self._initial[tp]:
             self._free_bytes[broker] -= change * self._sizes.get(tp, 0)
 
     def _topic_gap(self, topic: str, old: int, new: int) -> int:
+        """Return how many more replicas of the topic broker `old` has than broker `new`."""
         return self._topic_load[topic, old] - self._topic_load[topic, new]
 
     def _rack(self, broker: int) -> str | int:

@@ -40,7 +40,7 @@ _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
 _HEADROOM_SHARE, _MAX_HEADROOM = 0.05, 1 << 30
-"""A move must leave this much of a disk free, for metadata and for records that arrive meanwhile."""
+"""A move must leave this fraction of a disk free, up to the maximum in bytes, for metadata and new records."""
 _UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
@@ -250,6 +250,7 @@ class ReassignmentAdmin:
         self, entries: list[r.ReplicaTarget], throttle: int | None, timeout_ms: int, validate_only: bool
     ) -> list[bool]:
         if len(entries) > _ITEMS_PER_REQUEST and not validate_only:
+            # Several requests are needed, so validate all entries before the first request changes anything.
             await self._alter(entries, throttle, timeout_ms, True)
         changed = []
         for chunk in _chunks(entries):

@@ -252,7 +252,7 @@ def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
 
 def _config_string(value: object) -> str:
     if isinstance(value, timedelta):
-        return f"{to_ms(value)}ms"  # the unit makes settings that expect a size or a count reject the value
+        return f"{to_ms(value)}ms"  # with the unit, a size or count setting rejects a duration given by mistake
     if isinstance(value, list | tuple):
         return ",".join(map(str, value))
     if isinstance(value, set | frozenset):

@@ -15,7 +15,10 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
 
 class BackupRun:
-    """Writes one backup to a directory that is open for writing. `on_progress` receives each copied chunk's size."""
+    """Writes one backup to a directory that is open for writing.
+
+    `on_progress` receives the size of each copied chunk. With `full`, no file of the previous backup is reused.
+    """
 
     def __init__(
         self, remote: Remote, directory: BackupDirectory, on_progress: Callable[[int], None], *, full: bool = False

@@ -1,4 +1,4 @@
-"""Reads, verifies and cleans a backup directory. Everything here blocks."""
+"""Reads, verifies and cleans a backup directory. All I/O in this module is blocking."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _MAX_MANIFEST_BYTES = GIB
 
 
 class Chunk(NamedTuple):
-    """Whole, consecutive batches."""
+    """Whole, consecutive record batches, with the offset after the last batch and that batch's leader epoch."""
 
     data: memoryview
     next_offset: int
@@ -94,7 +94,7 @@ class BackupDirectory(PrivateDirectory):
 
     def remove_unused(self) -> None:
         """Delete the data files that no manifest lists."""
-        self.sync()  # a killed run may not have made its manifest durable
+        self.sync()  # if the last backup was killed, its manifest may not be durable yet; flush it before deleting
         names = self.names()
         manifests = {MANIFEST, *self.kept()}.intersection(names)
         used = {file.name for name in manifests for file in self.read_manifest(name).files()}

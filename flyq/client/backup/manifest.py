@@ -37,7 +37,7 @@ class DataFile(msgspec.Struct):
 
 
 class PartitionBackup(msgspec.Struct):
-    """The files of one partition, or none if it is empty. The first file may begin before `start_offset`."""
+    """The files of one partition; an empty partition has none. The first file may begin before `start_offset`."""
 
     start_offset: Id
     files: list[DataFile]

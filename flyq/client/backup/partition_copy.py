@@ -83,7 +83,7 @@ class PartitionCopy:
         target, horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)
-            if log.log_start_offset < backup.start_offset:  # the new leader had not applied a deletion
+            if log.log_start_offset < backup.start_offset:  # a new leader still has records that the old one deleted
                 return False
             backup.start_offset = log.log_start_offset
             while backup.files and backup.files[0].next_offset <= backup.start_offset:
@@ -95,9 +95,8 @@ class PartitionCopy:
             # that had expired when the copy began (below `horizon`) are harmless: their older values were gone too.
             if log.tombstone_horizon > max(horizon, backup.end_offset):
                 return False
-            if reused_bytes > 2 * (
-                log.log_size + FILE_BYTES
-            ):  # compaction has since removed most of the reused records
+            # If compaction has removed most records of the reused files, start again to get a much smaller backup.
+            if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
             horizon = min(horizon, log.tombstone_horizon)
             # Compaction may have removed records in favour of newer ones, so copy far enough to include the newer ones.
@@ -119,6 +118,7 @@ class PartitionCopy:
         if not backup.files:
             offset = min(offset, first.base_offset)
         elif first.is_hole and first.base_offset < offset:
+            # A hole is an empty batch that covers removed offsets. Drop the part that the backup already covers.
             data = memoryview(clip_hole(first, offset) + data[first.size :])
         chunk = leading_batches(data, offset, check_crc=True)
         if len(chunk.data) != len(data):

@@ -22,8 +22,8 @@ _DEFAULT_REPLICATION_FACTOR = 3
 class RestoreOptions(NamedTuple):
     """Options of a restore.
 
-    `topics` is None to restore all topics. `configs` holds topic configuration overrides, in canonical form. `access`
-    also restores users, tokens, ACLs and quotas.
+    `topics` is None to restore all topics. `configs` holds topic configuration overrides, already normalized. If
+    `access` is true, users, tokens, ACLs and quotas are restored too.
     """
 
     topics: Sequence[str] | None = None
@@ -33,7 +33,11 @@ class RestoreOptions(NamedTuple):
 
 
 class TopicPlan(NamedTuple):
-    """The plan for one topic. `complete` means that an earlier run has already restored it."""
+    """The plan for one topic.
+
+    `source_id` is its topic ID in the backup, and `new` is the topic to create. `complete` means that an earlier run
+    has already restored it.
+    """
 
     source_id: int
     new: NewTopic
@@ -89,10 +93,11 @@ class RestorePlan:
         defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
         inherited = describe_config(all=defaults)
         original = describe_config(all=broker_defaults(source.broker_configs) | source.configs)
+        # Where the two clusters' defaults differ, set the original cluster's value on the topic itself.
         configs = {key: value for key, (value, _) in original.items() if value != inherited[key][0]}
         configs |= {**topic.configs, **self._options.configs}
         factor = topic.replication_factor
-        if factor >= source.brokers:  # the original cluster had too few brokers for a higher factor
+        if factor >= source.brokers:  # the original cluster's size may have limited the factor, so allow the default
             factor = max(factor, _DEFAULT_REPLICATION_FACTOR)
         factor = self._options.replication_factor or min(factor, target.brokers)
         if existing is not None:
@@ -145,7 +150,7 @@ class RestorePlan:
         additions.tokens = [token for token in source.tokens if token.token_id not in tokens]
         additions.quotas = [quota for quota in source.quotas if quota.subject not in subjects]
         present = set(map(astuple, target.acls))
-        # Denials first, so that an interrupted restore never grants more than a complete one.
+        # Add the deny ACLs first, so that an interrupted restore never grants more than a complete one.
         for acl in sorted(source.acls, key=lambda acl: acl.allow):
             if target.acls_enforced and _locks_out(acl, principal):
                 self.warnings.append(f"the ACL `{Acl(*astuple(acl))}` is skipped because it would lock you out")

@@ -36,6 +36,7 @@ T = TypeVar("T")
 _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
 _MAX_HOLE_OFFSETS = 2**31 - 1
+"""The most offsets that one hole (a batch without records that stands in for missing offsets) can cover."""
 
 
 class RestoreRun:
@@ -64,12 +65,13 @@ class RestoreRun:
         await for_each(additions.groups, self._restore_group)
         await self._restore_access(additions)
         await for_each(topics, lambda topic: self._restore_topic(topic, self._topic_ids[topic.source_id]))
-        for quota in additions.quotas:  # last, because they may throttle this client
+        for quota in additions.quotas:  # restore quotas last, because they may throttle this client
             await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits))
 
     async def _restore_topic(
         self, topic: TopicPlan, complete: int | None = None, *, validate_only: bool = False
     ) -> None:
+        """Create the topic or, if `complete` is its new topic ID, end its restore and open it to clients."""
         request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete, validate_only=validate_only)
         try:
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
@@ -85,7 +87,7 @@ class RestoreRun:
             response, _ = await self._remote.call_leader(topic.new.name, apis.RESTORE_RECORDS, request, data)
             return response.next_offset
 
-        offset = await send()
+        offset = await send()  # a request without records returns the offset at which to continue
         on_progress(sum(file.size for file in partition.files if file.next_offset <= offset))
         while offset != partition.end_offset:
             chunks = self._chunks(partition, offset)
@@ -124,11 +126,10 @@ class RestoreRun:
             if starts:
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
-                _raise_first_error(
-                    response.partitions, OffsetConflict, GroupHasMembers
-                )  # Kafka groups reject start offsets
+                # These two errors are ignored: a group of Kafka clients rejects starting positions.
+                _raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
         if group.configs:
-            with suppress(UnknownGroup):  # brokers before 0.3.0 cannot keep a group without offsets
+            with suppress(UnknownGroup):  # brokers before 0.3.0 cannot store the configs of a group without offsets
                 await call(apis.ALTER_GROUP, o.AlterGroupRequest(group.group, group.configs))
 
     async def _restore_access(self, additions: b.ClusterMetadata) -> None:
@@ -148,6 +149,7 @@ def _pages(items: list[T]) -> Iterator[list[T]]:
 
 
 def _raise_first_error(results: Iterable[Result], *ignored: type[FlyqError]) -> None:
+    """Raise the first error in `results` that is not of an `ignored` type."""
     for result in results:
         if result.error and not isinstance(error := error_from_code(result.error, result.message), ignored):
             raise error

@@ -1,7 +1,7 @@
 """Orders brokers for requests that any broker can serve.
 
-Avoided and unresponsive brokers come last. Among the rest, connected brokers come first, then the least recently used,
-so that a client does not stay with a broker that is down, paused or lagging.
+Unresponsive brokers, and those that the caller wants to avoid, come last. Among the rest, connected brokers come first,
+then the least recently used, so that a client does not keep using a broker that is down, paused or lagging.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class BrokerSelector:
         return sorted(shuffled, key=rank)
 
     def addresses(self, bootstrap: Sequence[Address], known: Iterable[Address]) -> list[Address]:
-        """Return the bootstrap addresses that belong to no known broker, in random order."""
+        """Return the bootstrap addresses that are not among the `known` addresses from the metadata, in random order."""
         known_addresses = set(known)
         remaining = [address for address in bootstrap if address not in known_addresses]
         self._random.shuffle(remaining)

@@ -150,7 +150,7 @@ class Cluster:
         return link.connection
 
     def open_soon(self, broker_id: int) -> asyncio.Task[Connection]:
-        """Connect to a broker in the background, after the backoff of its last failure."""
+        """Connect to a broker in the background, first waiting out any backoff from an earlier failure."""
         link = self._links.setdefault(broker_id, _BrokerLink(broker_id))
         if link.opening is None:
             link.opening = self.spawn(self._open(link), f"flyq-connect-{broker_id}")
@@ -231,9 +231,9 @@ class Cluster:
         return result
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
-        """Whether a different cluster responded at all bootstrap addresses, or at most of the known broker addresses.
+        """Whether a different cluster responded at all bootstrap addresses, or at a majority of the brokers.
 
-        A few such responses may only mean that an address was reused.
+        Fewer such responses may only mean that another cluster has reused an address.
         """
         other_cluster_addresses = {error.details.get("foreign_address") for error in errors}
         known = {str(Address(address.host, address.port)) for address in self.cache.brokers.values()}
@@ -428,7 +428,7 @@ class Cluster:
             try:
                 await self.refresh(self.cache.topics)
             except FlyqError:
-                continue  # reported as `metadata_failed`; the next refresh tries again
+                continue  # already reported as a `metadata_failed` event; the next refresh tries again
 
 
 def _is_usable(connection: Connection) -> bool:

@@ -1,7 +1,7 @@
 """Polls other brokers for metadata, with backoff, until a failed leader recovers or is replaced.
 
-Producers and consumers report a leader that is unresponsive, rejects requests or has lost its lease (L9). They are
-notified as soon as a newer leader is known, so that they do not wait out a backoff or timeout after a failover.
+Producers and consumers report a leader that is unresponsive, rejects requests or has lost its leader lease (L9). They
+are notified as soon as a newer leader is found, so that they do not wait out a backoff or timeout after a failover.
 """
 
 from __future__ import annotations
@@ -167,7 +167,7 @@ class LeaderWatch:
         now = self._loop.time()
         due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.due <= now}
         avoid = {entry.broker for entry in due.values() if entry.broker is not None}
-        with contextlib.suppress(FlyqError):  # reported as `metadata_failed`
+        with contextlib.suppress(FlyqError):  # already reported as a `metadata_failed` event
             await self._cluster.refresh({tp.topic for tp in due}, avoid)
         callbacks: dict[Callable[[], None], None] = {}
         now = self._loop.time()

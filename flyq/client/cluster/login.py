@@ -125,7 +125,7 @@ class LoginBackoff:
         if last_failure is not None:
             if self._clock() < last_failure.retry_at:
                 raise AuthenticationFailed(last_failure.message)
-            self._failures[address] = last_failure._replace(retry_at=float("inf"))  # one attempt at a time
+            self._failures[address] = last_failure._replace(retry_at=float("inf"))  # blocks concurrent attempts
         try:
             connection = await self._connector(address)
         except AuthenticationFailed as error:

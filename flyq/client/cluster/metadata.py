@@ -1,4 +1,7 @@
-"""The metadata cache, which never goes back to a lower Raft index or leader epoch (C1) or mixes clusters. No I/O."""
+"""The client's metadata cache. No I/O.
+
+It never goes back to a lower Raft index or leader epoch (C1), and it ignores metadata from another cluster.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +91,7 @@ class MetadataCache:
         return self.hint(topic, partition, leader, epoch)
 
     def hint(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
-        """Apply a leader hint and return True, unless its epoch is not newer or the leader's address is unknown."""
+        """Cache this leader if its epoch is newer and its address is cached. Return whether the cache changed."""
         view = self.topics.get(topic)
         if view is None or not 0 <= partition < len(view.partitions) or leader not in self.brokers:
             return False

@@ -1,6 +1,6 @@
 """Coalesces metadata refreshes.
 
-Callers that arrive during a refresh share the next one, so that no caller gets metadata requested before its call.
+Callers that arrive during a refresh all wait for the next one, so that none gets metadata requested before its call.
 """
 
 from __future__ import annotations
