@@ -55,7 +55,7 @@ class BrokerSelector:
         return sorted(shuffled, key=rank)
 
     def addresses(self, bootstrap: Sequence[Address], known: Iterable[Address]) -> list[Address]:
-        """Return the bootstrap addresses that are not among the `known` addresses from the metadata, in random order."""
+        """Return the bootstrap addresses that are not among the `known` broker addresses, in random order."""
         known_addresses = set(known)
         remaining = [address for address in bootstrap if address not in known_addresses]
         self._random.shuffle(remaining)
