@@ -76,7 +76,7 @@ _EXPORTS = {
 }
 
 # Not in `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic` or `Compression`.
-_TYPES = {
+_TYPE_EXPORTS = {
     "GroupConsumer": "flyq.client.group.consumer",
     "ConsumerBatch": "flyq.client.records",
     "EventKind": "flyq.client.events",
@@ -107,10 +107,10 @@ if not TYPE_CHECKING:
     def __getattr__(name: str) -> Any:
         if name in _SUBMODULES:
             return import_module(f"flyq.{name}")
-        module = _EXPORTS.get(name) or _TYPES.get(name)
+        module = _EXPORTS.get(name) or _TYPE_EXPORTS.get(name)
         if module is None:
             raise AttributeError(f"module 'flyq' has no attribute {name!r}")
         return getattr(import_module(module), name)
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *_EXPORTS, *_TYPES, *_SUBMODULES})
+        return sorted({*globals(), *_EXPORTS, *_TYPE_EXPORTS, *_SUBMODULES})

@@ -17,7 +17,7 @@ from flyq.testing.loop_thread import LoopThread
 from flyq.testing.settings import broker_settings
 
 _SWITCH_INTERVAL = 0.0002
-_replaced_intervals: list[float] = []
+_saved_intervals: list[float] = []
 _interval_lock = threading.Lock()
 
 
@@ -30,13 +30,13 @@ def _short_switch_interval() -> Iterator[None]:
     polls more often than the interval, as a send loop does, the broker's thread is starved.
     """
     with _interval_lock:
-        _replaced_intervals.append(sys.getswitchinterval())
-        sys.setswitchinterval(min(_SWITCH_INTERVAL, _replaced_intervals[-1]))
+        _saved_intervals.append(sys.getswitchinterval())
+        sys.setswitchinterval(min(_SWITCH_INTERVAL, _saved_intervals[-1]))
     try:
         yield
     finally:
         with _interval_lock:
-            sys.setswitchinterval(_replaced_intervals.pop())  # the last broker to stop restores the first value
+            sys.setswitchinterval(_saved_intervals.pop())  # the last broker to stop restores the first value
 
 
 class FlyqBroker(Helpers):

@@ -58,8 +58,12 @@ class ClusterAdmin:
         leaders = {state.leader for state in states.values() if state.leader is not None}
         for result in (await self._executor.ask_brokers(query, None if unhealthy_only else sorted(leaders))).values():
             for state in [] if isinstance(result, FlyqError) else result:
-                known = states.get((state.topic, state.partition))
-                if known is None or known.topic_id != state.topic_id or known.leader_epoch <= state.leader_epoch:
+                previous = states.get((state.topic, state.partition))
+                if (
+                    previous is None
+                    or previous.topic_id != state.topic_id
+                    or previous.leader_epoch <= state.leader_epoch
+                ):
                     states[state.topic, state.partition] = state
         return [states[key] for key in sorted(states)]
 

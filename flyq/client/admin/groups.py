@@ -227,20 +227,20 @@ class GroupAdmin:
 
         If `groups` is a mapping, it gives each group's expected number of offsets, which is used to size the requests.
         """
-        expected = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
+        offset_counts = groups if isinstance(groups, Mapping) else dict.fromkeys(groups, 100)
         descriptions: dict[bytes, o.GroupInfo] = {}
-        async for info in self._describe_in_chunks(expected):
+        async for info in self._describe_in_chunks(offset_counts):
             descriptions[info.group] = info
         return descriptions
 
-    async def _describe_in_chunks(self, expected: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
+    async def _describe_in_chunks(self, offset_counts: Mapping[bytes, int]) -> AsyncIterator[o.GroupInfo]:
         """Yield each group's description. Groups that the broker omits to limit its response are requested again."""
-        remaining = list(expected)
+        remaining = list(offset_counts)
         while remaining:
             chunk: list[bytes] = []
             offset_budget = _OFFSETS_PER_RESPONSE
             while len(chunk) < min(len(remaining), _GROUPS_PER_REQUEST) and (offset_budget > 0 or not chunk):
-                offset_budget -= expected[remaining[len(chunk)]]
+                offset_budget -= offset_counts[remaining[len(chunk)]]
                 chunk.append(remaining[len(chunk)])
             response = await self._executor.read(apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest(chunk))
             if not response.groups:

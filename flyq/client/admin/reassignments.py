@@ -39,7 +39,7 @@ T = TypeVar("T")
 _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
-_HEADROOM_SHARE, _MAX_HEADROOM = 0.05, 1 << 30
+_HEADROOM_FRACTION, _MAX_HEADROOM = 0.05, 1 << 30
 """A move must leave this fraction of a disk free, up to the maximum in bytes, for metadata and new records."""
 _UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
@@ -96,8 +96,8 @@ class _PartitionStatus(NamedTuple):
             return {}
         records = max(1, log.log_end_offset - log.log_start_offset)
         lags = {f.broker_id: min(f.lag_records, records) for f in state.followers if f.lag_records >= 0}
-        copying = set(assignment.target) - set(assignment.original) - set(state.isr)
-        return {broker: log.size * lags.get(broker, records) // records for broker in copying}
+        syncing_brokers = set(assignment.target) - set(assignment.original) - set(state.isr)
+        return {broker: log.size * lags.get(broker, records) // records for broker in syncing_brokers}
 
 
 class ReassignmentAdmin:
@@ -176,19 +176,20 @@ class ReassignmentAdmin:
     ) -> list[Reassignment]:
         if throttle is not None and throttle < 0:
             raise InvalidRequest(f"the throttle must be 0 (unlimited) or a positive number of bytes, not {throttle}")
-        expected = {}
+        expected_replicas = {}
         if isinstance(targets, Mapping):
             target_replicas = {TopicPartition(*tp): list(replicas) for tp, replicas in targets.items()}
         else:
             plan = list(targets)
             target_replicas = {move.topic_partition: move.target for move in plan}
-            expected = {move.topic_partition: move.original for move in plan}
+            expected_replicas = {move.topic_partition: move.original for move in plan}
         current = await self._assignments_of(target_replicas)
         statuses = await self._fetch_statuses(_retargeted(current, target_replicas))
         await self._check_disk_space(current, statuses)
         changes = [_progress(status) for status in statuses]
         entries = [
-            r.ReplicaTarget(a.topic_id, a.partition, target_replicas[tp], expected.get(tp)) for tp, a in current.items()
+            r.ReplicaTarget(a.topic_id, a.partition, target_replicas[tp], expected_replicas.get(tp))
+            for tp, a in current.items()
         ]
         await self._alter(entries, throttle, timeout_ms, validate_only)
         return changes if throttle is None else [msgspec.structs.replace(move, throttle=throttle) for move in changes]
@@ -234,7 +235,7 @@ class ReassignmentAdmin:
         free_bytes = {}
         for broker, description in (await self._executor.ask_brokers(query, sorted(brokers))).items():
             if not isinstance(description, FlyqError) and description.disk_total > 0:
-                headroom = min(int(description.disk_total * _HEADROOM_SHARE), _MAX_HEADROOM)
+                headroom = min(int(description.disk_total * _HEADROOM_FRACTION), _MAX_HEADROOM)
                 free_bytes[broker] = description.disk_free - headroom - incoming_bytes[broker]
         return free_bytes
 

@@ -194,12 +194,12 @@ def _names(topics: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(topics))
 
 
-def _check_keys(name: str, spec: Mapping[str, Any], known: tuple[str, ...]) -> None:
+def _check_keys(name: str, spec: Mapping[str, Any], valid_keys: tuple[str, ...]) -> None:
     if not hasattr(spec, "items"):
         raise wrong_type(f"topics[{name!r}]", 'a dict such as {"num_partitions": 3}', spec)
     for key in spec:
-        if key not in known:
-            raise UsageError(f"topic {name!r}: unknown option {key!r}{did_you_mean(str(key), known)}")
+        if key not in valid_keys:
+            raise UsageError(f"topic {name!r}: unknown option {key!r}{did_you_mean(str(key), valid_keys)}")
 
 
 def _int_option(name: str, spec: Mapping[str, Any], key: str, default: int) -> int:

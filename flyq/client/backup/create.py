@@ -93,7 +93,7 @@ class BackupRun:
         deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
         if losses and self.previous is not None:  # the previous backup may hold the only copy of the lost records
-            name = self._directory.keep(self.previous)
+            name = self._directory.preserve_backup(self.previous)
             losses = [f"{loss}; the previous backup is kept as {name}" for loss in losses]
         self.warnings += losses
         self._directory.replace(MANIFEST, encode_manifest(manifest))

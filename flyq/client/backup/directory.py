@@ -20,7 +20,7 @@ from flyq.records.header import HEADER_SIZE, claimed_size, parse_header
 MANIFEST = "manifest"
 CHUNK_BYTES = 4 * MIB
 _LOCK = "backup.lock"
-_KEPT_MANIFEST_NAME = re.compile(r"manifest-[0-9a-f]{16}")
+_PRESERVED_MANIFEST_NAME = re.compile(r"manifest-[0-9a-f]{16}")
 _MAX_MANIFEST_BYTES = GIB
 
 
@@ -72,7 +72,7 @@ class BackupDirectory(PrivateDirectory):
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
-        if name != MANIFEST and not _KEPT_MANIFEST_NAME.fullmatch(name):
+        if name != MANIFEST and not _PRESERVED_MANIFEST_NAME.fullmatch(name):
             raise UsageError(f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.kept()])}")
         path = self.path_of(name)
         try:
@@ -83,14 +83,14 @@ class BackupDirectory(PrivateDirectory):
             raise CorruptState(f"{path} is too large to be a backup manifest")
         return decode_manifest(bytes(self.read(name, size)), path)
 
-    def keep(self, manifest: Manifest) -> str:
+    def preserve_backup(self, manifest: Manifest) -> str:
         """Preserve a backup that is about to be replaced, and return the name of its manifest."""
         name = f"{MANIFEST}-{manifest.backup_id}"
         self.replace(name, encode_manifest(manifest))
         return name
 
     def kept(self) -> list[str]:
-        return list(filter(_KEPT_MANIFEST_NAME.fullmatch, self.names()))
+        return list(filter(_PRESERVED_MANIFEST_NAME.fullmatch, self.names()))
 
     def remove_unused(self) -> None:
         """Delete the data files that no manifest lists."""

@@ -69,10 +69,10 @@ class RestoreRun:
             await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits))
 
     async def _restore_topic(
-        self, topic: TopicPlan, complete: int | None = None, *, validate_only: bool = False
+        self, topic: TopicPlan, complete_topic_id: int | None = None, *, validate_only: bool = False
     ) -> None:
-        """Create the topic or, if `complete` is its new topic ID, end its restore and open it to clients."""
-        request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete, validate_only=validate_only)
+        """Create the topic or, if `complete_topic_id` is its new topic ID, end its restore and open it to clients."""
+        request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete_topic_id, validate_only=validate_only)
         try:
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
         except FlyqError as error:

@@ -88,14 +88,14 @@ class NewLeaderBackoff:
 class _LostLeader:
     """A partition that waits for a new leader. `broker` and `epoch` are those of the failed leader."""
 
-    __slots__ = ("broker", "callbacks", "due", "epoch", "expires_at", "since")
+    __slots__ = ("broker", "callbacks", "epoch", "expires_at", "failed_at", "next_poll_at")
 
-    def __init__(self, broker: int | None, epoch: int, due: float, since: float) -> None:
+    def __init__(self, broker: int | None, epoch: int, next_poll_at: float, failed_at: float) -> None:
         self.broker = broker
         self.epoch = epoch
-        self.due = due
-        self.since = since
-        self.expires_at = due + _WATCH_EXPIRY_SECONDS
+        self.next_poll_at = next_poll_at
+        self.failed_at = failed_at
+        self.expires_at = next_poll_at + _WATCH_EXPIRY_SECONDS
         self.callbacks: dict[Callable[[], None], None] = {}
 
 
@@ -125,7 +125,7 @@ class LeaderWatch:
         entry = self.lost_leaders.get(tp)
         if entry is None or entry.epoch < epoch:
             entry = self.lost_leaders[tp] = _LostLeader(broker, epoch, now + after, now)
-        entry.due = min(entry.due, now + after)
+        entry.next_poll_at = min(entry.next_poll_at, now + after)
         entry.expires_at = now + after + _WATCH_EXPIRY_SECONDS
         entry.callbacks[callback] = None
         self._schedule_changed.set()
@@ -146,7 +146,7 @@ class LeaderWatch:
         try:
             while self.lost_leaders:
                 now = self._loop.time()
-                wait = min(entry.due for entry in self.lost_leaders.values()) - now
+                wait = min(entry.next_poll_at for entry in self.lost_leaders.values()) - now
                 if wait > 0:
                     self._schedule_changed.clear()
                     await self._sleep(wait)
@@ -165,7 +165,7 @@ class LeaderWatch:
 
     async def _poll(self, attempt: int) -> None:
         now = self._loop.time()
-        due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.due <= now}
+        due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.next_poll_at <= now}
         avoid = {entry.broker for entry in due.values() if entry.broker is not None}
         with contextlib.suppress(FlyqError):  # already reported as a `metadata_failed` event
             await self._cluster.refresh({tp.topic for tp in due}, avoid)
@@ -181,8 +181,8 @@ class LeaderWatch:
                 del self.lost_leaders[tp]
             else:
                 delay = self._cluster.backoff.delay(attempt)
-                entry.due = now + (
-                    min(delay, _FAST_POLL_SECONDS) if now - entry.since < _FAST_POLL_PERIOD_SECONDS else delay
+                entry.next_poll_at = now + (
+                    min(delay, _FAST_POLL_SECONDS) if now - entry.failed_at < _FAST_POLL_PERIOD_SECONDS else delay
                 )
         for callback in callbacks:
             callback()

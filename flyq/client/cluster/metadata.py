@@ -114,13 +114,13 @@ class MetadataCache:
         self.errors.pop(info.name, None)
         self.fetched_at[info.name] = now
         old = self.topics.get(info.name)
-        known = old.partitions if old is not None and old.topic_id == info.topic_id else ()
+        cached_partitions = old.partitions if old is not None and old.topic_id == info.topic_id else ()
         partitions = []
         leaderless = {part.partition: part.why for part in info.partitions if part.leader is None and part.why}
         for number, part in enumerate(sorted(info.partitions, key=lambda p: p.partition)):
             view = PartitionView(part.leader, part.leader_epoch)
-            if number < len(known) and known[number].leader_epoch > view.leader_epoch:
-                view = known[number]  # C1: a leader hint was newer than this response
+            if number < len(cached_partitions) and cached_partitions[number].leader_epoch > view.leader_epoch:
+                view = cached_partitions[number]  # C1: a leader hint was newer than this response
             partitions.append(view)
         self.topics[info.name] = TopicView(
             info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless
