@@ -98,7 +98,7 @@ class FaultInjector:
         return longest_gap(self._traffic.acked_at, begin, time.monotonic())
 
     async def _wait_for_new_leader(self, leader: Node) -> None:
-        await self._cluster.leader(self._traffic.topic, but=[leader])
+        await self._cluster.leader(self._traffic.topic, excluding=[leader])
         await self._traffic.acknowledged(SURROUNDING_ACKS)
 
     async def kill(self, leader: Node) -> None:

@@ -28,7 +28,7 @@ def index(request: pytest.FixtureRequest, tmp_path: Path) -> ActiveIndex | Seale
     segment = Segment.new_active(OsFileSystem(), FileCache(), str(tmp_path), 0, choice)
     for number in range(BATCHES):
         first = number * RECORDS
-        segment.note(number * BATCH_BYTES, first, NOW + first + RECORDS - 1)
+        segment.index_batch(number * BATCH_BYTES, first, NOW + first + RECORDS - 1)
     segment.grow(BATCHES * BATCH_BYTES, BATCHES * RECORDS)
     return segment.index if request.param == "active" else segment.seal_index()
 

@@ -144,7 +144,7 @@ def with_kafka_ports(brokers: Sequence[NewBroker], ports: Sequence[int]) -> tupl
     return tuple(broker._replace(kafka_port=port) for broker, port in zip(brokers, ports, strict=True))
 
 
-def check_free(fs: FileSystem, directory: str, plan: Plan) -> None:
+def check_no_existing_files(fs: FileSystem, directory: str, plan: Plan) -> None:
     """Raise `UsageError` if any file or directory of the plan already exists."""
     names = ["authority.pem", "authority.key", "client.toml", *(str(b.member.broker_id) for b in plan.brokers)]
     existing = [name for name in names if fs.exists(f"{directory}/{name}")]
@@ -161,7 +161,7 @@ def write_cluster(fs: FileSystem, directory: str, plan: Plan, now: datetime.date
     `client.toml` appears last, so its presence means that the cluster is complete. Raises `UsageError` if an entry
     already exists, and `StorageFailed` if a write fails.
     """
-    check_free(fs, directory, plan)
+    check_no_existing_files(fs, directory, plan)
     staging_dir = f"{directory}/{_STAGING_DIR}"
     try:
         fs.remove_tree(staging_dir)

@@ -20,7 +20,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.commands.security_commands import AlterUser, Scram, ScramSha512
-from flyq.metadata.controller.security import password_level, super_users
+from flyq.metadata.controller.security import feature_level_for_password, super_users
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownUser
 from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL
@@ -138,7 +138,7 @@ class PasswordResets:
             self._audit(msgspec.structs.replace(event, outcome="requested"))
             scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
             command, image = AlterUser(name, scram), self._control_plane.machine.image
-            if sha512 and password_level(image) == SCRAM_SHA_512_LEVEL:
+            if sha512 and feature_level_for_password(image) == SCRAM_SHA_512_LEVEL:
                 if image.feature_level < SCRAM_SHA_512_LEVEL:
                     await self._propose(SetFeatureLevel(SCRAM_SHA_512_LEVEL))
                 command = AlterUser(name, scram, ScramSha512(*msgspec.structs.astuple(sha512)))

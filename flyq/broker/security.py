@@ -70,7 +70,7 @@ class SecurityServices:
         """Open the audit log and follow the metadata. `facts` is polled for damaged and offline partitions."""
         self._registry = registry
         self._facts = facts
-        self.quotas.observer = registry.throttled
+        self.quotas.observer = registry.record_throttle_time
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
         self._audit.start(f"broker {settings.broker_id}, FlyQ {__version__}")

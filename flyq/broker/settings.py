@@ -13,7 +13,7 @@ from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSe
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, ScrubSettings
 from flyq.security.authn.principal_rules import PrincipalRule
-from flyq.security.validation.isolation import NO_FILES, ValidationSettings
+from flyq.security.validation.isolation import DEFAULT_VALIDATION_SETTINGS, ValidationSettings
 
 
 class BrokerSettings(msgspec.Struct, frozen=True):
@@ -55,7 +55,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     first_user: str = ""
     principals: tuple[PrincipalRule, ...] = ()
     session_ms: int = 3_600_000
-    validation: ValidationSettings = NO_FILES
+    validation: ValidationSettings = DEFAULT_VALIDATION_SETTINGS
     metrics_by_topic: bool = False
     """Report metrics per topic instead of per partition."""
     key_file: str = ""

@@ -125,7 +125,7 @@ class Client:
     @property
     def admin(self) -> Admin:
         """The admin client."""
-        return Admin(self._open_cluster())
+        return Admin(self._require_open_cluster())
 
     @checked
     def producer(
@@ -184,7 +184,7 @@ class Client:
             partitioner=partitioner,
         )
         serializer = RecordSerializer(key_serializer, value_serializer)
-        producer: Producer[Any, Any] = Producer(self._open_cluster(), settings)
+        producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings)
         self._producers = [p for p in self._producers if not p._has_ended]
         self._producers.append(producer)
         if key_serializer is None and value_serializer is None:
@@ -316,7 +316,7 @@ class Client:
         if wait_for_topics and pattern is None and not names:
             raise UsageError("wait_for_topics needs topic names")
         check_listener(listener)
-        cluster = self._open_cluster()
+        cluster = self._require_open_cluster()
         discovery = TopicDiscovery(cluster, names, pattern) if pattern is not None or wait_for_topics else None
         consumer: Consumer
         if group is None:
@@ -375,10 +375,10 @@ class Client:
             start=start,
             max_decompressed_bytes=max_decompressed_bytes,
         )
-        async for record in look_up(self._open_cluster(), topic, query, partitions):
+        async for record in look_up(self._require_open_cluster(), topic, query, partitions):
             yield record
 
-    def _open_cluster(self) -> Cluster:
+    def _require_open_cluster(self) -> Cluster:
         if self._closed:
             raise ClientClosed("the client is closed")
         if self._cluster is None:

@@ -89,7 +89,7 @@ class CooperativeYield:
     def __init__(self) -> None:
         self.deferred: set[asyncio.Task[Any]] = set()
 
-    async def take(self) -> None:
+    async def yield_once(self) -> None:
         """Yield to the event loop once, deferring any cancellation."""
         try:
             await asyncio.sleep(0)

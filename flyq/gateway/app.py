@@ -263,7 +263,7 @@ def _over_tls(
 ) -> HandshakeOptions:
     """Return the handshake options for one new connection."""
     current = tls()
-    return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake)
+    return HandshakeOptions(current.context, partial(connection, current.binding), current.handshake_cpu_seconds)
 
 
 def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response:

@@ -83,7 +83,7 @@ class LoginPage:
             return logins.cookie(logins.by_token(remote, password.strip()))
         # Check one password at a time. This limits CPU use, and stops concurrent guesses from evading the backoff.
         async with self._password_check:
-            logins.check_pause(remote, user)
+            logins.check_login_backoff(remote, user)
             credential = await asyncio.to_thread(logins.check_password, user, password)
             if credential is None:
                 logins.failed(remote, user)

@@ -52,7 +52,7 @@ class UnreadResponse:
         """Stop tracking the connection, and stop counting its unsent bytes against the budget."""
         self._registry.unsent -= self._counted_bytes
         self._counted_bytes = 0
-        self._registry.held.discard(self)
+        self._registry.slow_readers.discard(self)
 
 
 def check_response_budget(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:

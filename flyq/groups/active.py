@@ -67,7 +67,7 @@ class ActiveGroup:
         subscribers = []
         for member in self.state.members.values():
             live = self.live.get(member.member_id)
-            if live is None or live.away or not live.is_departing:
+            if live is None or live.left_temporarily or not live.is_departing:
                 subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
         self.target = compute_target(image, self.state.configs, subscribers)
         self.mark_for_reconcile(self.state.members)

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from flyq.groups.active import REBALANCE_HEARTBEAT_MS, ActiveGroup
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.members import (
+    FAILOVER_GRACE_SECONDS,
     NEVER,
-    NEW_COORDINATOR_SECONDS,
     PROPOSAL_RETRY_SECONDS,
     ActiveKafkaMember,
     ActiveMember,
@@ -179,14 +179,14 @@ class GroupCoordinator:
         """
         group = self._groups[group_id] = ActiveGroup(group_id, state, self._pending_groups)
         for member in state.members.values():
-            self._track_member(group, member, moment.now + member.session_ms / 1000 + NEW_COORDINATOR_SECONDS)
+            self._track_member(group, member, moment.now + member.session_ms / 1000 + FAILOVER_GRACE_SECONDS)
         group.schedule_rebalance(moment.now)
 
     def _track_member(self, group: ActiveGroup, member: MemberState, expires_at: float) -> ActiveMember:
         live = ActiveMember(expires_at) if member.kafka is None else ActiveKafkaMember(expires_at, member)
         group.live[member.member_id] = live
-        # A member is `away` if it is a static member that has left temporarily and keeps its partitions.
-        live.away = live.leaving = member.away
+        # A static member that has left temporarily keeps its partitions.
+        live.left_temporarily = live.leaving = member.left_temporarily
         self._schedule_check(group.group_id, member.member_id, live, expires_at)
         return live
 
@@ -244,7 +244,7 @@ class GroupCoordinator:
                 live.reset_epoch_state()
                 if live.topics == member.topics:
                     live.topics = None
-            if live is not None and member.away and not live.away:
+            if live is not None and member.left_temporarily and not live.left_temporarily:
                 self._static_member_left(group, member, live, moment)
         group.mark_for_reconcile(changed)  # members that wait for a freed partition are already in `to_reconcile`
         if not len(state.members):
@@ -273,7 +273,7 @@ class GroupCoordinator:
         group.schedule_rebalance(moment.now)
 
     def _static_member_left(self, group: ActiveGroup, member: MemberState, live: ActiveMember, moment: Moment) -> None:
-        live.away = live.leaving = True
+        live.left_temporarily = live.leaving = True
         live.expires_at = moment.now + member.session_ms / 1000
         self._schedule_check(group.group_id, member.member_id, live, live.expires_at)
         if live.pending_leave is not None:
@@ -302,10 +302,12 @@ class GroupCoordinator:
         for command in group.reconcile(members, groups.partition_of(group.group_id).leader_epoch, moment.now):
             self._out.append(Propose(("set", group.group_id, command.member), command))
 
-    def _remove(self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, away: bool) -> None:
+    def _remove(
+        self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, left_temporarily: bool
+    ) -> None:
         """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on.
 
-        With `away`, a static member is only marked as temporarily absent, and keeps its partitions.
+        With `left_temporarily`, a static member is only marked as temporarily absent, and keeps its partitions.
         """
         state = group.state.members.get(member_id)
         if state is None or moment.now - live.removal_proposed_at < PROPOSAL_RETRY_SECONDS:
@@ -314,9 +316,9 @@ class GroupCoordinator:
         self._schedule_check(group.group_id, member_id, live, moment.now + PROPOSAL_RETRY_SECONDS)
         assert self._image.groups is not None
         epoch = self._image.groups.partition_of(group.group_id).leader_epoch
-        away = away and state.instance is not None
+        left_temporarily = left_temporarily and state.instance is not None
         joined = state.kafka.joined if state.kafka else None
-        command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, away, joined)
+        command = RemoveMember(epoch, group.group_id, member_id, moment.wall_ms, left_temporarily, joined)
         self._out.append(Propose(("remove", group.group_id, member_id), command))
 
     # -- responses ------------------------------------------------------------------------------------------
@@ -467,7 +469,7 @@ class GroupCoordinator:
         last_response = live.expires_at - state.session_ms / 1000
         if state.kafka is None and not live.leaving and moment.now >= last_response + STATIC_LEASE_SECONDS:
             live.leaving = live.leaves_temporarily = True
-            self._remove(group, holder, live, moment, away=True)
+            self._remove(group, holder, live, moment, left_temporarily=True)
 
     def _check_join(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         if len(self._joining) >= MAX_PENDING_JOINS or not self._join_limiter.may_join(request.group, moment.now):
@@ -507,9 +509,9 @@ class GroupCoordinator:
         self, token: Token, request: GroupHeartbeatRequest, group: ActiveGroup, live: ActiveMember, moment: Moment
     ) -> None:
         """Handle a leave request. The response waits until the metadata shows the removal."""
-        if live.away and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
+        if live.left_temporarily and isinstance(request, KafkaHeartbeat) and request.epoch == LEAVE:
             self._evict(request.group, request.member, moment)
-        elif live.away:
+        elif live.left_temporarily:
             self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
             return
         if live.pending_leave is not None:
@@ -517,7 +519,7 @@ class GroupCoordinator:
         live.pending_leave = (token, request)
         live.leaving = True
         live.leaves_temporarily = request.epoch == LEAVE_STATIC
-        self._remove(group, request.member, live, moment, away=live.leaves_temporarily)
+        self._remove(group, request.member, live, moment, left_temporarily=live.leaves_temporarily)
 
     def _handle_kafka_heartbeat(
         self,
@@ -600,8 +602,8 @@ class GroupCoordinator:
         if moment.now >= live.expires_at:
             live.leaving, live.leaves_temporarily = True, False
             group.schedule_rebalance(moment.now)
-        if live.leaving and (moment.now >= live.expires_at or not live.away):
-            self._remove(group, member_id, live, moment, away=live.leaves_temporarily)
+        if live.leaving and (moment.now >= live.expires_at or not live.left_temporarily):
+            self._remove(group, member_id, live, moment, left_temporarily=live.leaves_temporarily)
 
     def _expire_pending_joins(self, now: float) -> None:
         for key in [k for k, joining in self._joining.items() if now - joining.proposed_at > JOIN_TIMEOUT_SECONDS]:

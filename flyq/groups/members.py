@@ -11,7 +11,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages.core import Message
 from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
 
-NEW_COORDINATOR_SECONDS = 1.5
+FAILOVER_GRACE_SECONDS = 1.5
 """A new coordinator extends sessions by this much, because its predecessor may have responded until it was fenced."""
 PROPOSAL_RETRY_SECONDS = 1.0
 """A proposal is repeated if the metadata does not show it after this long."""
@@ -60,8 +60,8 @@ Output: TypeAlias = MemberResponse | Propose
 class KafkaHeartbeat(GroupHeartbeatRequest):
     """A KIP-848 heartbeat (O8).
 
-    `epoch` is the 32-bit form that `short_epoch` returns. `owned` is valid only if `reports_owned` is set, because
-    Kafka clients omit the list while it is unchanged.
+    `epoch` is the 32-bit form that `kafka_member_epoch` returns. `owned` is valid only if `reports_owned` is set,
+    because Kafka clients omit the list while it is unchanged.
     """
 
     subscription: Subscription = Subscription()
@@ -85,17 +85,18 @@ class ActiveMember:
     """A member that is in the metadata.
 
     `expires_at` is the end of its session. `owned` is the set of partitions that it has reported in its current
-    epoch, or None before the first report. The set only shrinks within an epoch. `away` means that a static member has
-    left temporarily, and `leaves_temporarily` that it is about to. `topics` and `subscription` are set when a heartbeat
+    epoch, or None before the first report. The set only shrinks within an epoch. `left_temporarily` and
+    `leaves_temporarily` mark a static member that has left or is about to.
+    `topics` and `subscription` are set when a heartbeat
     changes them, and override the stored values.
     """
 
     __slots__ = (
-        "away",
         "expires_at",
         "fenced",
         "leaves_temporarily",
         "leaving",
+        "left_temporarily",
         "next_check_at",
         "owned",
         "pending_leave",
@@ -120,7 +121,7 @@ class ActiveMember:
         self.fenced = False
         self.leaving = False
         self.leaves_temporarily = False
-        self.away = False
+        self.left_temporarily = False
         self.pending_leave: tuple[Token, GroupHeartbeatRequest] | None = None
 
     @property
@@ -156,7 +157,7 @@ class ActiveMember:
         due = self.expires_at
         if self.release_deadline is not None and not self.is_departing:
             due = min(due, self.release_deadline)
-        if self.leaving and not self.away:
+        if self.leaving and not self.left_temporarily:
             due = min(due, self.removal_proposed_at + PROPOSAL_RETRY_SECONDS)
         return due
 

@@ -13,14 +13,17 @@ MAX_CACHED_GROUPS = 10_000
 def group_state(image: MetadataImage, group: GroupState) -> str:
     """Return the group's state.
 
-    The group is stable when every member has exactly its target assignment, and no static member is `away` (has left
-    temporarily).
+    The group is stable when every member has exactly its target assignment, and no static member has left
+    temporarily.
     """
     if not len(group.members):
         return "empty"
     if group.classic is not None:
         return "stable" if group.classic.phase == "stable" else "rebalancing"
-    if any(member.away for member in group.members.values()) or (target := reported_target(image, group)) is None:
+    if (
+        any(member.left_temporarily for member in group.members.values())
+        or (target := reported_target(image, group)) is None
+    ):
         return "rebalancing"
     reached = all(member.assigned.keys() == target.get(key, set()) for key, member in group.members.items())
     return "stable" if reached else "rebalancing"
@@ -49,7 +52,11 @@ class GroupStateCache:
         topics = set().union(*{member.topics for member in members})
         # `version` changes whenever the members do: a join or a new assignment raises the highest member epoch, and a
         # departure changes the number of members, or of those that are away.
-        version = (len(members), sum(member.away for member in members), max(member.epoch for member in members))
+        version = (
+            len(members),
+            sum(member.left_temporarily for member in members),
+            max(member.epoch for member in members),
+        )
         inputs = (version, assignor_of(group.configs), partition_counts(image, topics))
         if cached is None or cached[0] != inputs:
             cached = inputs, group_state(image, group)

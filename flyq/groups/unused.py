@@ -22,9 +22,9 @@ def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
         return False
     if isinstance(command, RemoveMember):
         # Do not check whether the group has other members: commands that remove them may be in flight too.
-        # `command.away` means that a static member leaves only temporarily, so it stays in the group.
+        # A static member that leaves only temporarily stays in the group.
         group = image.groups.group(command.group)
-        return group is not None and not (command.away or len(group.offsets) or len(group.deleted_topics))
+        return group is not None and not (command.left_temporarily or len(group.offsets) or len(group.deleted_topics))
     if not isinstance(command, SetClassicGroup | DeleteOffsets | ResetOffsets | DeleteTopic):
         return False
     # Do a dry run of the command. In the resulting records, a group state of None means that the group is deleted.

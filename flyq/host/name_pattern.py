@@ -28,7 +28,7 @@ class NamePattern:
         self._results: dict[str, bool] = {}
 
     @property
-    def is_isolated(self) -> bool:
+    def needs_helper_process(self) -> bool:
         """Whether `select` must match every new name in the helper process, and therefore blocks."""
         return not self._is_simple and self._re2 is None
 

@@ -56,7 +56,7 @@ _RATES: dict[int, tuple[str, ...]] = {key: (REQUESTS,) for key, api in APIS.item
 _RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 # Requests that exceed a quota are delayed, never refused.
-_POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses=False)
+_POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses_held_requests=False)
 _PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
 _HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
@@ -105,7 +105,7 @@ class KafkaConnection(BaseServerConnection):
         # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
         # and Kafka clients never retry a failed login.
         if counts.open > counts.limit or not (remote and local and session.broker.is_serving):
-            self._failed = True
+            self._closing = True
             self._loop.call_soon(self.abort)
             return
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
@@ -166,10 +166,10 @@ class KafkaConnection(BaseServerConnection):
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break
             expired = self._expired_login is not None and self._expired_login is self.peer.session
-            if expired and not (key in _HANDSHAKE_APIS or self._session.mechanism or self._failed):
+            if expired and not (key in _HANDSHAKE_APIS or self._session.mechanism or self._closing):
                 super()._session_expired()
                 break
-            if self._registry.meter is not None and self._is_held(waiting[0]):
+            if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
                 break
             self._start(waiting.popleft())
             if waiting and self._loop.time() > turn_ends:
@@ -180,7 +180,7 @@ class KafkaConnection(BaseServerConnection):
         self._update_reading()
 
     def _start(self, frame: Frame) -> None:
-        exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived)
+        exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived_at)
         self._exchanges.append(exchange)
         self._in_flight += 1
         self._writes_in_flight += exchange.key == _PRODUCE
@@ -256,7 +256,7 @@ class KafkaConnection(BaseServerConnection):
             ):
                 result = api.error_response(call, result) or result
         if isinstance(result, Exception) or self._session.closing:
-            self._stop_receiving(trusted=False)
+            self._stop_receiving(drain=False)
             self._drop_waiting()
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
@@ -288,7 +288,7 @@ class KafkaConnection(BaseServerConnection):
             self._release(exchange.cost, None if exchange.call is None else exchange.call.settled)
 
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
-        if self._transport is None or self._transport.is_closing() or self._lingering is not None:
+        if self._transport is None or self._transport.is_closing() or self._linger_timer is not None:
             return
         size = len(header) + sum(map(len, body))
         small: list[Buffer] = [INT32.pack(size), header]

@@ -43,7 +43,7 @@ class KafkaListener:
     def _handshake(self) -> HandshakeOptions:
         assert self._tls is not None
         current = self._tls()
-        return HandshakeOptions(current.context, self._connection, current.handshake)
+        return HandshakeOptions(current.context, self._connection, current.handshake_cpu_seconds)
 
     async def stop_accepting(self) -> None:
         server, self._server = self._server, None

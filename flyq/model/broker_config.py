@@ -35,7 +35,7 @@ def checked_broker_configs(configs: Mapping[str, str]) -> dict[str, str]:
     return {key: str(int(text)) for key, text in configs.items()}
 
 
-def lists_replica(replicas: str, partition: int, broker: int) -> bool:
+def includes_replica(replicas: str, partition: int, broker: int) -> bool:
     """Whether a value of `LEADER_REPLICAS` or `FOLLOWER_REPLICAS` includes a replica."""
     return replicas == "*" or (partition, broker) in _pairs(replicas)
 

@@ -60,7 +60,7 @@ RECORD_SETTINGS = {
 """Keys that take effect from feature level 6. At level 5 they are Kafka-only keys that accept just these defaults."""
 
 
-def needed_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
+def required_feature_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
     """Return the feature level needed to store canonical `configs`. `for_topic` is false for cluster-wide defaults."""
     level = 1
     for key, value in configs.items():
@@ -73,7 +73,7 @@ def needed_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
 
 def is_storable(key: str, level: int, *, for_topic: bool = True) -> bool:
     """Return whether some value of a known key can be stored at a feature level."""
-    return needed_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
+    return required_feature_level({key: RECORD_SETTINGS.get(key, "")}, for_topic=for_topic) <= level
 
 
 def split_kafka_only(configs: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:

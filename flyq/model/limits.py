@@ -37,7 +37,7 @@ MAX_HANDSHAKES = 256
 """Concurrent TLS handshakes per port, about 40 KiB each. The oldest is evicted, so idle ones cannot block clients."""
 HANDSHAKES_PER_SECOND = 200
 """Each handshake takes nearly 1 ms of event loop time. Further connections wait in the kernel's backlog."""
-HANDSHAKE_SHARE = 0.2
+MAX_HANDSHAKE_LOOP_FRACTION = 0.2
 """Maximum fraction of event loop time for TLS handshakes. Their cost varies: P-384 takes six times as long as P-256."""
 HANDSHAKE_TIMEOUT_MS = 10_000
 """Deadline for a TLS handshake."""

@@ -49,7 +49,7 @@ COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"
 RISKY_CONFIG = "risky-config"
-NOT_TOLD = "not-told"  # a diagnostic request got no response, or an older broker reported too little detail
+DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))
 """All reason codes."""

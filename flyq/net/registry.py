@@ -108,7 +108,7 @@ class ConnectionRegistry:
         """None if there are no quotas, in which case nothing is charged."""
         self.unsent = 0
         self.connections: set[TrackedConnection] = set()
-        self.held: set[ResponseBuffer] = set()
+        self.slow_readers: set[ResponseBuffer] = set()
         """Connections outside `connections`, such as HTTP ones, whose clients are not reading their responses."""
         self.memory_waits = 0
         """The number of frames that were granted memory after waiting for it."""
@@ -177,9 +177,9 @@ class ConnectionRegistry:
     def record_memory_wait(self, seconds: float) -> None:
         """Record that a frame was granted memory after waiting for `seconds`."""
         self.memory_waits += 1
-        self.throttled("memory", seconds)
+        self.record_throttle_time("memory", seconds)
 
-    def throttled(self, limit: str, seconds: float) -> None:
+    def record_throttle_time(self, limit: str, seconds: float) -> None:
         """Record that a client waits `seconds` because `limit` is exhausted."""
         self.waits[limit] = self.waits.get(limit, 0.0) + seconds
 
@@ -189,7 +189,7 @@ class ConnectionRegistry:
 
     def add_slow_reader(self, slow_reader: ResponseBuffer) -> None:
         """Check the deadlines of `slow_reader` until the caller removes it from `slow_readers`."""
-        self.held.add(slow_reader)
+        self.slow_readers.add(slow_reader)
         self._begin_sweeping()
 
     def remove(self, connection: TrackedConnection) -> None:
@@ -242,7 +242,7 @@ class ConnectionRegistry:
             self._contended_since = None
         elif self._contended_since is None:
             self._contended_since = now
-        for connection in (*self.connections, *self.held):
+        for connection in (*self.connections, *self.slow_readers):
             connection.check_deadlines(now)
 
     def _begin_sweeping(self) -> None:
@@ -253,4 +253,4 @@ class ConnectionRegistry:
         """Check all deadlines once a second, so that connections need no separate timers."""
         loop = asyncio.get_running_loop()
         self.sweep(loop.time())
-        self._sweeper = loop.call_later(1.0, self._sweep) if self.connections or self.held else None
+        self._sweeper = loop.call_later(1.0, self._sweep) if self.connections or self.slow_readers else None

@@ -105,17 +105,17 @@ class BaseServerConnection(FrameConnection):
         self._waiting: deque[Frame] = deque()
         self._in_flight = 0
         self._reading = True
-        self._arrived = 0.0  # the stopwatch time at which the newest frames were complete
+        self._arrived_at = 0.0  # the stopwatch time at which the newest frames were complete
         self._cancel_wait: Callable[[], None] | None = None  # cancels the wait for memory
         self._waiting_for_budget = False  # reading is paused until memory use is within the budget
         self._early_data = memoryview(b"")
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0
         self._serving = False
-        self._failed = False  # the connection is closing
+        self._closing = False  # the connection is closing
         self._failure: FlyqError | None = None  # why it is closing; once set, only writes get responses
         self._draining = False  # closing, but writes with acks=0 are still read and appended
-        self._lingering: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
+        self._linger_timer: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
         self._eof = False
         self._produce_key = policy.produce
         self._writes_in_flight = 0
@@ -131,7 +131,7 @@ class BaseServerConnection(FrameConnection):
         self._registry.add(self)
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._failed and not self._draining:
+        if self._closing and not self._draining:
             return
         self.last_received = self._loop.time()
         try:
@@ -141,7 +141,7 @@ class BaseServerConnection(FrameConnection):
             return
         deadlines = self._deadlines
         if frames:
-            self._arrived = stopwatch()
+            self._arrived_at = stopwatch()
             deadlines.has_first_frame = True
             self._waiting.extend(frames)
             if self._draining:
@@ -150,10 +150,10 @@ class BaseServerConnection(FrameConnection):
             deadlines.frame_started_at = None
         elif deadlines.frame_started_at is None or frames:
             deadlines.frame_started_at = self.last_received
-        if self._assembler.wanted:
+        if self._assembler.awaited_bytes:
             deadlines.memory_wait_since = self.last_received
             self._cancel_wait = self._registry.budget.wait(
-                self._assembler.wanted, self._on_memory_granted, self._assembler.held
+                self._assembler.awaited_bytes, self._on_memory_granted, self._assembler.buffered
             )
         self._serve()
 
@@ -163,7 +163,7 @@ class BaseServerConnection(FrameConnection):
         self._process_early_data()
 
     def _process_early_data(self) -> None:
-        while self._early_data and not (self._assembler.wanted or self._failed or self.is_closed):
+        while self._early_data and not (self._assembler.awaited_bytes or self._closing or self.is_closed):
             buffer = self.get_buffer(len(self._early_data))
             count = min(len(buffer), len(self._early_data))
             buffer[:count] = self._early_data[:count]
@@ -175,7 +175,7 @@ class BaseServerConnection(FrameConnection):
         self._eof = True
         if not self._in_flight and not self._waiting:
             return False
-        self._failed = True  # close after the last response
+        self._closing = True  # close after the last response
         # TLS transports cannot stay half-open.
         return self._transport is None or self._transport.get_extra_info("sslcontext") is None
 
@@ -191,11 +191,11 @@ class BaseServerConnection(FrameConnection):
     def _update_reading(self) -> None:
         """Pause or resume reading, depending on whether there is room for more input."""
         assembler = self._assembler
-        if self._eof or (self._failed and not self._draining and self._lingering is None):
+        if self._eof or (self._closing and not self._draining and self._linger_timer is None):
             return
-        if self._failed and not self._draining:
+        if self._closing and not self._draining:
             should_read = True  # the input is discarded
-        elif assembler.wanted or self._early_data:
+        elif assembler.awaited_bytes or self._early_data:
             should_read = False
         elif assembler.reads_into_frame_buffer:
             should_read = True  # finish the frame that has reserved memory, so that the memory is released soon
@@ -244,9 +244,9 @@ class BaseServerConnection(FrameConnection):
     def _report(self, error: FlyqError) -> None:
         """Send the client the reason for closing, if the protocol supports that."""
 
-    def _is_held(self, frame: Frame) -> bool:
+    def _is_held_by_quota(self, frame: Frame) -> bool:
         """Return whether a quota keeps the next frame from starting. Call it only while there are quotas."""
-        if self._failed:
+        if self._closing:
             return False
         if (
             frame.header.api_key == self._produce_key
@@ -254,9 +254,9 @@ class BaseServerConnection(FrameConnection):
             and self._client_has_closed()
             and not self._is_unacknowledged(frame)
         ):
-            self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), trusted=True)
+            self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), drain=True)
             return True
-        return self._throttle.holds(frame, self._is_unacknowledged)
+        return self._throttle.must_wait(frame, self._is_unacknowledged)
 
     def _client_has_closed(self) -> bool:
         """Return whether the client has closed its side, even if unread data remains. Always False except on Linux."""
@@ -274,7 +274,7 @@ class BaseServerConnection(FrameConnection):
             budget.release(cost)
         else:
             settled.add_done_callback(lambda _: budget.release(cost))  # the request's buffer outlives its response
-        if self._failed:
+        if self._closing:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
             # Serve the next request later, or consecutive responses would recurse inside a handler's stack. Waiting
@@ -282,7 +282,7 @@ class BaseServerConnection(FrameConnection):
             self._loop.call_soon(self._serve)
 
     def _write(self, data: bytes) -> None:
-        if self._transport is not None and not self.is_closed and self._lingering is None:
+        if self._transport is not None and not self.is_closed and self._linger_timer is None:
             self._transport.write(data)
             if self._writing_paused:
                 self._count_unsent()
@@ -293,27 +293,27 @@ class BaseServerConnection(FrameConnection):
         if self._registry.is_closing:
             self._loop.call_later(limits.SHUTDOWN_CLOSE_TIMEOUT_MS / 1000, self.abort)
 
-    def _fail(self, error: FlyqError, *, trusted: bool = False) -> None:
-        """Respond to the writes in flight, report `error` and close. With `trusted`, still append acks=0 writes."""
+    def _fail(self, error: FlyqError, *, drain: bool = False) -> None:
+        """Respond to the writes in flight, report `error` and close. With `drain`, still append acks=0 writes."""
         if self._failure is None:
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()
-        self._stop_receiving(trusted)
-        self._drop_waiting(keep_unacknowledged=trusted)
+        self._stop_receiving(drain)
+        self._drop_waiting(keep_unacknowledged=drain)
         self._close_when_done()
 
     def shut_down(self) -> None:
         """Close after responding to the requests in flight. If the client is not reading, drop the waiting ones."""
-        if not self._failed:
+        if not self._closing:
             self._stop_receiving(self._registry.is_closing)
         if self._writing_paused:
             self._drop_waiting()
         self._close_when_done()
 
-    def _stop_receiving(self, trusted: bool) -> None:
-        self._failed = True
+    def _stop_receiving(self, drain: bool) -> None:
+        self._closing = True
         self._throttle.close()
-        self._draining = trusted and (self._has_unacknowledged or any(map(self._is_unacknowledged, self._waiting)))
+        self._draining = drain and (self._has_unacknowledged or any(map(self._is_unacknowledged, self._waiting)))
         if not self._draining:
             self._cancel_memory_wait()
             self._assembler.close()
@@ -325,7 +325,7 @@ class BaseServerConnection(FrameConnection):
             return
         if self._waiting or (self._in_flight if failure is None else self._writes_in_flight):
             return
-        if self._lingering is not None:
+        if self._linger_timer is not None:
             if self._eof:
                 self.close()
             return
@@ -338,7 +338,7 @@ class BaseServerConnection(FrameConnection):
             self.close()
             return
         # Delay the close. Closing a socket with unread data resets it, and the client may then miss the last responses.
-        self._lingering = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
+        self._linger_timer = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
         if self._paced is None:
             with suppress(OSError):
                 transport.write_eof()
@@ -349,7 +349,7 @@ class BaseServerConnection(FrameConnection):
         now, seconds = self._loop.time(), limits.LINGER_TIMEOUT_MS / 1000
         arriving = self._draining and (not self._reading or now - self.last_received < seconds)
         if arriving and now - (self._deadlines.closing_since or now) < 4 * seconds:
-            self._lingering = self._loop.call_later(seconds / 10, self._end_linger)
+            self._linger_timer = self._loop.call_later(seconds / 10, self._end_linger)
         else:
             self.close()
 
@@ -395,16 +395,16 @@ class BaseServerConnection(FrameConnection):
             self._session_expired()  # postponed during a backlog, which may contain the client's new login
 
     def _session_expired(self) -> None:
-        self._fail(AuthenticationFailed("the session has expired: log in again"), trusted=True)
+        self._fail(AuthenticationFailed("the session has expired: log in again"), drain=True)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._registry.unsent -= self._unsent
         self._unsent = 0
         self._cancel_memory_wait()
         self._early_data = memoryview(b"")
-        if self._lingering is not None:
-            self._lingering.cancel()
-        self._failed, self._draining = True, False
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+        self._closing, self._draining = True, False
         self._throttle.close()
         super().connection_lost(exc)
         self._drop_waiting(keep_unacknowledged=not self._registry.is_closing)
@@ -463,7 +463,7 @@ class ServerConnection(BaseServerConnection):
         self._serving = True
         slice_ends_at = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
-            if self._registry.meter is not None and self._is_held(waiting[0]):
+            if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
                 break
             frame = waiting.popleft()
             kind = frame.header.kind
@@ -485,7 +485,7 @@ class ServerConnection(BaseServerConnection):
         self._update_reading()
 
     def _start(self, frame: Frame) -> None:
-        header, arrived = frame.header, self._arrived
+        header, arrived = frame.header, self._arrived_at
         self._in_flight += 1
         api: Api | None = None
         stages: Stages | None = None
@@ -509,7 +509,7 @@ class ServerConnection(BaseServerConnection):
             if api is AUTHENTICATE or (api is API_VERSIONS and isinstance(error, QuotaExceeded)):
                 self.shut_down()  # close, so that each password guess needs a new connection
             elif self._throttle.refused_writes > limits.MAX_PIPELINED_REQUESTS:
-                self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), trusted=True)
+                self._fail(BrokerBusy("the client keeps writing although its quota is exceeded"), drain=True)
             return
         if result is None or type(result) is Reply:
             self._finish(api, frame, arrived, stages, result)
@@ -543,7 +543,7 @@ class ServerConnection(BaseServerConnection):
         self._release(cost, settled)
 
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
-        if self._lingering is not None or (self._failure is not None and header.api_key != PRODUCE.key):
+        if self._linger_timer is not None or (self._failure is not None and header.api_key != PRODUCE.key):
             return
         metadata, key = encode_message(message), header.api_key if kind == Kind.RESPONSE else None
         if self._registry.meter is not None and (wait_ms := self._throttle.charge_response(key, metadata, payload)):

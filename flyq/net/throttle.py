@@ -71,7 +71,7 @@ class ThrottlePolicy(NamedTuple):
 
     produce: int
     rates: Mapping[int, Sequence[str]]
-    refuses: bool
+    refuses_held_requests: bool
 
 
 def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
@@ -80,7 +80,7 @@ def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
 
 
 class ConnectionThrottle:
-    """One connection's quota state. Call `holds`, `charge_request` and `charge_response` only if quotas are set.
+    """One connection's quota state. Call `must_wait`, `charge_request` and `charge_response` only if quotas are set.
 
     Attributes:
         reads_paused: The socket must not be read now.
@@ -141,7 +141,7 @@ class ConnectionThrottle:
         """Return whether the connection is throttled, or was so recently that requests may still be queued up."""
         return self._timer is not None or now - self._last_held_at < BACKLOG_SECONDS
 
-    def holds(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
+    def must_wait(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
         """Return whether the next frame must wait. For a request that need not, call `charge_request` next."""
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
         rates, self._refuse_next_request = policy.rates.get(key), False
@@ -150,12 +150,12 @@ class ConnectionThrottle:
         if key not in self._seen_apis:  # apply the client's existing debt, or reconnecting would escape the quota
             self._seen_apis.add(key)
             debt = bounded_throttle_time(self._quota.wait(now, 0, rates), rates)
-            self._mute(now, debt if policy.refuses else min(debt, MAX_HOLD_SECONDS))
+            self._mute(now, debt if policy.refuses_held_requests else min(debt, MAX_HOLD_SECONDS))
         delay = self._delay(now)
         follows_refused_write = key == policy.produce and now < self._refuses_writes_until
         if delay <= 0 and not follows_refused_write:
             return False
-        refusable = policy.refuses and not is_unacknowledged(frame)
+        refusable = policy.refuses_held_requests and not is_unacknowledged(frame)
         if not self.is_backlogged(now):
             self._held_since = now
         self._last_held_at = now
@@ -176,7 +176,7 @@ class ConnectionThrottle:
         return True
 
     def charge_request(self, header: FrameHeader) -> None:
-        """Charge a request as it starts. Raises `BrokerBusy` if `holds` decided to refuse it."""
+        """Charge a request as it starts. Raises `BrokerBusy` if `must_wait` decided to refuse it."""
         now = self._loop.time()
         is_write = header.api_key == self._policy.produce
         if self._refuse_next_request:
@@ -221,7 +221,7 @@ class ConnectionThrottle:
     def _mute(self, now: float, seconds: float) -> None:
         if seconds > 0:
             self._muted_until = now + max(seconds, self._delay(now))
-            if not self._policy.refuses:
+            if not self._policy.refuses_held_requests:
                 self._pause_reads(now, math.inf)
 
     def _pause_reads(self, now: float, max_seconds: float) -> None:

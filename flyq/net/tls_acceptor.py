@@ -15,7 +15,7 @@ from ssl import SSLContext
 from typing import NamedTuple
 
 from flyq.host.descriptors import descriptor_budget
-from flyq.model.limits import HANDSHAKE_SHARE, HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB
+from flyq.model.limits import HANDSHAKE_TIMEOUT_MS, HANDSHAKES_PER_SECOND, KIB, MAX_HANDSHAKE_LOOP_FRACTION
 from flyq.net.listen import listen_addresses
 
 _log = logging.getLogger("flyq.net")
@@ -136,7 +136,7 @@ class TlsAcceptor:
         self._queued += 1
         try:
             async with self._queue_lock:
-                await asyncio.sleep(self._rate_limiter.take(self._loop.time(), cost / HANDSHAKE_SHARE))
+                await asyncio.sleep(self._rate_limiter.take(self._loop.time(), cost / MAX_HANDSHAKE_LOOP_FRACTION))
         finally:
             self._queued -= 1
             self._queue_advanced.set()

@@ -4,7 +4,7 @@ The caller reads into `get_buffer()` and then calls `received(n)`. Small frames 
 of a loop, so idle connections use no buffer memory. Large frames are read directly into their own buffers.
 
 A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full,
-`wanted` is set. The caller then pauses reading until the budget has granted that many bytes, and calls
+`awaited_bytes` is set. The caller then pauses reading until the budget has granted that many bytes, and calls
 `granted`. While memory is short (`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved
 bytes, so that many partial frames use little memory.
 """
@@ -52,7 +52,7 @@ class FrameAssembler:
     ) -> None:
         self.max_metadata = max_metadata
         self.max_payload = max_payload
-        self.wanted = 0
+        self.awaited_bytes = 0
         self._shared = memoryview(shared)
         self._budget = budget
         self._partial = b""  # an incomplete header or small frame, or the start of one that waits for memory
@@ -79,12 +79,12 @@ class FrameAssembler:
         return self._charged_bytes if self._view is not None or self._charged_bytes > len(self._partial) else 0
 
     @property
-    def held(self) -> int:
-        """While `wanted` is set, the bytes of the budget that the start of the frame occupies."""
+    def buffered(self) -> int:
+        """While `awaited_bytes` is set, the bytes of the budget that the start of the frame occupies."""
         return self._charged_bytes
 
     def get_buffer(self) -> memoryview:
-        """Return a non-empty buffer for the next read. Must not be called while `wanted` is set."""
+        """Return a non-empty buffer for the next read. Must not be called while `awaited_bytes` is set."""
         if self._view is not None:
             return self._view[self._filled :]
         partial = len(self._partial)
@@ -120,18 +120,18 @@ class FrameAssembler:
         return frames
 
     def granted(self) -> None:
-        """Continue the waiting frame, now that `wanted` bytes have been taken from the budget for it."""
-        size, self.wanted = self.wanted, 0
-        partial, held = self._partial, self._charged_bytes
+        """Continue the waiting frame, now that `awaited_bytes` bytes have been taken from the budget for it."""
+        size, self.awaited_bytes = self.awaited_bytes, 0
+        partial, buffered = self._partial, self._charged_bytes
         self._partial = b""
         self._begin(size, partial)
-        self._budget.release(held)
+        self._budget.release(buffered)
 
     def close(self) -> None:
         charged, self._charged_bytes = self._charged_bytes, 0
         self._view = None
         self._partial = b""
-        self.wanted = 0
+        self.awaited_bytes = 0
         if charged:
             self._budget.release(charged)
 
@@ -157,7 +157,7 @@ class FrameAssembler:
         return position, None
 
     def _keep_partial(self, header: FrameHeader | None, start: memoryview) -> None:
-        """Keep the start of a frame and reserve memory for all of it. Set `wanted` if there is no room."""
+        """Keep the start of a frame and reserve memory for all of it. Set `awaited_bytes` if there is no room."""
         if header is None:
             charged = len(start)
             self._budget.take(charged)
@@ -173,7 +173,7 @@ class FrameAssembler:
                 has_room = False
             if not has_room:
                 self._header = header
-                self.wanted = size
+                self.awaited_bytes = size
                 charged = len(start)
                 self._budget.take(charged)
         self._partial = bytes(start)

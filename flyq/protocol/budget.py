@@ -24,7 +24,7 @@ class _Waiter(NamedTuple):
     """A queued request for `size` bytes, from a connection that has received `buffered` bytes of the frame."""
 
     size: int
-    held: int
+    buffered: int
     granted: Callable[[], None]
 
 
@@ -111,20 +111,20 @@ class ByteBudget:
             for callback in callbacks:
                 callback()
 
-    def wait(self, size: int, granted: Callable[[], None], held: int = 0) -> Callable[[], None]:
+    def wait(self, size: int, granted: Callable[[], None], buffered: int = 0) -> Callable[[], None]:
         """Queue for `size` bytes, and call `granted` once they have been taken on the caller's behalf.
 
         `buffered` is the size of the part that is already received. Returns a function that cancels the wait.
         """
-        waiter = _Waiter(size, held, granted)
+        waiter = _Waiter(size, buffered, granted)
         queue = self._large_queue if size > self._large_threshold else self._small_queue
         queue.append(waiter)
-        self._waiter_bytes += held
+        self._waiter_bytes += buffered
 
         def cancel() -> None:
             if waiter in queue:
                 queue.remove(waiter)
-                self._waiter_bytes -= held
+                self._waiter_bytes -= buffered
                 self._grant_waiters()
 
         return cancel
@@ -150,7 +150,7 @@ class ByteBudget:
         self._serving = True
         try:
             while (waiter := self._next()) is not None:
-                self._waiter_bytes -= waiter.held
+                self._waiter_bytes -= waiter.buffered
                 self.take(waiter.size)
                 waiter.granted()
         finally:

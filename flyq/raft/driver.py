@@ -90,7 +90,7 @@ class Driver:
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._scheduled = self._stopped = False
         self._tick_seconds = TICK_SECONDS if engine.machine.other_voters else SOLE_VOTER_TICK_SECONDS
-        self._due = clock.monotonic() + self._tick_seconds
+        self._timer_due_at = clock.monotonic() + self._tick_seconds
         self._timer: asyncio.TimerHandle | None = self._loop.call_later(self._tick_seconds, self._on_timer)
         if not engine.machine.other_voters:
             self.wake()
@@ -148,7 +148,7 @@ class Driver:
     def _on_timer(self) -> None:
         self.turn()
         if not self._stopped:
-            self._due = self._clock.monotonic() + self._tick_seconds
+            self._timer_due_at = self._clock.monotonic() + self._tick_seconds
             self._timer = self._loop.call_later(self._tick_seconds, self._on_timer)
 
     def _guarded(self, action: Callable[[], object]) -> None:
@@ -163,10 +163,10 @@ class Driver:
         Every entry point calls this, because buffered messages and completed writes can run before the overdue timer.
         """
         now = self._clock.monotonic()
-        late = now - self._due
+        late = now - self._timer_due_at
         if late < LATE_SECONDS or self._stopped:
             return
-        self._due = now + self._tick_seconds
+        self._timer_due_at = now + self._tick_seconds
         self.stalls += 1
         self.worst_stall = max(self.worst_stall, late)
         _log.log(
@@ -286,7 +286,7 @@ class Driver:
         return new_writes[0] if new_writes else None
 
     @property
-    def saving(self) -> bool:
+    def is_snapshot_pending(self) -> bool:
         """Whether a snapshot is being written, or a new one would have to wait for disk space."""
         return bool(self._snapshot_writes) or self.waiting_for_space
 
@@ -304,7 +304,7 @@ class Driver:
 
     def own_hello(self) -> Hello:
         """See `Receiver.own_hello`."""
-        return msgspec.structs.replace(self.hello, rejoin=not self.engine.machine.full)
+        return msgspec.structs.replace(self.hello, rejoin=not self.engine.machine.full_member)
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `Receiver.peer_connected`."""

@@ -120,9 +120,9 @@ class LoadedState(msgspec.Struct, frozen=True):
     snapshot: SnapshotData | None = None
     entries: tuple[Entry, ...] = ()
     commit: int = 0
-    full: bool = True
+    full_member: bool = True
     loss_accepted: bool = False
-    new: bool = False
+    is_new_node: bool = False
     """The node has not voted since `cluster init` or `cluster grow` wrote its files (RF22)."""
 
 
@@ -268,7 +268,7 @@ class SetMarker(msgspec.Struct, frozen=True):
 
     seq: int
     generation: int
-    full: bool
+    full_member: bool
 
 
 class NoteCommit(msgspec.Struct, frozen=True):
@@ -343,7 +343,7 @@ class Status(msgspec.Struct, frozen=True):
     term: int
     leader: int | None
     has_lease: bool
-    full: bool
+    full_member: bool
     """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
     commit: int
     durable: int

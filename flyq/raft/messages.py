@@ -56,14 +56,14 @@ class Hello(_Wire, frozen=True):
 
 
 class VoteRequest(_Wire, frozen=True):
-    """A request for a vote in `term` or, with `pre`, a PreVote for the next term, which changes no state.
+    """A request for a vote in `term` or, with `pre_vote`, a PreVote for the next term, which changes no state.
 
     `transfer` means that the previous leader requested this election (RF8). The response echoes `round`.
     """
 
     term: U62
     round: U62
-    pre: bool
+    pre_vote: bool
     transfer: bool
     last_index: U62
     last_term: U62
@@ -74,7 +74,7 @@ class VoteReply(_Wire, frozen=True):
 
     term: U62
     round: U62
-    pre: bool
+    pre_vote: bool
     granted: bool
 
 

@@ -357,7 +357,12 @@ class ClusterNode:
     def _on_applied(self, index: int) -> None:
         """Start a snapshot if one is due. The state is serialized here, on the event loop; the writer stores it."""
         driver = self._driver
-        if driver is None or not self._accepts_proposals or driver.saving or driver.appended_bytes < self._snapshot_due:
+        if (
+            driver is None
+            or not self._accepts_proposals
+            or driver.is_snapshot_pending
+            or driver.appended_bytes < self._snapshot_due
+        ):
             return
         try:
             body = self._serialize_state(driver)

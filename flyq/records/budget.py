@@ -24,7 +24,7 @@ from flyq.model.errors import BrokerBusy
 _T = TypeVar("_T")
 
 
-class Share:
+class BudgetLock:
     """A first-in, first-out lock. A waiter is a callback, which returns False if it no longer wants the lock."""
 
     def __init__(self) -> None:
@@ -58,21 +58,21 @@ class Share:
                 return
 
 
-MEDIUM = Share()
+MEDIUM = BudgetLock()
 """Permits holding a decompressed body of up to `MEDIUM_BODY_BYTES` in memory, and the decoded records of one slice."""
-LARGE = Share()
+LARGE = BudgetLock()
 """Like `MEDIUM`, for a body of up to `MAX_DECOMPRESSED_BYTES`."""
 
 
 class _ThreadState(threading.local):
-    held: Share | None = None
+    held: BudgetLock | None = None
     may_block = True
 
 
 class _LockNeeded(BaseException):
     """Aborts `attempt`. Not an `Exception`, so that `except Exception` in the work does not catch it."""
 
-    def __init__(self, lock: Share) -> None:
+    def __init__(self, lock: BudgetLock) -> None:
         self.lock = lock
 
 
@@ -80,7 +80,7 @@ _thread = _ThreadState()
 
 
 @contextmanager
-def hold(lock: Share) -> Iterator[None]:
+def hold(lock: BudgetLock) -> Iterator[None]:
     """Hold a budget lock, blocking until it is free. Reentrant. Do not sleep or wait for I/O while holding it."""
     already_held = _thread.held
     if already_held is lock or already_held is LARGE:
@@ -114,12 +114,12 @@ async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
         BrokerBusy: No thread can be started.
     """
     outcome = await asyncio.get_running_loop().run_in_executor(executor, attempt, work)
-    while isinstance(outcome, Share):
+    while isinstance(outcome, BudgetLock):
         outcome = await run_holding(outcome, work)
     return outcome
 
 
-def run_holding(lock: Share, work: Callable[[], _T]) -> asyncio.Future[_T | Share]:
+def run_holding(lock: BudgetLock, work: Callable[[], _T]) -> asyncio.Future[_T | BudgetLock]:
     """One step of `run`: wait for `lock`, then call `attempt` in a new thread."""
     return asyncio.wrap_future(_submit(work, lock))
 
@@ -131,7 +131,7 @@ def release_frames(error: BaseException | None) -> None:
         error = error.__context__
 
 
-def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
+def attempt(work: Callable[[], _T], held: BudgetLock | None = None) -> _T | BudgetLock:
     """Call `work` without waiting for the budget. If it needs a lock beyond `held`, abort it and return that lock."""
     _thread.held, _thread.may_block = held, False
     try:
@@ -145,8 +145,8 @@ def attempt(work: Callable[[], _T], held: Share | None = None) -> _T | Share:
         _thread.held, _thread.may_block = None, True
 
 
-def _submit(work: Callable[[], _T], lock: Share) -> Future[_T | Share]:
-    future: Future[_T | Share] = Future()
+def _submit(work: Callable[[], _T], lock: BudgetLock) -> Future[_T | BudgetLock]:
+    future: Future[_T | BudgetLock] = Future()
 
     def main() -> None:
         try:

@@ -133,7 +133,7 @@ class ReplicationDriver:
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """Apply a metadata change."""
         now = self.now()
-        self.isr_changes.moved(delta.changed)
+        self.isr_changes.count_changes(delta.changed)
         self.engine.apply(image, delta, now)
         for entry in delta.deleted:
             self.engine.remove(entry.partition.id)

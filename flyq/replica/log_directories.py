@@ -25,7 +25,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.replica.context import ReplicaContext
 from flyq.storage.files.failures import is_disk_failure
 from flyq.storage.files.identity import PartitionIdentity
-from flyq.storage.flush_policy import is_marked_unflushed
+from flyq.storage.flush_policy import needs_unflushed_marker
 from flyq.storage.log.log import Log
 
 _log = logging.getLogger("flyq.replica")
@@ -90,14 +90,14 @@ class LogDirectories:
 
     async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
         """Add the logs with flush.policy `interval` or `os` to the `unflushed` marker file, before any append (B3)."""
-        marked = [p for p, log in opened.items() if is_marked_unflushed(log.config.flush_policy)]
+        marked = [p for p, log in opened.items() if needs_unflushed_marker(log.config.flush_policy)]
         if marked:
             await self._context.run(self._context.logs.mark_unflushed, marked)
 
     async def unmark_flushed(self, opened: Mapping[PartitionId, Log]) -> None:
         """Flush the logs whose flush.policy is now `group`, and remove them from the `unflushed` marker file (B3)."""
         listed = self._context.logs.incarnation_tracker.unflushed.partitions
-        stale = [p for p, log in opened.items() if p in listed and not is_marked_unflushed(log.config.flush_policy)]
+        stale = [p for p, log in opened.items() if p in listed and not needs_unflushed_marker(log.config.flush_policy)]
         for partition in stale:
             await self._context.run(opened[partition].sync)
         if stale:

@@ -16,7 +16,7 @@ class IsrChanges:
         self.shrinks = 0
         self.expands = 0
 
-    def moved(self, changes: Iterable[PartitionChange]) -> None:
+    def count_changes(self, changes: Iterable[PartitionChange]) -> None:
         """Count the ISR changes in a metadata delta."""
         for _, before, after in changes:
             if after.leader == self._me and after.isr != before.isr:

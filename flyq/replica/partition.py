@@ -336,7 +336,7 @@ class Partition:
                 self._driver.execute_outputs()
                 await self._driver.runner.idle(self.id)
                 more = await self._apply_retention(now.wall_ms)
-        if log.has_deleted and not log.closed:
+        if log.has_deleted_segments and not log.closed:
             await context.run(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
         while log.stale_segments() and not log.closed:
@@ -372,7 +372,7 @@ class Partition:
         limits = limits_within_segment(log, wall_ms, disk_low=self._context.disk_low)
         if limits is None:
             return 0
-        start = await self._context.run(log.locate_retained, limits)
+        start = await self._context.run(log.retention_start_offset, limits)
         return start if self._close_reason is None and self.replica.role is role else 0
 
     async def swap(self, prepared: PreparedSwap) -> bool:

@@ -27,7 +27,7 @@ from flyq.replica.core.outputs import (
     Truncate,
 )
 from flyq.storage.files.identity import PartitionIdentity
-from flyq.storage.flush_policy import is_marked_unflushed
+from flyq.storage.flush_policy import needs_unflushed_marker
 from flyq.storage.log.log import Log
 
 
@@ -111,11 +111,11 @@ def _apply_config(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> in
     The partition is added to the `unflushed` marker file before unflushed records can be acknowledged. It is removed
     only once the log is flushed and flush.policy is `group` (B3).
     """
-    before, after = is_marked_unflushed(log.config.flush_policy), is_marked_unflushed(step.config.flush_policy)
+    before, after = needs_unflushed_marker(log.config.flush_policy), needs_unflushed_marker(step.config.flush_policy)
     if after and not before:
         markers.mark_unflushed([log.identity.partition_id])
     log.apply_config(step.config)
-    log.renew_active()
+    log.apply_index_strategy_to_active_segment()
     end = log.sync()
     if before and not after:
         markers.unmark_unflushed([log.identity.partition_id])

@@ -122,7 +122,7 @@ class PartitionIndex:
         now = self._clock.monotonic()
         return [describe(self._fields.get(field.text) or FieldIndex(field, (), now), self.log, now) for field in fields]
 
-    def caught_up(self) -> None:
+    def record_caught_up(self) -> None:
         """Record that every field is indexed up to the high watermark."""
         end, now = self.log.high_watermark, self._clock.monotonic()
         for field_index in self._fields.values():

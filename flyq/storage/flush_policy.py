@@ -120,7 +120,7 @@ class FlushPolicy:
         return self._urgent or self.unflushed_records >= self._messages or self.unflushed_bytes * 2 >= self._max_bytes
 
 
-def is_marked_unflushed(policy: str) -> bool:
+def needs_unflushed_marker(policy: str) -> bool:
     """Return whether a log must be listed in the `unflushed` marker file before its first append (B3).
 
     flush.policy=group is exempt because it acknowledges only flushed records.

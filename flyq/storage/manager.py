@@ -154,10 +154,10 @@ class LogManager:
             self._identities = {identity.partition_id: identity for identity in inventory.identities}
             report = OpenReport(set_aside=inventory.set_aside, notes=self._notes)
             self._notes = []
-            report.unwanted = [identity for identity in inventory.identities if identity.partition_id not in assigned]
+            report.unassigned = [identity for identity in inventory.identities if identity.partition_id not in assigned]
             found = [partition for partition in assigned if partition in self._directories]
             report.missing = [partition for partition in manifest if partition not in self._directories]
-            report.absent = [p for p in assigned if p not in self._directories and p not in manifest]
+            report.not_created = [p for p in assigned if p not in self._directories and p not in manifest]
             if not incarnation_tracker.was_clean:  # syncfs may have missed a write error
                 sync_directory = partial(self._flush_after_crash, self._fs.sync_dir)
                 parallel_map(
@@ -496,8 +496,8 @@ class OpenReport(msgspec.Struct):
         logs: The logs that were opened.
         damaged: Logs that failed to open and were left in place. Call `set_aside` when the cluster allows it (S4).
         missing: Partitions in the manifest without a directory. They count as damaged, never as empty (B1).
-        absent: Assigned partitions that were never created here. Call `create`.
-        unwanted: This cluster's partitions that the metadata does not place on this broker. Call `remove` once the
+        not_created: Assigned partitions that were never created here. Call `create`.
+        unassigned: This cluster's partitions that the metadata does not place on this broker. Call `remove` once the
             metadata is current (B1).
         set_aside: Directories that were moved to `set-aside/`.
         notes: Messages for the operator.
@@ -506,7 +506,7 @@ class OpenReport(msgspec.Struct):
     logs: dict[PartitionId, Log] = msgspec.field(default_factory=dict)
     damaged: dict[PartitionId, EngineError] = msgspec.field(default_factory=dict)
     missing: list[PartitionId] = msgspec.field(default_factory=list)
-    absent: list[PartitionId] = msgspec.field(default_factory=list)
-    unwanted: list[PartitionIdentity] = msgspec.field(default_factory=list)
+    not_created: list[PartitionId] = msgspec.field(default_factory=list)
+    unassigned: list[PartitionIdentity] = msgspec.field(default_factory=list)
     set_aside: list[SetAsideDirectory] = msgspec.field(default_factory=list)
     notes: list[str] = msgspec.field(default_factory=list)

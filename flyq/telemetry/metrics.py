@@ -22,7 +22,7 @@ LATENCY_BOUNDS = (
 )  # fmt: skip
 """Bucket upper bounds in seconds, covering requests served from memory up to those that wait for a failing disk."""
 
-MAX_CHILDREN = 20_000
+MAX_LABEL_SETS = 20_000
 """The most label sets per family. Further ones count as "other", so client-chosen labels cannot exhaust memory."""
 
 PREPARE_SECONDS = 2.0
@@ -67,7 +67,7 @@ class Family:
         """Return the cell for these label values. Callers should cache it: a lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
-            if len(self._cells) >= MAX_CHILDREN:
+            if len(self._cells) >= MAX_LABEL_SETS:
                 values = ("other",) * len(self.labels)
             cell = self._cells.setdefault(values, Cell())
         return cell
@@ -93,7 +93,7 @@ class Histogram:
         """Return the cell for these label values. Callers should cache it: a lookup costs more than an update."""
         cell = self._cells.get(values)
         if cell is None:
-            if len(self._cells) >= MAX_CHILDREN:
+            if len(self._cells) >= MAX_LABEL_SETS:
                 values = ("other",) * len(self.labels)
             cell = self._cells.setdefault(values, HistogramCell(self.bounds))
         return cell

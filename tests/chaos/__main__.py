@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_PER_MINUTE, UNPRIVILEGED, Outcome, Plan, campaign
-from tests.chaos.ground import why_unprivileged
+from tests.chaos.environment import why_unprivileged
 from tests.chaos.rounds import corruption, power_cuts
 
 CLUSTER_MINUTES = 12.0

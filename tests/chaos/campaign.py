@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
 from tests.chaos import damage, disks, network, outages, processes, quiet, scaling
-from tests.chaos.field import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
-from tests.chaos.ground import open_environment
-from tests.chaos.nemesis import Step, schedule
+from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
+from tests.chaos.environment import open_environment
+from tests.chaos.schedule import Step, schedule
 from tests.chaos.workload import PROFILES, ProducerProfile, Workload, open_workload
 from tests.support.cluster import NodeExited
 

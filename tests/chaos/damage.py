@@ -13,8 +13,8 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.chaos.field import FaultContext, NoEffect
-from tests.chaos.nemesis import Step
+from tests.chaos.context import FaultContext, NoEffect
+from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 
 _TOPICS = ("exact", "plain", "quick")
@@ -109,8 +109,8 @@ async def _ensure_started(context: FaultContext, node: Node) -> None:
 
     See docs/internals/raft.md and docs/reference/file-formats.md.
     """
-    waiting = asyncio.ensure_future(node.gone(_START_SECONDS))
-    node.wanted = False
+    waiting = asyncio.ensure_future(node.wait_for_exit(_START_SECONDS))
+    node.expect_running = False
     try:
         await context.wait_for_effect(
             lambda: _ready_or_exited(node), f"{node!r} has started or refused", _START_SECONDS
@@ -118,7 +118,7 @@ async def _ensure_started(context: FaultContext, node: Node) -> None:
     finally:
         waiting.cancel()
     if node.running:
-        node.wanted = True
+        node.expect_running = True
         return
     error_line = node.log.read_text().splitlines()[-1]  # earlier lines may be from an earlier failed start
     if not re.match(r"flyq: error: .*/data/\S+ .*(damaged|missing|is too short)", error_line):

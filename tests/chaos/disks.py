@@ -9,8 +9,8 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-from tests.chaos.field import FaultContext, NoEffect, log_tail
-from tests.chaos.nemesis import Step
+from tests.chaos.context import FaultContext, NoEffect, log_tail
+from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 from tests.support.loop_disk import LoopDisk
 
@@ -21,7 +21,7 @@ async def _inject_and_wait(context: FaultContext, node: Node, fault: str) -> Non
     """Inject a disk fault and wait until it has taken effect once."""
     marker = node.disk_file.with_name(f"{node.disk_file.name}.seen")
     marker.unlink(missing_ok=True)
-    node.order_disk(fault)
+    node.inject_disk_fault(fault)
     await context.wait_for_effect(marker.exists, fault)
 
 
@@ -33,17 +33,17 @@ async def slow_flushes(context: FaultContext, step: Step) -> None:
         await _inject_and_wait(context, node, f"slow {rng.uniform(0.05, 0.6):.2f}")
         await asyncio.sleep(2 * step.hold)
     finally:
-        node.order_disk()
+        node.inject_disk_fault()
 
 
 async def _expect_exit_on_fault(context: FaultContext, node: Node, fault: str) -> None:
     """Inject an I/O error, after which the broker must exit at once with code 1 (S3)."""
     try:
         await node.ready()
-        node.wanted = False
+        node.expect_running = False
         await _inject_and_wait(context, node, fault)
         try:
-            code = await node.gone(_EXIT_SECONDS)
+            code = await node.wait_for_exit(_EXIT_SECONDS)
         except TimeoutError:
             context.violation(f"{node!r} is still running after disk fault {fault!r}")
             await node.kill()
@@ -51,7 +51,7 @@ async def _expect_exit_on_fault(context: FaultContext, node: Node, fault: str) -
             if code != 1:
                 context.violation(f"{node!r} exited with {code} after disk fault {fault!r}: {log_tail(node)}")
     finally:
-        node.order_disk()
+        node.inject_disk_fault()
         await context.restart_stopped_brokers()
 
 
@@ -73,7 +73,7 @@ async def no_space(context: FaultContext, step: Step) -> None:
         await _inject_and_wait(context, node, f"write {errno.ENOSPC}")
         await asyncio.sleep(step.hold)
     finally:
-        node.order_disk()
+        node.inject_disk_fault()
 
 
 # -- loop device faults -----------------------------------------------------------------------------------
@@ -118,7 +118,7 @@ async def make_read_only(context: FaultContext, node: Node) -> None:
     """Abort the file system, as the kernel does after an error. `power_on` undoes it."""
     disk = context.env.disks[node.node_id]
     await node.ready()
-    node.wanted = False
+    node.expect_running = False
     disk.remount("abort")
     try:
         (disk.directory / "probe").touch()
@@ -133,7 +133,7 @@ async def read_only(context: FaultContext, step: Step) -> None:
     node = step.random().choice(context.nodes)
     await make_read_only(context, node)
     with contextlib.suppress(TimeoutError):  # An idle broker survives, and is killed below.
-        await node.gone(step.hold * 4)
+        await node.wait_for_exit(step.hold * 4)
     await power_on(context, [node])
 
 
@@ -142,7 +142,7 @@ async def power_on(context: FaultContext, nodes: list[Node]) -> None:
     for node in nodes:
         if node.running:
             await node.kill()
-        node.wanted = False
+        node.expect_running = False
     for node in nodes:
         await asyncio.to_thread(_remount, context.env.disks[node.node_id])
     for node in nodes:
@@ -159,7 +159,7 @@ def _remount(disk: LoopDisk) -> None:
 async def cut_power(context: FaultContext, nodes: list[Node], step: Step) -> None:
     """Cut the power of these brokers, which lose their unflushed data, then restart them."""
     for node in nodes:
-        node.wanted = False
+        node.expect_running = False
         context.env.disks[node.node_id].cut_power()
     try:
         (context.env.disks[nodes[0].node_id].directory / "probe").touch()

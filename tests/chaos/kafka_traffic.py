@@ -124,8 +124,8 @@ class MixedTraffic(Traffic):
         await super().stop(timeout)
         await self.cluster.until(lambda: self.kafka.flushed, "the Kafka producers have flushed", timeout)
 
-    async def judge(self, timeout: float = 60.0) -> Report:
-        await super().judge(timeout)
+    async def final_report(self, timeout: float = 60.0) -> Report:
+        await super().final_report(timeout)
         assert not self.kafka.problems, self.kafka.problems[:3]
         assert self.kafka.acknowledged, "no Kafka record was acknowledged"
         stored = {(tp.partition, offset) for tp, end in self._ends.items() for offset in range(end)}

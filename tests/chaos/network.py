@@ -6,8 +6,8 @@ import asyncio
 import re
 import subprocess
 
-from tests.chaos.field import FaultContext, NoEffect
-from tests.chaos.nemesis import Step
+from tests.chaos.context import FaultContext, NoEffect
+from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 
 _LOSS = ("INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3", "-j", "DROP")

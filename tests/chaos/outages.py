@@ -11,7 +11,7 @@ import time
 from functools import partial
 
 from tests.chaos import disks, reports
-from tests.chaos.field import RECOVERY_SECONDS, NoEffect
+from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.quiet import expect_idle
 from tests.chaos.service import open_probe
 
@@ -30,11 +30,11 @@ async def dead(context, node):
 async def _impair_flushes(fault, context, node):
     marker = node.disk_file.with_name(f"{node.disk_file.name}.seen")
     marker.unlink(missing_ok=True)
-    node.order_disk(fault)
+    node.inject_disk_fault(fault)
     try:
         yield
     finally:
-        node.order_disk()
+        node.inject_disk_fault()
     if not marker.exists():
         raise NoEffect(f"{node!r} did not flush")
 

@@ -9,8 +9,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.field import FaultContext, NoEffect, log_tail
-from tests.chaos.nemesis import Step
+from tests.chaos.context import FaultContext, NoEffect, log_tail
+from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 from tests.support.commands import ROOT, environment
 

@@ -11,7 +11,7 @@ from flyq.model.errors import TopicExists, UnknownTopic
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import KIB
 from tests.chaos import reports
-from tests.chaos.field import RECOVERY_SECONDS, NoEffect
+from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.scaling import retried
 from tests.chaos.service import repeated
 from tests.support.replica_logs import difference

@@ -12,8 +12,8 @@ from flyq.model.errors import UnknownPartition
 from flyq.storage.segment.scan import Damage
 from tests.chaos import damage
 from tests.chaos.campaign import Plan
-from tests.chaos.field import RECOVERY_SECONDS, FaultContext
-from tests.chaos.nemesis import Step
+from tests.chaos.context import RECOVERY_SECONDS, FaultContext
+from tests.chaos.schedule import Step
 from tests.chaos.workload import EXACT, Workload
 from tests.support.cluster import Node
 from tests.support.replica_logs import read_log

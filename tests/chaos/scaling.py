@@ -15,8 +15,8 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MIB
-from tests.chaos.field import RECOVERY_SECONDS, FaultContext, NoEffect
-from tests.chaos.nemesis import Step
+from tests.chaos.context import RECOVERY_SECONDS, FaultContext, NoEffect
+from tests.chaos.schedule import Step
 from tests.chaos.workload import MIXED
 from tests.support.cluster import Node
 
@@ -137,7 +137,7 @@ async def decommission(context: FaultContext, step: Step) -> None:
     await context.wait_until_healthy()
     await retried(context, drained)
     await retried(context, lambda admin: admin.remove_broker(number))
-    await node.gone()
+    await node.wait_for_exit()
     del context.cluster.observers[number]
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.campaign import ALL, LONG_OUTAGES, MIN_ACKNOWLEDGED_PER_MINUTE, QUIET, UNPRIVILEGED, Plan, campaign
-from tests.chaos.field import FaultContext, Limits
-from tests.chaos.ground import why_unprivileged
-from tests.chaos.nemesis import Step
+from tests.chaos.context import FaultContext, Limits
+from tests.chaos.environment import why_unprivileged
+from tests.chaos.schedule import Step
 from tests.chaos.workload import Workload
 from tests.support.seed import SEED
 

@@ -1,9 +1,9 @@
 """A cluster grows and shrinks under native and Kafka load while brokers are killed."""
 
 from tests.chaos import scaling
-from tests.chaos.field import RECOVERY_SECONDS, FaultContext
-from tests.chaos.ground import open_environment
-from tests.chaos.nemesis import schedule
+from tests.chaos.context import RECOVERY_SECONDS, FaultContext
+from tests.chaos.environment import open_environment
+from tests.chaos.schedule import schedule
 from tests.chaos.workload import EXACT, MIXED, open_workload
 from tests.support.seed import SEED
 

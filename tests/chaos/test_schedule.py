@@ -13,9 +13,9 @@ import pytest
 from tests.chaos import __main__ as command
 from tests.chaos.__main__ import main, make_parser, repeat_command, summary_line
 from tests.chaos.campaign import ALL, UNPRIVILEGED, Outcome
+from tests.chaos.context import NoEffect
 from tests.chaos.damage import CORRUPTIONS, corrupt_file
-from tests.chaos.field import NoEffect
-from tests.chaos.nemesis import schedule
+from tests.chaos.schedule import schedule
 from tests.chaos.workload import EXACT, PROFILES, ProducerProfile, find_violations
 from tests.support.history import AnyEvent, Info, Invoke, Ok, Poll
 from tests.support.history_check import check

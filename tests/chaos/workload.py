@@ -13,7 +13,7 @@ from flyq.model.errors import FlyqError
 from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.topic_changes import TopicChanges
 from tests.support.cluster import NodeExited, ProcessCluster
-from tests.support.groups_at_work import GroupAtWork
+from tests.support.group_workload import GroupWorkload
 from tests.support.history import AnyEvent, Info, Ok
 from tests.support.history_check import Report, check
 from tests.support.traffic import Traffic
@@ -107,7 +107,7 @@ class Workload:
     """All clients of a chaos run. Call `final_check` last."""
 
     def __init__(
-        self, cluster: ProcessCluster, traffics: list[tuple[ProducerProfile, Traffic]], group: GroupAtWork | None
+        self, cluster: ProcessCluster, traffics: list[tuple[ProducerProfile, Traffic]], group: GroupWorkload | None
     ) -> None:
         self.cluster = cluster
         self.traffics = traffics
@@ -146,7 +146,7 @@ class Workload:
         return found
 
     async def _check_traffic(self, profile: ProducerProfile, traffic: Traffic, timeout: float) -> list[str]:
-        report = await traffic.judge(timeout)
+        report = await traffic.final_report(timeout)
         print(f"{profile.topic}: {str(report).splitlines()[0]}", flush=True)
         return find_violations(profile, report, traffic.history.events())
 
@@ -162,7 +162,7 @@ class Workload:
     async def _check_group(self, timeout: float) -> list[str]:
         if self.group is None:
             return []
-        statistics = await self.group.verify(harmed=self.group.members, timeout=timeout)
+        statistics = await self.group.verify(faulted=self.group.members, timeout=timeout)
         print(f"group: {statistics}", flush=True)
         exited = [member for member in self.group.members if member.process.returncode is not None]
         return [f"a group member exited unexpectedly: {member.path.with_suffix('.log')}" for member in exited]
@@ -187,7 +187,7 @@ async def open_workload(
         for p in profiles:
             traffic = p.traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **p.settings)  # type: ignore[arg-type]
             traffics.append((p, await stack.enter_async_context(traffic)))
-        group = await stack.enter_async_context(GroupAtWork(cluster, 4, rate=40.0)) if members else None
+        group = await stack.enter_async_context(GroupWorkload(cluster, 4, rate=40.0)) if members else None
         workload = Workload(cluster, traffics, group)
         if group is not None:
             await group.start(members)

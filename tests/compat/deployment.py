@@ -25,7 +25,7 @@ async def start(version: Version, *nodes: Node) -> None:
             node.process = await asyncio.create_subprocess_exec(
                 *command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        node.wanted = True
+        node.expect_running = True
     for node in nodes:
         await node.ready()
 

@@ -39,18 +39,20 @@ async def test_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
         client = await cluster.client()
         configs = {"validate.records": "header"}
         await client.admin.create_topics({"t": {"num_partitions": 1, "replication_factor": 1, "configs": configs}})
-        topic_id = (await client._open_cluster().topic("t")).topic_id
+        topic_id = (await client._require_open_cluster().topic("t")).topic_id
         leader = await cluster.leader("t")
         entry, last = cluster.others(leader)
 
         async def produce(batch: bytes) -> int:
             """Write through a broker that forwards, and retry while the cluster settles after a restart."""
             with closing(await forwarding(cluster, entry)) as connection:
-                return await client._open_cluster().retrying(lambda: produce_batch(connection, topic_id, batch))
+                return await client._require_open_cluster().retrying(lambda: produce_batch(connection, topic_id, batch))
 
         async def fetch(*formats: int) -> bytes:
             with closing(await forwarding(cluster, entry)) as connection:
-                return await client._open_cluster().retrying(lambda: fetch_batches(connection, topic_id, *formats))
+                return await client._require_open_cluster().retrying(
+                    lambda: fetch_batches(connection, topic_id, *formats)
+                )
 
         await replace(cluster, CURRENT, entry)
         await produce(encode_batch([1], [b"old"], [b"v"]))

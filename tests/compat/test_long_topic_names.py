@@ -27,7 +27,7 @@ async def test_the_directory_starts(release: Version, tmp_path: Path, change: st
         request = asyncio.ensure_future(
             admin.delete_topics([TOPIC]) if change == "delete" else admin.create_partitions(TOPIC, 11)
         )
-        assert await node.gone() != 0
+        assert await node.wait_for_exit() != 0
         request.cancel()
         await asyncio.gather(request, return_exceptions=True)
 

@@ -64,7 +64,7 @@ def deployed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployed]:
         parts.build(engine)
         with engine.entered():
             compose = Compose(DEPLOY, wait=False)
-            made = compose.make()
+            made = compose.run_init()
             assert (made.returncode, made.stdout) == (0, "the cluster was created\n"), made.stderr
             compose.start()
             yield Deployed(compose, directory / "client.toml")
@@ -99,7 +99,7 @@ async def test_the_cluster_serves_and_is_initialized_only_once(deployed: Deploye
     lines = b"".join(b"%d\n" % number for number in range(1000))
     flyq(deployed, "produce", "numbers", "--create-topic", data=lines)
     assert flyq(deployed, "consume", "numbers", "-o", "start", "-e") == lines
-    again = deployed.compose.make()
+    again = deployed.compose.run_init()
     assert again.returncode == 1
     assert "node 1 is already configured; nothing was changed" in again.stderr.splitlines()
 

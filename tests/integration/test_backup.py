@@ -93,7 +93,7 @@ async def populate(client) -> None:
     await admin.alter_configs("orders", {"index.secondary": "key"})
     topic_id = (await admin.describe_topics(["orders"]))["orders"].topic_id
     await produce(client, "ab", b"deleted")
-    await produce_batch(await client._open_cluster().any_connection(), topic_id, kafka_batch(sample(4), "gzip"))
+    await produce_batch(await client._require_open_cluster().any_connection(), topic_id, kafka_batch(sample(4), "gzip"))
     await produce(client, "cd", b"native")
     await admin.delete_records({ORDERS: 3})
     await admin.reset_group_offsets("billing", {ORDERS: 6})
@@ -231,7 +231,7 @@ async def test_deleted_topic_stays_restorable(source, target, path, during):
     if not during:
         await recreate()
     _, warnings = await back_up(source, path, recreate if during else None)
-    [kept] = BackupDirectory(str(path)).kept()
+    [kept] = BackupDirectory(str(path)).earlier_manifests()
     assert f"topic orders was deleted; the previous backup is kept as {kept}" in warnings
     await back_up(source, path)
     await restore(target, path)
@@ -324,7 +324,7 @@ async def test_interrupted_restore(source, path, tmp_path):
         topic = (await target.admin.describe_topics(["orders"]))["orders"]
         assert topic.configs["restore.incomplete"].value == "true"
         assert "restore is incomplete" in str(await target.admin.describe_partitions(unhealthy_only=True))
-        connection = await target._open_cluster().any_connection()
+        connection = await target._require_open_cluster().any_connection()
         with pytest.raises(errors.PartitionOffline, match="restore of topic orders is incomplete"):
             await produce_batch(connection, topic.topic_id, kafka_batch(sample(1)))
         with pytest.raises(errors.PartitionOffline, match="restore of topic orders is incomplete"):

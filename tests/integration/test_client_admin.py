@@ -19,7 +19,7 @@ from tests.support.fake_broker import HANG, FakeBroker
 @pytest.fixture
 async def pair() -> AsyncIterator[tuple[FakeBroker, FakeBroker]]:
     """Two brokers; topic `t` has three partitions, 2 leads the second, nobody the third."""
-    async with FakeBroker() as first, FakeBroker(2, beside=first) as second:
+    async with FakeBroker() as first, FakeBroker(2, same_cluster_as=first) as second:
         first.add_topic("t", 3)
         first.topics["t"].logs[1].leader = 2
         first.topics["t"].logs[2].leader = 0
@@ -44,7 +44,7 @@ async def test_each_partition_is_described_by_its_leader(pair: tuple[FakeBroker,
 async def test_a_leader_that_does_not_respond(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
-        await client._open_cluster().connection(1)
+        await client._require_open_cluster().connection(1)
         await second.stop()
         assert ends(await client.admin.describe_partitions(["t"])) == [(0, 1, 0), (1, 2, -1), (2, None, -1)]
         with pytest.raises(e.BrokerUnreachable):

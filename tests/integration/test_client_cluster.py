@@ -83,12 +83,12 @@ async def test_a_broker_of_another_cluster_is_never_used(broker: FakeBroker) -> 
 
 
 async def test_an_advertised_address_of_another_broker_is_noticed(broker: FakeBroker, client: Client) -> None:
-    second = FakeBroker(2, beside=broker)
+    second = FakeBroker(2, same_cluster_as=broker)
     second.port = broker.port
     broker.index += 1
-    await client._open_cluster().refresh([])
+    await client._require_open_cluster().refresh([])
     with pytest.raises(e.BrokerUnreachable, match="advertised as broker 2, but broker 1 responded"):
-        await client._open_cluster().connection(2)
+        await client._require_open_cluster().connection(2)
 
 
 async def test_connecting_is_single_flight(broker: FakeBroker) -> None:
@@ -96,14 +96,14 @@ async def test_connecting_is_single_flight(broker: FakeBroker) -> None:
     async with flyq.connect(broker.address, retry_backoff_ms=1, on_state=events) as client:
         broker.drop_connections()
         await events.wait_for("disconnected")
-        cluster = client._open_cluster()
+        cluster = client._require_open_cluster()
         before = len(broker.seen(apis.API_VERSIONS))
         found = await asyncio.gather(*(cluster.connection(1) for _ in range(20)))
         assert len(set(map(id, found))) == 1 and len(broker.seen(apis.API_VERSIONS)) == before + 1
 
 
 async def test_refreshing_is_single_flight_and_newer_than_the_request(broker: FakeBroker, client: Client) -> None:
-    cluster = client._open_cluster()
+    cluster = client._require_open_cluster()
     before = len(broker.seen(apis.METADATA))
     await asyncio.gather(*(cluster.refresh([f"topic-{i}"]) for i in range(20)))
     asked = broker.seen(apis.METADATA)[before:]
@@ -119,9 +119,9 @@ async def test_refreshing_is_single_flight_and_newer_than_the_request(broker: Fa
 
 async def test_a_stale_broker_is_skipped(broker: FakeBroker, client: Client) -> None:
     """C1: metadata never goes back; another broker is asked instead."""
-    async with FakeBroker(2, beside=broker) as second:
+    async with FakeBroker(2, same_cluster_as=broker) as second:
         broker.index = second.index = 20
-        cluster = client._open_cluster()
+        cluster = client._require_open_cluster()
         await cluster.refresh(["t"])
         await cluster.connection(2)
         second.index, broker.index = 5, 30
@@ -245,7 +245,7 @@ async def test_reads_are_retried_and_changes_are_not(broker: FakeBroker, client:
 
 
 async def test_partition_requests_go_to_their_leaders(broker: FakeBroker, client: Client) -> None:
-    async with FakeBroker(2, beside=broker) as second:
+    async with FakeBroker(2, same_cluster_as=broker) as second:
         broker.index = second.index = 20
         broker.topics["t"].logs[1].leader = 2
         tps = {TopicPartition("t", i): "latest" for i in range(3)}

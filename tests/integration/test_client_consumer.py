@@ -654,7 +654,7 @@ async def test_a_silent_broker_is_disconnected(broker: FakeBroker, events: Event
 
 async def test_a_moved_leader_is_followed(broker: FakeBroker, client: Client) -> None:
     fill(log_of(broker), 10)
-    async with FakeBroker(2, beside=broker) as second:
+    async with FakeBroker(2, same_cluster_as=broker) as second:
         async with client.consumer("t", auto_offset_reset="earliest") as consumer:
             await take(consumer, 5)
             log = log_of(broker)

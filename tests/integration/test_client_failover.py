@@ -88,14 +88,14 @@ async def test_a_killed_leader(cluster: FakeCluster) -> None:
 
 async def test_the_epoch_never_falls(cluster: FakeCluster, client: Client) -> None:
     """C1: a broker that is behind names the old leader; it is not believed."""
-    cache = client._open_cluster().cache
+    cache = client._require_open_cluster().cache
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"a", partition=0)
         cluster.cut(3)
         cluster.lead(0, 2)
         await producer.send_and_wait("t", b"b", partition=0)
         for _ in range(10):
-            await client._open_cluster().refresh(["t"])
+            await client._require_open_cluster().refresh(["t"])
             assert cache.leader("t", 0) == (2, 2)
         await producer.send_and_wait("t", b"c", partition=0)
     assert cluster.values(0) == [b"a", b"b", b"c"]
@@ -106,7 +106,7 @@ async def test_a_hint_is_followed_at_once(cluster: FakeCluster) -> None:
     async with flyq.connect(
         cluster.brokers[1].address, retry_backoff_ms=LONG_MS, retry_backoff_max_ms=LONG_MS
     ) as client:
-        cache = client._open_cluster().cache
+        cache = client._require_open_cluster().cache
         async with client.producer() as producer:
             await producer.send_and_wait("t", b"a", partition=0)
             cache.brokers = {1: cache.brokers[1]}
@@ -121,8 +121,8 @@ async def test_a_silent_leader_is_not_waited_for(cluster: FakeCluster, how: str)
     """Its request is given up as soon as another broker says that it leads no more, long before its own timeout."""
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
-        client._open_cluster().watch.suspect_seconds = 0.1
-        client._open_cluster()._selector.hedge_delay = 0.05
+        client._require_open_cluster().watch.suspect_seconds = 0.1
+        client._require_open_cluster()._selector.hedge_delay = 0.05
         await producer.send_and_wait("t", b"a", partition=0)
         getattr(cluster, how)(1)
         sent = await producer.send("t", b"b", partition=0)
@@ -140,14 +140,14 @@ async def test_requests_queued_behind_one_without_a_response_are_released(cluste
     cluster.add_topic("behind", 3)
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer(max_in_flight=1) as producer:
-        client._open_cluster().watch.suspect_seconds = 0.1
+        client._require_open_cluster().watch.suspect_seconds = 0.1
         for topic in ("t", "behind"):
             await producer.send_and_wait(topic, b"a", partition=0)
         cluster.brokers[1].always[apis.PRODUCE.name] = HANG
         first = await producer.send("t", b"b", partition=0)
         await cluster.brokers[1].until(lambda: len(cluster.brokers[1].seen(apis.PRODUCE)) == 3)
         behind = await producer.send("behind", b"b", partition=0)
-        connection = client._open_cluster().ready_connection(1)
+        connection = client._require_open_cluster().ready_connection(1)
         assert connection is not None
         await connection.start_call(apis.METADATA, m.MetadataRequest([]))  # it is heard, so it is not left
         cluster.fail_over(1)
@@ -159,8 +159,8 @@ async def test_a_connection_that_is_not_accepted_is_not_waited_for(cluster: Fake
     """SIGSTOP before anything is connected: the kernel takes the connection, nobody greets."""
     settings = SETTINGS | {"request_timeout_ms": 60_000, "connect_timeout_ms": 60_000}
     async with flyq.connect([cluster.brokers[2].address], **settings) as client, client.producer() as producer:
-        client._open_cluster().watch.suspect_seconds = 0.1
-        await client._open_cluster().topic("t")
+        client._require_open_cluster().watch.suspect_seconds = 0.1
+        await client._require_open_cluster().topic("t")
         cluster.pause(1)
         sent = await producer.send("t", b"a", partition=0)
         await asyncio.sleep(0.15)
@@ -171,9 +171,9 @@ async def test_a_connection_that_is_not_accepted_is_not_waited_for(cluster: Fake
 async def test_a_consumer_leaves_a_silent_leader(cluster: FakeCluster) -> None:
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
-        watch = client._open_cluster().watch
+        watch = client._require_open_cluster().watch
         watch.suspect_seconds = 0.1
-        client._open_cluster()._selector.hedge_delay = 0.05
+        client._require_open_cluster()._selector.hedge_delay = 0.05
         tp = TopicPartition("t", 0)
         async with client.consumer(partitions=[tp], auto_offset_reset="earliest", fetch_max_wait_ms=50) as consumer:
             await producer.send_and_wait("t", b"a", partition=0)
@@ -214,7 +214,7 @@ async def test_offsets_are_requested_from_the_next_leader(cluster: FakeCluster, 
 async def test_metadata_requests_move_away_from_a_dead_broker(cluster: FakeCluster, how: str) -> None:
     """Whichever it is that the client is connected to, it asks the others in turn."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
-        inner = client._open_cluster()
+        inner = client._require_open_cluster()
         for broker_id in cluster.brokers:
             await inner.connection(broker_id)
         if how == "kill":
@@ -232,7 +232,7 @@ async def test_metadata_requests_move_away_from_a_dead_broker(cluster: FakeClust
 
 async def test_a_new_producer_gets_its_id_from_a_broker_that_responds(cluster: FakeCluster, client: Client) -> None:
     for broker_id in cluster.brokers:
-        await client._open_cluster().connection(broker_id)
+        await client._require_open_cluster().connection(broker_id)
     cluster.brokers[1].script(apis.INIT_PRODUCER_ID, HANG)
     cluster.brokers[2].script(apis.INIT_PRODUCER_ID, HANG)
     async with client.producer() as producer:
@@ -420,10 +420,10 @@ async def test_without_acknowledgements_the_wrong_leader_is_noticed(cluster: Fak
         await cluster.brokers[1].until(lambda: cluster.log(0).end == 1)
         cluster.lead(0, 2)
         await producer.send_and_wait("t", b"lost", partition=0)
-        cache = client._open_cluster().cache
+        cache = client._require_open_cluster().cache
         async with asyncio.timeout(5):
             while cache.leader("t", 0) != (2, 2):
-                await client._open_cluster().refresh(())  # of no topic: it only takes its turn
+                await client._require_open_cluster().refresh(())  # of no topic: it only takes its turn
         await producer.send_and_wait("t", b"b", partition=0)
         await cluster.brokers[2].until(lambda: cluster.log(0).end == 2)
     assert cluster.values(0) == [b"a", b"b"]
@@ -447,7 +447,7 @@ async def test_a_limit_that_was_raised_is_seen(cluster: FakeCluster, client: Cli
         else:
             with pytest.raises(e.RecordTooLarge):
                 producer.send_nowait("t", large, partition=0)
-            await client._open_cluster().refresh(())
+            await client._require_open_cluster().refresh(())
             assert (await producer.send_nowait("t", large, partition=0)).offset == 1
 
 
@@ -520,7 +520,7 @@ class Storm:
         cluster, rng = self.cluster, self.rng
         broker = rng.choice(list(cluster.brokers))
         state = cluster.brokers[broker]
-        cluster.lose_answers(rng.choice((0.0, 0.0, 0.2)))
+        cluster.drop_produce_connections(rng.choice((0.0, 0.0, 0.2)))
         what = rng.choice(("kill", "pause", "cut", "move", "nothing"))
         if state.stale is not None or not state.is_up:
             await self.mend(broker)
@@ -545,7 +545,7 @@ class Storm:
             cluster.heal(broker)
 
     async def calm(self) -> None:
-        self.cluster.lose_answers(0.0)
+        self.cluster.drop_produce_connections(0.0)
         for broker in self.cluster.brokers:
             await self.mend(broker)
         for _, log in enumerate(self.cluster.topics["t"].logs):
@@ -616,7 +616,7 @@ async def test_a_hint_for_a_deleted_topic_does_not_apply_to_its_successor(cluste
                 return await handle(api, message, payload)
             del broker.handle
             cluster.add_topic("t", 3)
-            await client._open_cluster().refresh(["t"], avoid=[1])
+            await client._require_open_cluster().refresh(["t"], avoid=[1])
             refusal = e.NotLeader("moved", {"leader": 2, "leader_epoch": 7})
             return m.ProduceResponse([m.ProduceResult(**error_fields(refusal))]), ()
 

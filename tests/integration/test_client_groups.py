@@ -352,7 +352,7 @@ async def test_offsets_of_a_deleted_topic_are_not_committed_for_its_successor(
         await until(broker, lambda: consumer._collected.count == 5)
         groups.do(DeleteTopic(broker.topics.pop("t").topic_id))
         broker.add_topic("t", 2).topic_id = groups.metadata.create("t", 2).topic_id
-        groups.news()
+        groups.publish_metadata()
         await events.wait_for("partitions_assigned", 2)
         fill(broker.topics["t"].logs[1], 1)
         broker.changed()
@@ -377,7 +377,7 @@ async def test_records_collected_but_not_returned_are_not_committed(
 
 async def test_a_deleted_topic_does_not_fail_the_others(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
     broker.add_topic("u", 1).topic_id = groups.metadata.create("u", 1).topic_id
-    groups.news()
+    groups.publish_metadata()
     async with client.consumer("t", "u", group_id="g", auto_offset_reset="earliest") as consumer:
         await until(broker, lambda: len(consumer.assignment) == PARTITIONS + 1)
         gone = broker.topics.pop("u")
@@ -574,7 +574,7 @@ async def test_topics_that_grow_are_read_from_their_start(
         broker.topics["t"].logs.append(log)
         groups.do(AddPartitions(broker.topics["t"].topic_id, PARTITIONS + 1, PARTITIONS))
         broker.index += 1
-        groups.news()
+        groups.publish_metadata()
         record = await asyncio.wait_for(consumer.getone(), 10)
         assert (record.partition, record.offset) == (PARTITIONS, 0)
 
@@ -587,7 +587,7 @@ async def test_a_static_member_comes_back_to_its_partitions(
         await until(broker, lambda: len(two.assignment) == 2)
         had = two.assignment
         await two.aclose()
-        assert [m.away for m in groups.group().members.values() if m.instance == b"two"] == [True]
+        assert [m.left_temporarily for m in groups.group().members.values() if m.instance == b"two"] == [True]
         async with member(client, group_instance_id="two") as back:
             while back.assignment != had:
                 await back.getmany(timeout_ms=20)
@@ -598,7 +598,7 @@ async def test_a_static_member_comes_back_to_its_partitions(
 
 @pytest.fixture
 async def pair(broker: FakeBroker) -> AsyncIterator[FakeGroups]:
-    async with FakeBroker(2, beside=broker) as second, FakeGroups(broker, second) as made:
+    async with FakeBroker(2, same_cluster_as=broker) as second, FakeGroups(broker, second) as made:
         yield made
 
 
@@ -686,7 +686,7 @@ async def test_a_conflict_of_an_automatic_commit_is_raised_by_the_next_call(
         assert (await one.getone()).offset == 0
         async with client.consumer(partitions=PLACES[:1], **settings) as two:
             await two.commit({PLACES[0]: 2})
-        commit = one._group_session.commit_due  # type: ignore[attr-defined]  # what is done every auto_commit_interval_ms
+        commit = one._group_session.commit_processed  # type: ignore[attr-defined]  # what is done every auto_commit_interval_ms
         await commit()
         with pytest.raises(e.OffsetConflict):
             await one.getone()

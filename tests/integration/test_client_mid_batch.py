@@ -48,7 +48,7 @@ async def test_calls_between_records_see_the_exact_position(client):
                 case 0:
                     assert await consumer.position(TP) == expected
                 case 1:
-                    await consumer._session.commit_due()
+                    await consumer._session.commit_processed()
                     assert (await consumer.committed())[TP].offset == record.offset
                 case 2:
                     await consumer.commit()

@@ -29,7 +29,7 @@ TPS = [TopicPartition("t", n) for n in range(3)]
 @pytest.fixture
 async def pair() -> AsyncIterator[tuple[FakeBroker, FakeBroker]]:
     """Two brokers; topic `t` has three partitions, 2 leads the second."""
-    async with FakeBroker() as first, FakeBroker(2, beside=first) as second:
+    async with FakeBroker() as first, FakeBroker(2, same_cluster_as=first) as second:
         first.add_topic("t", 3)
         first.topics["t"].logs[1].leader = 2
         yield first, second
@@ -47,7 +47,7 @@ def fill(log: FakeLog, *timestamps: int, size: int = 1) -> None:
 
 
 async def stand(client: Client, offsets: dict[TopicPartition, int], **options: Any) -> Any:
-    return await measure_lag(client._open_cluster(), offsets, timeout=2.0, **options)
+    return await measure_lag(client._require_open_cluster(), offsets, timeout=2.0, **options)
 
 
 async def test_lag_uses_the_timestamp_of_the_record_at_the_offset(
@@ -105,7 +105,7 @@ async def test_a_leader_that_is_silent_does_not_hide_the_others(
     first, second = pair
     fill(first.topics["t"].logs[0], 100)
     second.script(apis.FETCH, *[HANG] * 20)
-    found = await measure_lag(client._open_cluster(), {TPS[0]: 0, TPS[1]: 0}, timeout=0.5)
+    found = await measure_lag(client._require_open_cluster(), {TPS[0]: 0, TPS[1]: 0}, timeout=0.5)
     assert found[TPS[0]] == OffsetLag(0, 1, 1, 100)
     assert isinstance(found[TPS[1]], e.RequestTimedOut)
 
@@ -150,7 +150,7 @@ def test_resets_fit_their_requests() -> None:
 async def test_inspecting_brokers_while_one_is_down(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
     async with flyq.connect(first.address, request_timeout_ms=300) as client:
-        await client._open_cluster().connection(1)
+        await client._require_open_cluster().connection(1)
         await second.stop()
         view = client.admin._cluster
         health = await view.health()
@@ -160,5 +160,5 @@ async def test_inspecting_brokers_while_one_is_down(pair: tuple[FakeBroker, Fake
         logs = await view.leader_logs(states)
         assert (first.topics["t"].topic_id, 0) in logs
         first.requests.clear()
-        assert await view.leader_logs(states, silent=frozenset((1, 2))) == {}
+        assert await view.leader_logs(states, unresponsive_brokers=frozenset((1, 2))) == {}
         assert first.seen(apis.DESCRIBE_LOGS) == []

@@ -335,7 +335,7 @@ async def test_back_pressure_by_bytes_first_come_first_served(broker: FakeBroker
 
     broker.handle = slow  # type: ignore[method-assign]
     async with client.producer(buffer_memory=10_000, batch_size=1024, max_request_bytes=2048) as producer:
-        await client._open_cluster().topic("t")
+        await client._require_open_cluster().topic("t")
         taken: list[int] = []
 
         async def send(i: int) -> None:
@@ -604,10 +604,10 @@ async def test_a_broker_that_is_down_for_a_while(broker: FakeBroker, client: Cli
 
 
 async def test_a_moved_leader_is_followed_by_hint(broker: FakeBroker, client: Client) -> None:
-    async with FakeBroker(2, beside=broker) as second, client.producer() as producer:
+    async with FakeBroker(2, same_cluster_as=broker) as second, client.producer() as producer:
         broker.index += 1
         second.index = broker.index
-        await client._open_cluster().refresh(["t"])
+        await client._require_open_cluster().refresh(["t"])
         await producer.send_and_wait("t", b"1")
         log = broker.topics["t"].logs[0]
         log.leader, log.leader_epoch = 2, 2

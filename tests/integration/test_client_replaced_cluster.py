@@ -42,7 +42,7 @@ async def test_sends_fail_until_the_cluster_returns() -> None:
             await client.admin.describe_cluster()
         assert not other.seen(apis.PRODUCE) and producer.buffered_bytes == 0
         await swap(other, broker)
-        await client._open_cluster().retrying(lambda: client._open_cluster().connection(1))
+        await client._require_open_cluster().retrying(lambda: client._require_open_cluster().connection(1))
         assert (await producer.send_and_wait("t", b"after")).offset == 1
 
 
@@ -50,7 +50,7 @@ async def test_one_reused_address_during_an_outage_fails_nothing() -> None:
     async with (
         asyncio.timeout(60),
         FakeBroker() as first,
-        FakeBroker(2, beside=first) as second,
+        FakeBroker(2, same_cluster_as=first) as second,
         FakeBroker(cluster_id="other") as other,
         flyq.connect([first.address, second.address], retry_backoff_max_ms=50) as client,
     ):

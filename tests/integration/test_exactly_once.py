@@ -24,7 +24,7 @@ from flyq.model.messages.producer import InitProducerIdRequest
 from flyq.protocol import apis
 from tests.support.clock import ManualClock
 from tests.support.commands import read_line, start
-from tests.support.cutting_proxy import CuttingProxy
+from tests.support.dropping_proxy import DroppingProxy
 from tests.support.fake_broker import DROP, DROP_AFTER, HANG, Events, FakeBroker, Watch
 
 PARTITIONS = 3
@@ -46,7 +46,7 @@ class WatchedSent(Watch, Sent):
 
     def __setitem__(self, value: bytes, meta: flyq.RecordMetadata) -> None:
         super().__setitem__(value, meta)
-        self.poke()
+        self.notify_waiters()
 
 
 async def send_all(producer: Producer, name: bytes, count: int, sent: Sent) -> None:
@@ -94,7 +94,7 @@ async def test_lost_responses(broker: Broker, policy: str) -> None:
     events = Events()
     async with (
         asyncio.timeout(60),
-        CuttingProxy(broker.port, Random(7), chance=0.15) as proxy,
+        DroppingProxy(broker.port, Random(7), chance=0.15) as proxy,
         flyq.connect(proxy.address, retry_backoff_ms=1, retry_backoff_max_ms=5, on_state=events) as client,
     ):
         topic = {"num_partitions": PARTITIONS, "configs": {"flush.policy": policy}}
@@ -114,7 +114,7 @@ async def test_lost_responses_cause_duplicates_without_idempotence(broker: Broke
     events = Events()
     async with (
         asyncio.timeout(60),
-        CuttingProxy(broker.port, Random(7), chance=0.15) as proxy,
+        DroppingProxy(broker.port, Random(7), chance=0.15) as proxy,
         flyq.connect(proxy.address, retry_backoff_ms=1, retry_backoff_max_ms=5, on_state=events) as client,
     ):
         await client.admin.create_topics({"t": {"num_partitions": PARTITIONS}})

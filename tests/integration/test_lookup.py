@@ -332,7 +332,7 @@ async def test_the_decompression_limit_can_be_raised(broker: Broker, client: Cli
     value = bytes(33 << 20)
     topic_id = (await client.admin.describe_topics(["t"]))["t"].topic_id
     batch = encode_batch([int(time.time() * 1000)], [b"k"], [value], codec=codec_number("zstd"))
-    await produce_batch(await client._open_cluster().any_connection(), topic_id, batch)
+    await produce_batch(await client._require_open_cluster().any_connection(), topic_id, batch)
     with pytest.raises(CorruptBatch, match="max_decompressed_bytes"):
         await anext(client.lookup("t", "key", "k"))
     assert [r.value == value async for r in client.lookup("t", "key", "k", max_decompressed_bytes=34 << 20)] == [True]

@@ -44,7 +44,7 @@ class Rig:
 
     async def create(self, configs: dict[str, str]) -> None:
         await self.client.admin.create_topics({"t": {"num_partitions": 1, "configs": {"retention.ms": "-1"} | configs}})
-        self.topic_id = (await self.client._open_cluster().topic("t")).topic_id
+        self.topic_id = (await self.client._require_open_cluster().topic("t")).topic_id
 
     async def produce(self, batch: bytes) -> int:
         return await produce_batch(self.connection, self.topic_id, batch)

@@ -136,7 +136,7 @@ async def test_delivery_reports_match_the_log(seed: int) -> None:
     random = Random(seed)
     sent = Sent()
     settings: dict[str, Any] = {"request_timeout_ms": 200, "metadata_max_age_ms": 50, "retry_backoff_max_ms": 50}
-    async with FakeBroker(1) as first, FakeBroker(2, beside=first) as second:
+    async with FakeBroker(1) as first, FakeBroker(2, same_cluster_as=first) as second:
         brokers = [first, second]
         logs = first.add_topic("t", PARTITIONS).logs
         calm = [broker.action_for for broker in brokers]

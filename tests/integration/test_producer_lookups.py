@@ -58,7 +58,10 @@ async def test_an_idle_producer_sends_while_another_broker_is_paused(
     broker: FakeBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topics.Topics, "_is_stale", lambda *_: True)
-    async with FakeBroker(2, beside=broker) as other, flyq.connect(other.address, close_timeout_ms=100) as client:
+    async with (
+        FakeBroker(2, same_cluster_as=broker) as other,
+        flyq.connect(other.address, close_timeout_ms=100) as client,
+    ):
         producer = client.producer()
         await producer.send_and_wait("t", b"v", key=b"k")
         other.pause()

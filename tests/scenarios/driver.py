@@ -190,7 +190,7 @@ class Scenario:
         for word in words:
             node = self.node(word)
             crash = node.fs.crash
-            node.fs.crash = lambda fate="lose", c=crash: c("lose")  # type: ignore[method-assign, misc]
+            node.fs.crash = lambda unsynced="lose", c=crash: c("lose")  # type: ignore[method-assign, misc]
             self.world.die(node, power=True, back_in=NEVER)
             node.fs.crash = crash  # type: ignore[method-assign]
 

@@ -334,20 +334,20 @@ class CompactionSim:
         )
         compaction.build_key_map()
         self.active_pass = (compaction, compaction.rewrite())
-        self.trace.append(f"  a pass over {count} of {len(view.segments)} segments, up to {compaction.below}")
+        self.trace.append(f"  a pass over {count} of {len(view.segments)} segments, up to {compaction.end_offset}")
         return True
 
     def end_pass(self, compaction: CompactionPass) -> bool:
         self.active_pass = None
         for batch in self.model.batches:
             for record in batch.records:
-                if record.value is None and record.offset < compaction.below:
+                if record.value is None and record.offset < compaction.end_offset:
                     self.cleaned_at.setdefault(record.offset, self.clock.wall_ms())
         if compaction.generation != self.log._state.generation:
             self.log.compacted(compaction, self.clock.wall_ms())
             return True
         self.passes += 1
-        problem = duplicate_key_problem(self.walk(self.log), compaction.below)
+        problem = duplicate_key_problem(self.walk(self.log), compaction.end_offset)
         assert not problem, problem
         if self.rng.random() < 0.5:
             self.clock.advance(self.rng.choice((0, 1)))
@@ -529,7 +529,9 @@ class CompactionSim:
         now, retention_ms = self.clock.wall_ms(), self.min_retention_ms
         expired = {offset: cleaned_ms + retention_ms <= now for offset, cleaned_ms in self.cleaned_at.items()}
         # an unfinished pass may have compacted a range that the log's state does not record yet
-        compacted_to = max(log.compacted_to, self.active_pass[0].below if self.active_pass else 0, found.compacted_end)
+        compacted_to = max(
+            log.compacted_to, self.active_pass[0].end_offset if self.active_pass else 0, found.compacted_end
+        )
         if found.compacted_end > log.high_watermark:
             return f"S4: the high watermark is {log.high_watermark}, but compaction reached {found.compacted_end}"
         return (

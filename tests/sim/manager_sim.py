@@ -199,7 +199,7 @@ class ManagerSim:
         report = self.manager.open_logs(assigned, threads=1)
         assert not report.damaged and not report.set_aside, report
         assert not [partition for partition in report.missing if partition in self.owned], f"B1: {report.missing}"
-        for identity in report.unwanted:
+        for identity in report.unassigned:
             assert identity.partition_id not in self.owned
             self.manager.remove(identity.partition_id)
         for partition in report.missing:
@@ -207,7 +207,7 @@ class ManagerSim:
         self.check_losses(may_be_lossy)
         self.fs.crash_at(None)
         self.incarnation = incarnation_tracker.incarnation
-        for partition in report.absent:
+        for partition in report.not_created:
             assert not self.owned[partition].created, f"B1: {partition} was created and is gone"
             self.create_log(partition)
         marked = [p for p, owned in self.owned.items() if owned.policy != "group"]

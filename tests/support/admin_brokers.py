@@ -55,16 +55,16 @@ class FakeRaft:
 
     def __init__(self, node_id: int) -> None:
         self.node_id = node_id
-        self.leads = 1
-        self.gone: set[int] = set()
+        self.leader_id = 1
+        self.disconnected: set[int] = set()
         self.voters = (1, 2, 3)
 
     def describe(self) -> DescribeRaftResponse:
         """Return a plausible Raft status."""
-        is_leader = self.node_id == self.leads
-        matched = {voter: 40 if voter in self.gone else 42 for voter in self.voters} if is_leader else {}
+        is_leader = self.node_id == self.leader_id
+        matched = {voter: 40 if voter in self.disconnected else 42 for voter in self.voters} if is_leader else {}
         return DescribeRaftResponse(
-            node_id=self.node_id, role="leader" if is_leader else "follower", term=7, leader=self.leads,
+            node_id=self.node_id, role="leader" if is_leader else "follower", term=7, leader=self.leader_id,
             commit=42, applied=41, has_lease=is_leader, durable=42, last=42,
             voters=[VoterInfo(v, matched.get(v, -1)) for v in self.voters],
         )  # fmt: skip
@@ -73,14 +73,18 @@ class FakeRaft:
         """Validate `target` as the next leader, or pick a connected voter if it is None."""
         if target is not None and target not in self.voters:
             raise UnknownBroker(f"broker {target} has no vote in Raft")
-        if target in self.gone:
+        if target in self.disconnected:
             raise NotAvailable(f"broker {target} cannot lead Raft now: it is not connected to the leader")
-        return target if target is not None else min(v for v in self.voters if v != self.leads and v not in self.gone)
+        return (
+            target
+            if target is not None
+            else min(v for v in self.voters if v != self.leader_id and v not in self.disconnected)
+        )
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """Transfer leadership immediately."""
-        self.leads = self.successor(target)
-        return self.leads
+        self.leader_id = self.successor(target)
+        return self.leader_id
 
 
 class AdminBrokers:

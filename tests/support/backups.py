@@ -62,7 +62,7 @@ async def restore(
 
 async def contents(client: Client, topic: str = "orders", partition: int = 0) -> tuple[int, int, list]:
     """Return the log start, the high watermark and the records between them, read with ordinary fetches."""
-    tp, cluster, records = TopicPartition(topic, partition), client._open_cluster(), []
+    tp, cluster, records = TopicPartition(topic, partition), client._require_open_cluster(), []
     end = (await client.admin.list_offsets({tp: "latest"}))[tp].offset
     offset = start = (await client.admin.list_offsets({tp: "earliest"}))[tp].offset
 

@@ -1,6 +1,6 @@
 """Drives Debian's Chromium over the DevTools protocol: load a page, evaluate scripts, press keys, take screenshots.
 
-`complaints` collects the page's errors and warnings, such as failed resources and content security policy violations.
+`page_errors` collects the page's errors and warnings, such as failed resources and content security policy violations.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Browser:
         self._http: aiohttp.ClientSession | None = None
         self._socket: aiohttp.ClientWebSocketResponse | None = None
         self._reader: asyncio.Task[None] | None = None
-        self.complaints: list[str] = []
+        self.page_errors: list[str] = []
 
     @staticmethod
     def find() -> str | None:
@@ -110,11 +110,13 @@ class Browser:
     def _on_event(self, method: str, params: dict[str, Any]) -> None:
         if method == "Runtime.exceptionThrown":
             details = params["exceptionDetails"]
-            self.complaints.append(details.get("exception", {}).get("description") or details["text"])
+            self.page_errors.append(details.get("exception", {}).get("description") or details["text"])
         elif method == "Runtime.consoleAPICalled" and params["type"] in ("error", "warning", "assert"):
-            self.complaints.append(" ".join(str(part.get("value", part.get("description"))) for part in params["args"]))
+            self.page_errors.append(
+                " ".join(str(part.get("value", part.get("description"))) for part in params["args"])
+            )
         elif method == "Log.entryAdded" and params["entry"]["level"] in ("error", "warning"):
-            self.complaints.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
+            self.page_errors.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
 
     async def call(self, method: str, **values: Any) -> dict[str, Any]:
         """Send a DevTools command and return its result. Raises `PageError`."""
@@ -134,7 +136,7 @@ class Browser:
         """Navigate to `url` without waiting for the page to load."""
         await self.call("Page.navigate", url=url)
 
-    async def ask(self, script: str) -> Any:
+    async def evaluate(self, script: str) -> Any:
         """Evaluate an expression in the page, awaiting a promise. Raises `PageError`."""
         found = await self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in found:
@@ -143,14 +145,14 @@ class Browser:
 
     async def text(self) -> str:
         """Return the page's visible text."""
-        return str(await self.ask("document.body?.innerText ?? ''"))
+        return str(await self.evaluate("document.body?.innerText ?? ''"))
 
     async def until(self, script: str, timeout: float = TIMEOUT) -> float:
         """Wait until an expression is true and return the seconds taken. Raises `TimeoutError` with the page's text."""
         began = time.monotonic()
-        while not await self.ask(f"Boolean({script})"):
+        while not await self.evaluate(f"Boolean({script})"):
             if time.monotonic() - began > timeout:
-                raise TimeoutError(f"not within {timeout:g} s: {script}\n{await self.text()}\n{self.complaints}")
+                raise TimeoutError(f"not within {timeout:g} s: {script}\n{await self.text()}\n{self.page_errors}")
             await asyncio.sleep(0.02)
         return time.monotonic() - began
 
@@ -165,7 +167,7 @@ class Browser:
         """Type into the focused element."""
         await self.call("Input.insertText", text=text)
 
-    async def look(self, width: int, height: int, *, dark: bool = False) -> None:
+    async def set_viewport(self, width: int, height: int, *, dark: bool = False) -> None:
         """Set the viewport size in CSS pixels and the preferred colour scheme."""
         await self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600

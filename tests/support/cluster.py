@@ -63,7 +63,7 @@ class Node:
         self.network = ""
         """Path of the broker's network namespace; empty means the test's own."""
         self.process: asyncio.subprocess.Process | WarmProcess | None = None
-        self.wanted = False
+        self.expect_running = False
         self.paused = False
         self._cluster = cluster
 
@@ -85,7 +85,7 @@ class Node:
             await self._execute(command, env)
         else:
             self.process = WarmProcess(command, env, self.log, network=self.network, shim=self._cluster.shim)
-        self.wanted, self.paused = True, False
+        self.expect_running, self.paused = True, False
 
     async def _execute(self, command: Sequence[str], env: dict[str, str]) -> None:
         if self._cluster.shim:
@@ -129,17 +129,17 @@ class Node:
     async def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
         self._send_signal(signal.SIGKILL)
-        self.wanted = False
-        await self.gone()
+        self.expect_running = False
+        await self.wait_for_exit()
 
     async def stop(self, timeout: float = TIMEOUT) -> int:
         """Stop the broker cleanly and return its exit code."""
         self.resume()
         self._send_signal(signal.SIGTERM)
-        self.wanted = False
-        return await self.gone(timeout)
+        self.expect_running = False
+        return await self.wait_for_exit(timeout)
 
-    async def gone(self, timeout: float = TIMEOUT) -> int:
+    async def wait_for_exit(self, timeout: float = TIMEOUT) -> int:
         """Wait for the process to exit, for any reason, and return its exit code."""
         assert self.process is not None
         try:
@@ -171,7 +171,7 @@ class Node:
         """Offset the broker's wall clock by `seconds`; 0 restores it."""
         self.clock_file.write_text(str(seconds))
 
-    def order_disk(self, fault: str = "") -> None:
+    def inject_disk_fault(self, fault: str = "") -> None:
         """Inject a disk fault: `slow SECONDS` per flush, `hang`, `sync ERRNO` or `write ERRNO`. Empty clears it."""
         if fault:
             new = self.disk_file.with_suffix(".new")
@@ -252,7 +252,7 @@ class ProcessCluster:
     ) -> None:
         self.directory = directory
         self.shim = shim
-        """Enables `jump_clock`, `order_disk` and `stall`. Each clock read, write and fsync then reads a file."""
+        """Enables `jump_clock`, `inject_disk_fault` and `stall`. Each clock read, write and fsync then reads a file."""
         self.settings = {"FLYQ_TELEMETRY__LOG_LEVEL": "info", **(settings or {})}
         """FLYQ_SECTION__KEY environment variables for every broker."""
         hosts = hosts or ["127.0.0.1"] * size
@@ -320,11 +320,11 @@ class ProcessCluster:
         if self._client is not None:
             await self._client.aclose()
         for node in self.brokers.values():
-            node.wanted = False
+            node.expect_running = False
             if node.running:
                 node._send_signal(signal.SIGKILL)
                 node._send_signal(signal.SIGCONT)
-                await node.gone()
+                await node.wait_for_exit()
 
     async def stop(self) -> None:
         """Stop the voters cleanly, one at a time."""
@@ -348,7 +348,7 @@ class ProcessCluster:
             if found:
                 return
             for node in self.brokers.values():
-                if node.wanted and not node.running:
+                if node.expect_running and not node.running:
                     assert node.process is not None
                     raise NodeExited(f"{node!r} exited with {node.process.returncode}\n{node.tail()}")
             if time.monotonic() > deadline:
@@ -397,26 +397,26 @@ class ProcessCluster:
         except TimeoutError as error:
             raise TimeoutError(f"{error}\n{last}") from None
 
-    async def leader(self, topic: str, partition: int = 0, *, but: Iterable[Node] = ()) -> Node:
-        """Wait until the partition has a leader that is not in `but`, and return that leader."""
+    async def leader(self, topic: str, partition: int = 0, *, excluding: Iterable[Node] = ()) -> Node:
+        """Wait until the partition has a leader that is not in `excluding`, and return that leader."""
         found: list[Node] = []
 
         async def has_leader() -> bool:
             state = (await self.partitions()).get(TopicPartition(topic, partition))
-            if state is not None and state.leader is not None and self.nodes[state.leader] not in but:
+            if state is not None and state.leader is not None and self.nodes[state.leader] not in excluding:
                 found.append(self.nodes[state.leader])
             return bool(found)
 
         await self.until(has_leader, f"{topic}-{partition} has a leader")
         return found[0]
 
-    async def raft_leader(self, *, but: Iterable[Node] = ()) -> Node:
-        """Wait for a node outside `but` to report itself as the Raft leader, and return that node."""
+    async def raft_leader(self, *, excluding: Iterable[Node] = ()) -> Node:
+        """Wait for a node outside `excluding` to report itself as the Raft leader, and return that node."""
         found: list[Node] = []
 
         async def has_leader() -> bool:
             for node in self.nodes.values():
-                if node.running and not node.paused and node not in but:
+                if node.running and not node.paused and node not in excluding:
                     status, body = await node.get("/v1/brokers")
                     if status == 200 and json.loads(body)["controller"] == node.node_id:
                         found.append(node)

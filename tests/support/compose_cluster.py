@@ -31,7 +31,7 @@ class Compose(DockerCompose):
     def compose_command_property(self) -> list[str]:
         return ["docker-compose", "-f", "compose.yaml", "-f", "compose.kafka.yaml"]
 
-    def make(self) -> subprocess.CompletedProcess[str]:
+    def run_init(self) -> subprocess.CompletedProcess[str]:
         """Run the `init` service, which creates the cluster's identity, certificates and configuration."""
         command = [*self.docker_compose_command(), "run", "--rm", "init"]
         return subprocess.run(command, cwd=self.context, capture_output=True, text=True, check=False)

@@ -43,7 +43,7 @@ def fetch(directory: Path, *arguments: str) -> None:
             pytest.skip(f"cannot download Debian's packages (apt-get {arguments[-1]}): {error[-300:]}")
 
 
-def fetch_with_needs(directory: Path, packages: Sequence[str], *, standalone: bool = False) -> None:
+def fetch_with_dependencies(directory: Path, packages: Sequence[str], *, standalone: bool = False) -> None:
     """Download packages and their missing dependencies; with `standalone`, all dependencies, for a standalone root."""
     (directory / "partial").mkdir(parents=True)
     state = ["-o", "Dir::State::status=/dev/null", "-o", "Dir::Cache::pkgcache="] if standalone else []

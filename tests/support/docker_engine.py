@@ -19,7 +19,7 @@ from types import TracebackType
 
 import pytest
 
-from tests.support.debian import fetch_with_needs, require_packages, unpack
+from tests.support.debian import fetch_with_dependencies, require_packages, unpack
 from tests.support.loop_disk import require_privileges
 from tests.support.memory_directory import new_directory
 from tests.support.netns import inside
@@ -94,7 +94,7 @@ class DockerEngine:
         self.close()
 
     def _unpack(self) -> None:
-        fetch_with_needs(self.directory / "packages", _PACKAGES)
+        fetch_with_dependencies(self.directory / "packages", _PACKAGES)
         unpack(self.directory / "packages", self._root)
         program = shutil.which("docker-compose", path=self.environment["PATH"])
         compose = self.directory / "bin" / "docker-compose"

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.support.commands import ROOT
-from tests.support.debian import fetch_with_needs, unpack
+from tests.support.debian import fetch_with_dependencies, unpack
 from tests.support.docker_engine import DockerEngine
 from tests.support.memory_directory import new_directory
 
@@ -41,7 +41,7 @@ class ImageParts:
         shutil.rmtree(self._directory)
 
     def _unpack_base(self) -> Path:
-        fetch_with_needs(self._directory / "packages", _BASE_PACKAGES, standalone=True)
+        fetch_with_dependencies(self._directory / "packages", _BASE_PACKAGES, standalone=True)
         unpack(self._directory / "packages", self._directory / "base")
         return self._directory / "base"
 

@@ -48,7 +48,7 @@ class Watch:
     def __init__(self) -> None:
         self._waiting: list[asyncio.Future[None]] = []
 
-    def poke(self) -> None:
+    def notify_waiters(self) -> None:
         """Wake the waiters so that they recheck their conditions."""
         waiting, self._waiting = self._waiting, []
         for future in waiting:
@@ -56,7 +56,7 @@ class Watch:
                 future.set_result(None)
 
     async def until(self, condition: Callable[[], Any], seconds: float = 10.0) -> None:
-        """Wait until `condition()` is true, rechecking after each `poke`. Raises `TimeoutError`."""
+        """Wait until `condition()` is true, rechecking after each `notify_waiters`. Raises `TimeoutError`."""
         async with asyncio.timeout(seconds):
             while not condition():
                 future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -73,7 +73,7 @@ class Events(Watch):
 
     def __call__(self, event: StateEvent) -> None:
         self.all.append(event)
-        self.poke()
+        self.notify_waiters()
 
     def of(self, kind: str) -> list[StateEvent]:
         """Return the events of one kind."""
@@ -151,12 +151,14 @@ class FakeTopic:
 class FakeBroker(Watch):
     """One broker of a (possibly larger) fake cluster. Brokers of one cluster share `topics` and `members`."""
 
-    def __init__(self, broker_id: int = 1, *, cluster_id: str = "fake", beside: FakeBroker | None = None) -> None:
+    def __init__(
+        self, broker_id: int = 1, *, cluster_id: str = "fake", same_cluster_as: FakeBroker | None = None
+    ) -> None:
         super().__init__()
         self.broker_id = broker_id
         self.cluster_id = cluster_id
-        self.topics: dict[str, FakeTopic] = beside.topics if beside else {}
-        self.members: dict[int, FakeBroker] = beside.members if beside else {}
+        self.topics: dict[str, FakeTopic] = same_cluster_as.topics if same_cluster_as else {}
+        self.members: dict[int, FakeBroker] = same_cluster_as.members if same_cluster_as else {}
         self.members[broker_id] = self
         self.index = 10
         self.port = 0
@@ -243,7 +245,7 @@ class FakeBroker(Watch):
 
     def changed(self) -> None:
         """Wake the waiting long polls after a change."""
-        self.poke()
+        self.notify_waiters()
         waiting, self._changed = self._changed, []
         for future in waiting:
             if not future.done():
@@ -499,7 +501,7 @@ class _FakeConnection(asyncio.BufferedProtocol):
         api = apis.find_api(header.api_key, header.api_version)
         message = decode_message(api.request, frame.metadata)
         self._broker.requests.append((api.name, message))
-        self._broker.poke()
+        self._broker.notify_waiters()
         task = asyncio.get_running_loop().create_task(self._serve(api, header.correlation_id, message, frame.payload))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

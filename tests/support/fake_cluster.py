@@ -27,8 +27,8 @@ Leadership = tuple[int, int]
 class ClusterBroker(FakeBroker):
     """A broker of a `FakeCluster`. `stale` is its outdated view of leadership, or None if it is up to date."""
 
-    def __init__(self, broker_id: int, beside: FakeBroker | None) -> None:
-        super().__init__(broker_id, beside=beside)
+    def __init__(self, broker_id: int, same_cluster_as: FakeBroker | None) -> None:
+        super().__init__(broker_id, same_cluster_as=same_cluster_as)
         self.stale: dict[tuple[int, int], Leadership] | None = None
         self.ends: dict[tuple[int, int], int] = {}
         self._next_producer = broker_id * 1_000  # ids are unique in the cluster
@@ -144,8 +144,8 @@ class FakeCluster:
         self.brokers: dict[int, ClusterBroker] = {}
         self.index = 100
         for broker_id in range(1, brokers + 1):
-            beside = self.brokers[1] if self.brokers else None
-            self.brokers[broker_id] = ClusterBroker(broker_id, beside)
+            same_cluster_as = self.brokers[1] if self.brokers else None
+            self.brokers[broker_id] = ClusterBroker(broker_id, same_cluster_as)
         self.topics = self.brokers[1].topics
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -162,7 +162,7 @@ class FakeCluster:
             broker.resume()
             await broker.stop()
 
-    def lose_answers(self, probability: float) -> None:
+    def drop_produce_connections(self, probability: float) -> None:
         """Make every broker drop the connection of a produce request with this probability."""
         for broker in self.brokers.values():
             broker.drop_probability, broker.random = probability, self.random

@@ -103,7 +103,7 @@ class FakeGroups(Watch):
     def _notify_drivers(self, outcome: Outcome) -> None:
         for driver in self._drivers.values():
             driver.changed(outcome.before, outcome.after, outcome.records)
-        self.poke()
+        self.notify_waiters()
 
     @property
     def coordinator(self) -> int | None:
@@ -138,17 +138,17 @@ class FakeGroups(Watch):
         before = self.coordinator
         assert before is not None
         self.metadata.fence(before)
-        self.news()
+        self.publish_metadata()
         assert self.coordinator != before
         self.metadata.unfence(before)
-        self.news()
+        self.publish_metadata()
 
-    def news(self) -> None:
+    def publish_metadata(self) -> None:
         """Notify every broker of a change made directly to `metadata`."""
         image = self.metadata.image
         for driver in self._drivers.values():
             driver.changed(image, image, None)
-        self.poke()
+        self.notify_waiters()
 
     def fence_member(self, member: bytes, name: bytes = b"g") -> None:
         """Fence a member, as an operator would."""
@@ -183,7 +183,7 @@ class FakeGroups(Watch):
         )
 
     async def _heartbeat(self, broker_id: int, message: g.GroupHeartbeatRequest) -> g.GroupHeartbeatResponse:
-        self.poke()
+        self.notify_waiters()
         joins = not self.group(message.group).members
         if broker_id != self.coordinator:
             raise NotCoordinator(details={"coordinator": self.coordinator or -1})

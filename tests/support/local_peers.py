@@ -38,11 +38,11 @@ class LocalPeers:
         return PeerNetwork(node_id, self.cluster_id, Address("127.0.0.1", 0), {}, None, transport=transport)
 
     def cut(self, first: int, other: int) -> None:
-        """Break the link until `mend`. Messages in flight are lost."""
+        """Break the link until `heal`. Messages in flight are lost."""
         self.cuts.add(frozenset((first, other)))
         self.settle()
 
-    def mend(self, first: int, other: int) -> None:
+    def heal(self, first: int, other: int) -> None:
         """Undo `cut`."""
         self.cuts.discard(frozenset((first, other)))
         self.settle()

@@ -29,7 +29,7 @@ M = TypeVar("M", bound=Message)
 LONG = 10**12
 
 
-def life(node: int) -> bytes:
+def process_id(node: int) -> bytes:
     """Return a fixed process id for `node`."""
     return b"proc %04d" % node
 
@@ -52,9 +52,9 @@ class Bench:
         self.restored: list[SnapshotData] = []
         self.commit = self.machine.commit
         for peer in range(1, voters):
-            self.give(PeerUp(peer, 1, life(peer), False))
+            self.feed(PeerUp(peer, 1, process_id(peer), False))
 
-    def give(self, *events: Event) -> None:
+    def feed(self, *events: Event) -> None:
         """Feed events to the machine and collect its output."""
         for event in events:
             self.machine.handle(event, self.now)
@@ -71,7 +71,7 @@ class Bench:
         self.commit = ready.commit
 
     def receive(self, peer: int, *messages: Message) -> None:
-        self.give(*(Received(peer, life(peer), message) for message in messages))
+        self.feed(*(Received(peer, process_id(peer), message) for message in messages))
 
     def write(self, count: int | None = None) -> list[Step]:
         """Complete `count` disk steps (default: all, including those that follow from them) and return them."""
@@ -79,7 +79,7 @@ class Bench:
         while self.steps and (count is None or len(finished) < count):
             step = self.steps.pop(0)
             finished.append(step)
-            self.give(StepDone(step.seq, step.generation))
+            self.feed(StepDone(step.seq, step.generation))
         return finished
 
     def wait(self, ms: int) -> None:
@@ -87,7 +87,7 @@ class Bench:
         until = self.now + ms * MS
         while self.machine.deadline() <= until:
             self.now = max(self.now + 1, self.machine.deadline())
-            self.give(Tick())
+            self.feed(Tick())
         self.now = max(self.now, until)
 
     def sleep(self, ms: int) -> None:
@@ -106,20 +106,20 @@ class Bench:
         """Win an election and return the term."""
         self.write()
         self.wait(1000)
-        self._vote(pre=True)
+        self._vote(pre_vote=True)
         self.write()
-        self._vote(pre=False)
+        self._vote(pre_vote=False)
         assert self.machine.role is Role.LEADER
         return self.machine.term
 
-    def _vote(self, *, pre: bool) -> None:
+    def _vote(self, *, pre_vote: bool) -> None:
         for peer in self.machine.other_voters:
             if self.machine.role is not Role.LEADER:
-                reply = VoteReply(self.machine.term, self.machine._election.round, pre, True)
+                reply = VoteReply(self.machine.term, self.machine._election.round, pre_vote, True)
                 self.receive(peer, reply)
 
     def propose(self, ticket: int, command: bytes = b"command", expires_in_ms: int = 10**6) -> None:
-        self.give(Propose(ticket, command, self.now + expires_in_ms * MS))
+        self.feed(Propose(ticket, command, self.now + expires_in_ms * MS))
 
     def append(self, peer: int, term: int, prev: tuple[int, int], *terms: int, commit: int = 0, last: int = 0) -> None:
         """Receive an append after `prev` = (index, term), with one entry for each of `terms`."""
@@ -153,14 +153,16 @@ def follower(*terms: int, term: int = 1, voters: int = 3, **options: int) -> Ben
     return bench
 
 
-def quiet(bench: Bench) -> Bench:
+def without_leader_contact(bench: Bench) -> Bench:
     """Let the minimum election timeout pass without ticks, so that the leader expires but no election starts."""
     bench.sleep(1100)
     return bench
 
 
-def ask(term: int, last: tuple[int, int] = (9, 9), *, pre: bool = False, transfer: bool = False) -> VoteRequest:
-    return VoteRequest(term, 1, pre, transfer, *last)
+def vote_request(
+    term: int, last: tuple[int, int] = (9, 9), *, pre_vote: bool = False, transfer: bool = False
+) -> VoteRequest:
+    return VoteRequest(term, 1, pre_vote, transfer, *last)
 
 
 def chunk(term: int, index: int, snapshot_term: int, body: bytes, at: int = 0, size: int = 10**6) -> SnapshotChunk:

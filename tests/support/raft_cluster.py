@@ -24,7 +24,7 @@ CLUSTER = "cluster-1"
 TIMEOUT = 60.0
 
 
-class NodeGone(Exception):
+class NodeUnavailable(Exception):
     """The node's process exited, is paused or failed to start."""
 
 
@@ -50,7 +50,7 @@ class NodeProcess:
     # -- lifecycle ------------------------------------------------------------------------------------------
 
     async def start(self, **options: Any) -> None:
-        """Start the node and connect to its control port. Raises `NodeGone` with the reason if it exits."""
+        """Start the node and connect to its control port. Raises `NodeUnavailable` with the reason if it exits."""
         await self.launch(**options)
         await self.ready()
 
@@ -73,7 +73,7 @@ class NodeProcess:
         self.last_message = json.loads(line) if line else {}
         if "control" not in self.last_message:
             await self.process.wait()
-            raise NodeGone(
+            raise NodeUnavailable(
                 self.last_message.get("refused", f"node {self.node_id} exited: {self.log.read_text()[-2000:]}")
             )
         self._reader, self._writer = await asyncio.open_connection(
@@ -90,7 +90,7 @@ class NodeProcess:
         self.process.send_signal(number)
 
     def pause(self) -> None:
-        """Send SIGSTOP. Calls in flight, and new calls until `resume`, fail with `NodeGone`."""
+        """Send SIGSTOP. Calls in flight, and new calls until `resume`, fail with `NodeUnavailable`."""
         self.signal(signal.SIGSTOP)
         self.paused = True
         self._fail_waiting()
@@ -104,9 +104,9 @@ class NodeProcess:
         """Send SIGKILL and wait for the process to exit."""
         if self.running:
             self.signal(signal.SIGKILL)
-        await self.gone()
+        await self.wait_for_exit()
 
-    async def gone(self) -> int:
+    async def wait_for_exit(self) -> int:
         """Wait for the process to exit and return its exit code."""
         assert self.process is not None
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
@@ -121,7 +121,7 @@ class NodeProcess:
         if self.running:
             self.signal(signal.SIGCONT)
             self.signal(signal.SIGTERM)
-        return await self.gone()
+        return await self.wait_for_exit()
 
     def wipe(self) -> None:
         """Delete the node's directory, as if the disk had been replaced."""
@@ -138,7 +138,7 @@ class NodeProcess:
     def _fail_waiting(self) -> None:
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(NodeGone(f"node {self.node_id} exited or was paused"))
+                future.set_exception(NodeUnavailable(f"node {self.node_id} exited or was paused"))
         self._waiting.clear()
 
     # -- calls ----------------------------------------------------------------------------------------------
@@ -146,7 +146,7 @@ class NodeProcess:
     def start_call(self, op: str, **fields: Any) -> asyncio.Future[dict[str, Any]]:
         future: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         if self._writer is None or self._writer.is_closing() or self.paused:
-            future.set_exception(NodeGone(f"node {self.node_id} is not running"))
+            future.set_exception(NodeUnavailable(f"node {self.node_id} is not running"))
             return future
         number = next(self._ids)
         self._waiting[number] = future
@@ -154,7 +154,7 @@ class NodeProcess:
         return future
 
     async def call(self, op: str, *, timeout: float = TIMEOUT, **fields: Any) -> dict[str, Any]:
-        """Send a control request and return its response. Raises `NodeGone` or `TimeoutError`."""
+        """Send a control request and return its response. Raises `NodeUnavailable` or `TimeoutError`."""
         return await asyncio.wait_for(self.start_call(op, **fields), timeout)
 
     async def _read_responses(self, reader: asyncio.StreamReader) -> None:
@@ -213,16 +213,16 @@ class RaftCluster:
             else:
                 node._drop()
 
-    async def leader(self, timeout: float = 30.0, *, but: int | None = None) -> NodeProcess:
-        """Poll until a node other than `but` reports that it is the leader, and return that node."""
+    async def leader(self, timeout: float = 30.0, *, excluding: int | None = None) -> NodeProcess:
+        """Poll until a node other than `excluding` reports that it is the leader, and return that node."""
         deadline = time.monotonic() + timeout
         while time.monotonic() < deadline:
             for node in self.nodes:
-                if node.node_id == but or not node.running:
+                if node.node_id == excluding or not node.running:
                     continue
                 try:
                     status = await node.call("status", timeout=0.5)
-                except (NodeGone, TimeoutError):
+                except (NodeUnavailable, TimeoutError):
                     continue
                 if status["leads"]:
                     return node
@@ -272,13 +272,13 @@ class Load:
         await asyncio.gather(*self._tasks)
 
     async def pause(self) -> None:
-        """Stop proposing until `go_on`, and wait for the proposals in flight."""
+        """Stop proposing until `resume`, and wait for the proposals in flight."""
         self._unpaused.clear()
         async with asyncio.timeout(TIMEOUT):
             while self._in_flight:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Undo `pause`."""
         self._unpaused.set()
 
@@ -302,7 +302,7 @@ class Load:
         node = self.cluster.nodes[self._target]
         try:
             response = await node.call("propose", command=number, size=self.size, timeout=3.0)
-        except (NodeGone, TimeoutError):
+        except (NodeUnavailable, TimeoutError):
             self.unknown.add(number)
             self._target = (node.node_id + 1) % self.cluster.size
             await asyncio.sleep(0.01)

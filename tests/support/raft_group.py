@@ -54,7 +54,7 @@ class FastForwardClock(SystemClock):
         with self._lock:
             self._skipped += seconds
         for node in nodes:
-            node.driver._due += seconds
+            node.driver._timer_due_at += seconds
             node.driver.wake()
 
     @contextlib.contextmanager
@@ -75,7 +75,7 @@ class FastForwardClock(SystemClock):
         self._next_skip()
 
 
-class Silent:
+class CountingMachine:
     """A companion's state machine, which only counts commands."""
 
     def __init__(self) -> None:
@@ -170,7 +170,7 @@ class Group:
             ClusterNode(
                 disk,
                 "/data/raft",
-                Silent(),
+                CountingMachine(),
                 hub.port(number),
                 cluster_id=CLUSTER,
                 config=fast_config(number),

@@ -53,7 +53,7 @@ class NodeOptions(msgspec.Struct, kw_only=True):
     tls: tuple[str, str, str]
     incarnation: int = 0
     raft: dict[str, int] = {}
-    handshake_seconds: float = RAFT.handshake
+    handshake_seconds: float = RAFT.handshake_timeout
     snapshot_bytes: int = 8 * 2**20
     proposal_seconds: float = 30.0
     uvloop: bool = True
@@ -117,7 +117,7 @@ class Program:
             Address(*options.listen),
             {peer: Address(*address) for peer, address in options.peers.items()},
             load_peer_tls(PeerTlsFiles(*options.tls)),
-            settings=replace(RAFT, handshake=options.handshake_seconds),
+            settings=replace(RAFT, handshake_timeout=options.handshake_seconds),
         )
         self.transport = transport
         voters = tuple(sorted([options.node_id, *options.peers]))

@@ -71,7 +71,7 @@ class Bench:
         assert state is not None
         return state
 
-    def show(self, **changes: Any) -> None:
+    def apply_state(self, **changes: Any) -> None:
         """Give the replica a partition state with these fields changed."""
         self.replica.apply(msgspec.structs.replace(self.replica.state, **changes), self.replica.min_insync, self.now)
         self.settle()
@@ -94,7 +94,7 @@ class Bench:
     def out(self) -> Outbox:
         return self.shared.out
 
-    def later(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance the clock and tick the replica."""
         self.now = Now(self.now.seconds + seconds, self.now.wall_ms + round(seconds * 1000))
         self.replica.tick(self.now)

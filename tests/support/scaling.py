@@ -47,6 +47,6 @@ async def refusal(node: Node, **settings: str) -> str:
     """Start a broker that must exit with an error, and return its log."""
     node.log.write_text("")
     await node.launch(**settings)
-    node.wanted = False
-    assert await node.gone() != 0
+    node.expect_running = False
+    assert await node.wait_for_exit() != 0
     return node.tail()

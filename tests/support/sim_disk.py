@@ -80,19 +80,19 @@ class FileNode:
             self.pending[i] = Append(bytes(unsynced))
             end += len(unsynced)
 
-    def after_power_cut(self, rng: random.Random, fate: CrashMode) -> bytearray:
+    def after_power_cut(self, rng: random.Random, unsynced: CrashMode) -> bytearray:
         """Return the file's contents after a power failure."""
         contents = bytearray(self.durable)
-        if fate == "lose" or not self.pending:
+        if unsynced == "lose" or not self.pending:
             return contents
         kept = len(self.pending)
-        if fate == "random":
+        if unsynced == "random":
             kept = rng.choice((0, kept, rng.randint(0, kept)))
         for change in self.pending[:kept]:
             _apply(contents, change)
         if kept < len(self.pending):
             self._tear(rng, contents, self.pending[kept:])
-        if fate == "random" and len(contents) > len(self.durable) and rng.random() < 0.15:
+        if unsynced == "random" and len(contents) > len(self.durable) and rng.random() < 0.15:
             _zero_a_sector(rng, contents, len(self.durable))
         return contents
 
@@ -182,9 +182,9 @@ class SimDisk:
         """Return the total size of the visible files."""
         return sum(len(file.live) for _, file in self.files())
 
-    def power_cut(self, rng: random.Random, fate: CrashMode) -> None:
-        """Discard unsynced state according to `fate`."""
-        survival_probability = {"lose": 0.0, "keep": 1.0}.get(fate, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
+    def power_cut(self, rng: random.Random, unsynced: CrashMode) -> None:
+        """Discard unsynced state according to `unsynced`."""
+        survival_probability = {"lose": 0.0, "keep": 1.0}.get(unsynced, rng.choice((0.0, 0.5, 0.8, 0.95, 1.0)))
         stopped: set[int] = set()
         for change in self.journal:
             directories = change.directories()
@@ -193,7 +193,7 @@ class SimDisk:
             else:
                 self._make_durable(change)
         self.journal.clear()
-        _restore_durable_state(self.root, rng, fate)
+        _restore_durable_state(self.root, rng, unsynced)
 
     @staticmethod
     def _make_durable(change: NameChange) -> None:
@@ -240,14 +240,14 @@ def _walk(path: str, directory: DirNode) -> Iterator[tuple[str, FileNode]]:
             yield from _walk(f"{path}/{name}", node)
 
 
-def _restore_durable_state(directory: DirNode, rng: random.Random, fate: CrashMode) -> None:
+def _restore_durable_state(directory: DirNode, rng: random.Random, unsynced: CrashMode) -> None:
     directory.live = dict(directory.durable)
     for name in sorted(directory.live):
         node = directory.live[name]
         if isinstance(node, DirNode):
-            _restore_durable_state(node, rng, fate)
+            _restore_durable_state(node, rng, unsynced)
             continue
-        contents = bytearray(node.after_power_cut(rng, fate))
+        contents = bytearray(node.after_power_cut(rng, unsynced))
         node.live, node.durable = contents, bytearray(contents)
         node.pending.clear()
         node.map_sizes.clear()

@@ -72,10 +72,10 @@ class SimMachine:
         """Mutating operations so far."""
         return self._operations
 
-    def crash(self, fate: CrashMode = "random") -> None:
+    def crash(self, unsynced: CrashMode = "random") -> None:
         """Simulate a power failure and a reboot."""
         with self._lock:
-            self._disk.power_cut(self._rng, fate)
+            self._disk.power_cut(self._rng, unsynced)
             self._boots += 1
             self._restart()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-AWKWARD = {
+EDGE_CASES = {
     "empty.py": b"",
     "no_newline.py": b"x = 1",
     "crlf.py": b"a\r\nb\r\n",
@@ -16,11 +16,11 @@ AWKWARD = {
 
 
 def source_tree(root: Path, count: int, lines: int = 7) -> None:
-    """Write `count` Python files, including the `AWKWARD` ones, and some files that the demo must ignore."""
-    for name, data in AWKWARD.items():
+    """Write `count` Python files, including the `EDGE_CASES` ones, and some files that the demo must ignore."""
+    for name, data in EDGE_CASES.items():
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_bytes(data)
-    for number in range(count - len(AWKWARD)):
+    for number in range(count - len(EDGE_CASES)):
         (root / f"module_{number}.py").write_bytes(b"line\n" * (number % lines))
     for ignored in ("site-packages", "dist-packages", "__pycache__"):
         (root / ignored).mkdir()

@@ -190,15 +190,15 @@ class Traffic:
             self.read[name] = self.read.get(name, 0) + self.history.polled(name, await consumer.getmany(timeout_ms=100))
 
     async def verify(self, *, identical: bool = True, timeout: float = 60.0) -> Report:
-        """Assert that `judge` is clean and return it. With `identical`, also compare the replicas."""
-        report = await self.judge(timeout)
+        """Assert that `final_report` is clean and return it. With `identical`, also compare the replicas."""
+        report = await self.final_report(timeout)
         assert report.is_clean, str(report)
         assert report.acknowledged == sum(self.acked.values()) > 0
         if identical:
             await self.identical(timeout)
         return report
 
-    async def judge(self, timeout: float = 60.0) -> Report:
+    async def final_report(self, timeout: float = 60.0) -> Report:
         """Stop sending, wait for full ISRs, reread the topic over new connections, and return the history's report."""
         await self.stop()
         await self.cluster.in_sync(timeout)

@@ -263,7 +263,7 @@ class ClusterControlPlane(ControlPlane):
                 f"brokers (unreachable: {', '.join(map(str, disconnected))})"
             )
         # A voter is not a full member while it rejoins Raft, and does not vote until it has finished (RF18).
-        if self._started and not self._observer and not self._node.status().full:
+        if self._started and not self._observer and not self._node.status().full_member:
             reasons.append(
                 "local metadata is missing or outdated; waiting for all other brokers to restore it. For a new "
                 "cluster, use the data directory made by `flyq admin cluster init`; if a broker is permanently lost, "
@@ -280,7 +280,7 @@ class ClusterControlPlane(ControlPlane):
         return reasons
 
     def differing_brokers(self) -> Mapping[int, int]:
-        return self._metadata_check.differing()
+        return self._metadata_check.differing_brokers()
 
     def connection_counts(self) -> ConnectionCounts:
         network = self._parts.network

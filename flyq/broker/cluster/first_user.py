@@ -16,7 +16,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.commands.security_commands import Scram, ScramSha512, SwitchSecurity
-from flyq.metadata.controller.security import password_level
+from flyq.metadata.controller.security import feature_level_for_password
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import ConfigError, FlyqError, MetadataConflict, OutcomeUnknown
 from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
@@ -50,7 +50,7 @@ async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSyst
     switch = SwitchSecurity(True, secrets.token_bytes(32), clock.wall_ms(), name, scram, first=True)
     while not _security_configured(control_plane):
         image = control_plane.machine.image
-        level = password_level(image) if sha512 else SECURITY_LEVEL
+        level = feature_level_for_password(image) if sha512 else SECURITY_LEVEL
         if image.feature_level < level:
             await _try_propose(control_plane, SetFeatureLevel(level))
         elif sha512 and level == SCRAM_SHA_512_LEVEL:

@@ -106,7 +106,7 @@ class MetadataCheck:
         self._busy_seconds = 0.0
         self._task: asyncio.Task[None] | None = None
 
-    def differing(self) -> dict[int, int]:
+    def differing_brokers(self) -> dict[int, int]:
         """Return the brokers whose metadata differed at the last comparison, each with the Raft index compared."""
         removed = self._images.current()[1].roster.removed if self._differing_brokers else ()
         return {peer: index for peer, index in sorted(self._differing_brokers.items()) if peer not in removed}

@@ -140,7 +140,7 @@ class ClusterRaftView:
             applied=self._node.applied_index(),
             has_lease=status.has_lease,
             # A full member is a voter that is not rejoining the cluster (RF18).
-            full=status.full and not observer,
+            full=status.full_member and not observer,
             base=status.base_index,
             durable=status.durable,
             last=status.last_index,

@@ -91,7 +91,7 @@ class History:
             await asyncio.sleep((TREND_MS - self._wall_ms() % TREND_MS) / 1000)
             self._events.log_starts(self._log_starts())
             with contextlib.suppress(FlyqError):
-                self.record_lags(await self._lag.in_sync())
+                self.record_lags(await self._lag.lags_of_in_sync_replicas())
 
     def record_lags(self, lags: Mapping[GroupPartition, int]) -> None:
         """Append a lag value to the trend of each group partition in `lags`, and drop all other trends."""

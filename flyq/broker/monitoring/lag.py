@@ -87,7 +87,7 @@ class GroupLag:
             self.rows = rows
             self._fresh_until = loop.time() + CACHE_SECONDS
 
-    async def in_sync(self) -> dict[GroupPartition, int]:
+    async def lags_of_in_sync_replicas(self) -> dict[GroupPartition, int]:
         """Return the lag in records for all local in-sync replicas.
 
         Followers are included, so that one that becomes the leader already has a lag history.

@@ -39,8 +39,8 @@ class SlowClientEvictor:
             self._progress.clear()
             return 0
         progress: dict[ResponseBuffer, _ReadProgress] = {}
-        # `held` has the other buffers of unsent responses, such as those of HTTP clients.
-        for connection in (*registry.connections, *registry.held):
+        # `slow_readers` has the other buffers of unsent responses, such as those of HTTP clients.
+        for connection in (*registry.connections, *registry.slow_readers):
             unsent = connection.unsent
             if unsent:
                 before = self._progress.get(connection)

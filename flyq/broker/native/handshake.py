@@ -54,7 +54,7 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
     if login is None:
         return _begin_login(logins, peer, message)
     # Check the limit on failed logins again at this step, because concurrent logins would otherwise evade it.
-    logins.check_pause(peer.remote, login.server.user)
+    logins.check_login_backoff(peer.remote, login.server.user)
     try:
         if message.mechanism != login.mechanism:
             raise AuthenticationFailed(f"the mechanism changed from {login.mechanism} to {message.mechanism}")
@@ -80,6 +80,6 @@ def _begin_login(logins: Logins, peer: Peer, message: AuthenticateRequest) -> Re
         )
     server = logins.server(binding)
     response = server.first(message.data)
-    logins.check_pause(peer.remote, server.user)
+    logins.check_login_backoff(peer.remote, server.user)
     peer.login = _Login(message.mechanism, server)
     return Reply(AuthenticateResponse(response))

@@ -22,7 +22,7 @@ from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, Sec
 from flyq.security.authz.authorizer import Authorizer, covers
 from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
-MAX_GRANTED = 100_000
+MAX_CACHED_GRANTS = 100_000
 """The size limit of the cache of authorized topics, over all principals and operations, at about 60 bytes each."""
 
 
@@ -67,7 +67,7 @@ class RequestAuthorizer:
         view = self._image().security
         if not view.enabled:
             return handle(request)
-        if view is not self._granted_view or self._granted_count > MAX_GRANTED:
+        if view is not self._granted_view or self._granted_count > MAX_CACHED_GRANTS:
             self._granted, self._granted_view, self._granted_count = {}, view, 0
         peer = request.peer
         granted = self._granted.get((peer.principal, peer.scopes, operation.name))

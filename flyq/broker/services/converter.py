@@ -5,7 +5,7 @@ so that they delay neither the loop nor the broker's other workers. A fetch that
 and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache.
 
 Decompressing a big batch needs one of the two locks of the memory budget, `budget.MEDIUM` or `budget.LARGE`. Instead of
-waiting for that lock, `budget.attempt` aborts the conversion and returns the lock (a `budget.Share`), and the
+waiting for that lock, `budget.attempt` aborts the conversion and returns the lock (a `budget.BudgetLock`), and the
 conversion is run again with it.
 """
 
@@ -142,7 +142,7 @@ class Converter:
                 converted = budget.attempt(
                     partial(self._convert_forwards, partition.id, formats, offset, result.data, max_bytes)
                 )
-                if not isinstance(converted, budget.Share):
+                if not isinstance(converted, budget.BudgetLock):
                     return converted
         reread = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
         work = partial(self._convert_forwards, partition.id, formats, offset)
@@ -218,7 +218,7 @@ class Converter:
             if not len(read.data):
                 return read
             converted = await self._run(partial(work, read.data, min(max_bytes, self._response_size_limit())))
-        if not isinstance(converted, budget.Share):
+        if not isinstance(converted, budget.BudgetLock):
             return converted
         read = result = None
         async with self._large_job:  # uses no slot of `_jobs`, so that other conversions continue
@@ -236,11 +236,11 @@ class Converter:
         try:
             async with self._jobs:
                 converted = await self._run(work)
-            return await _run_large(work) if isinstance(converted, budget.Share) else converted
+            return await _run_large(work) if isinstance(converted, budget.BudgetLock) else converted
         finally:
             self._waiting_bytes -= size
 
-    async def _run(self, work: Callable[[], _T]) -> _T | budget.Share:
+    async def _run(self, work: Callable[[], _T]) -> _T | budget.BudgetLock:
         """Run `work` in a thread. Returns the lock `budget.LARGE` if the caller must rerun `work` under that lock."""
         try:
             future = asyncio.get_running_loop().run_in_executor(self._threads, budget.attempt, work)

@@ -18,7 +18,7 @@ from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
 from flyq.broker.services.groups import GroupDirectory
 from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOperation
-from flyq.broker.services.quotas import charge_rates, limited
+from flyq.broker.services.quotas import charge_rates, with_creation_quotas
 from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.core import Message
@@ -52,7 +52,7 @@ class BrokerServices:
         for operation in OPERATIONS.values():
             handler = operation.handler(dependencies)
             if handler is not None:
-                handler = limited(operation.quota, handler, quotas, cluster.image, self._now)
+                handler = with_creation_quotas(operation.quota, handler, quotas, cluster.image, self._now)
                 self._handlers[operation.request] = operation, auditor.audited(operation.name, operation.audit, handler)
 
     def execute(

@@ -12,7 +12,7 @@ from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidPattern, InvalidRequest, UnknownMember
 from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
 from flyq.model.messages.core import Result, error_fields
-from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse, Subscription, short_epoch
+from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse, Subscription, kafka_member_epoch
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     ConsumerHeartbeatRequest,
@@ -112,7 +112,7 @@ class KafkaGroupHandlers:
         response = await driver.heartbeat(kafka_heartbeat, request.peer.client_id, request.peer.remote)
         # A member epoch is a Raft index, which must be mapped to the 32 bits of Kafka's protocol.
         if response.epoch > 0:
-            response.epoch = short_epoch(response.epoch)
+            response.epoch = kafka_member_epoch(response.epoch)
         return Reply(response)
 
     async def _resolve(

@@ -80,7 +80,7 @@ def charge_rates(
     return map_reply(handler(request), sent)
 
 
-def limited(
+def with_creation_quotas(
     policy: QuotaPolicy,
     handler: ServiceHandler,
     quotas: Quotas,

@@ -245,7 +245,7 @@ def _describe(directory: BackupDirectory, manifest: Manifest) -> dict[str, Any]:
             {"name": name, "partitions": len(partitions), "size_bytes": sum(p.size for p in partitions)}
             for name, partitions in manifest.partitions.items()
         ],
-        "kept_manifests": directory.kept(),
+        "kept_manifests": directory.earlier_manifests(),
     }
 
 

@@ -119,7 +119,7 @@ async def _health_problems(client: Client) -> list[tuple[str, str, str]]:
 async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
     """Return each broker's problems as (code, reason).
 
-    Older brokers report no codes, so their problems get the code `NOT_TOLD`.
+    Older brokers report no codes, so their problems get the code `DIAGNOSTICS_UNAVAILABLE`.
     """
     responses = await client.admin.describe_brokers()
     reported: dict[int, list[tuple[str, str]]] = {}
@@ -131,7 +131,10 @@ async def broker_reasons(client: Client) -> dict[int, list[tuple[str, str]]]:
     old_brokers = [broker for broker, response in responses.items() if isinstance(response, UnknownApi)]
     if old_brokers:
         legacy = await client.admin.describe_health(raise_errors=False)
-        reported |= {broker: [(codes.NOT_TOLD, reason) for reason in legacy.get(broker, [])] for broker in old_brokers}
+        reported |= {
+            broker: [(codes.DIAGNOSTICS_UNAVAILABLE, reason) for reason in legacy.get(broker, [])]
+            for broker in old_brokers
+        }
     return reported
 
 
@@ -202,7 +205,7 @@ def init(
     off the brokers: anyone who has it can issue broker certificates.
     """
     from flyq.app.config import KAFKA_PORT
-    from flyq.app.new_cluster import check_free, make_plan, write_cluster
+    from flyq.app.new_cluster import check_no_existing_files, make_plan, write_cluster
     from flyq.host.os_filesystem import OsFileSystem
 
     addresses = [part for part in (part.strip() for part in brokers.split(",")) if part]
@@ -218,7 +221,7 @@ def init(
         kafka_ports=kafka_ports or [KAFKA_PORT] * kafka,
     )
     path, fs = os.path.abspath(directory), OsFileSystem()
-    check_free(fs, path, plan)
+    check_no_existing_files(fs, path, plan)
     if not dry_run:
         write_cluster(fs, path, plan, utc_now())
     _print_plan(plan, path, form, dry_run=dry_run)

@@ -244,7 +244,7 @@ async def copy_records(
             stop = stops.get(tp)
             wanted = [r for r in records if (stop is None or r.offset < stop) and job.matches(r)][:remaining]
             await job.printer.fetch_topic_names(client, wanted)
-            sys.stdout.buffer.write(b"".join(map(job.printer.write, wanted)))
+            sys.stdout.buffer.write(b"".join(map(job.printer.format_record, wanted)))
             counter.add(len(wanted), sum(len(record.value or b"") for record in wanted))
             if remaining is not None:
                 remaining -= len(wanted)

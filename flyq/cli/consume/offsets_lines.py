@@ -31,7 +31,7 @@ class RecordPrinter:
         self._names: dict[int, str] = {}
 
     async def fetch_topic_names(self, client: Client, records: Iterable[ConsumerRecord]) -> None:
-        """Fetch the names of any unknown topic IDs in these records. Call this before `write`."""
+        """Fetch the names of any unknown topic IDs in these records. Call this before `format_record`."""
         found = [decoded(record) for record in records if record.topic == OFFSETS_TOPIC]
         if any(offset is not None and offset.topic_id not in self._names for offset in found):
             self._names |= {topic.topic_id: topic.name for topic in await client.admin.list_topics()}
@@ -41,10 +41,10 @@ class RecordPrinter:
 
     async def print_records(self, client: Client, records: Sequence[ConsumerRecord]) -> None:
         await self.fetch_topic_names(client, records)
-        sys.stdout.buffer.write(b"".join(map(self.write, records)))
+        sys.stdout.buffer.write(b"".join(map(self.format_record, records)))
         sys.stdout.buffer.flush()
 
-    def write(self, record: ConsumerRecord) -> bytes:
+    def format_record(self, record: ConsumerRecord) -> bytes:
         if record.topic != OFFSETS_TOPIC or self._form not in ("value", "json"):
             return self._default_formatter(record)
         offset = decoded(record)

@@ -66,7 +66,7 @@ async def produce(client: Client, files: Sequence[SourceFile], progress: Progres
                     raise result
                 partitions.add(result.partition)
             for partition in partitions:  # only one, because all records of a file have the same key
-                kill.outage.served(partition)
+                kill.outage.record_response(partition)
             progress.add(len(messages), len(file.data))
             if progress.size >= size * KILL_AT_FRACTION:
                 kill.begin({})
@@ -103,7 +103,7 @@ async def consume(client: Client, count: int, progress: Progress, kill: LeaderKi
                     f"no records arrived for {_IDLE_TIMEOUT_SECONDS} s; received {progress.records:,} of {count:,}"
                 )
             for tp, records in found.items():
-                kill.outage.served(tp.partition)
+                kill.outage.record_response(tp.partition)
                 for record in records:
                     received.add(record)
                 progress.add(len(records), sum(len(record.value or b"") for record in records))

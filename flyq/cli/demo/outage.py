@@ -29,11 +29,11 @@ class Outage:
         self.partition = -1
         """The partition with the longest gap, or -1 if none has responded since the kill."""
 
-    def killed(self, partitions: Iterable[int]) -> None:
+    def record_kill(self, partitions: Iterable[int]) -> None:
         """Start measuring: the leader of these partitions is being killed."""
         self._last_served = dict.fromkeys(partitions, self._clock.monotonic())
 
-    def served(self, partition: int) -> None:
+    def record_response(self, partition: int) -> None:
         """Record an acknowledgement or a read on a partition."""
         since = self._last_served.get(partition)
         if since is None:
@@ -124,7 +124,7 @@ class LeaderKill:
         self.broker_id = leaders[max(candidates)[1]]
         led = sorted(p for p, leader in leaders.items() if leader == self.broker_id)
         began = self._clock.monotonic()
-        self.outage.killed(led)
+        self.outage.record_kill(led)
         await self._cluster.kill(self.broker_id)
         names = ", ".join(map(str, led))
         print_line(f"  {self.phase}: kill -9 of broker {self.broker_id}, which leads partitions {names}")

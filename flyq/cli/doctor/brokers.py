@@ -154,7 +154,9 @@ def brokers(facts: Facts) -> Iterator[Finding]:
         if broker.about is None:
             if broker.error_name == "UnknownApi":
                 advice = "upgrade the broker to this version"
-                yield Finding(INFO, codes.NOT_TOLD, subject, "the broker is too old to report diagnostics", advice)
+                yield Finding(
+                    INFO, codes.DIAGNOSTICS_UNAVAILABLE, subject, "the broker is too old to report diagnostics", advice
+                )
             else:
                 advice = "check the broker's process and log"
                 yield Finding(ERROR, codes.BROKER_UNREACHABLE, subject, broker.error, advice)

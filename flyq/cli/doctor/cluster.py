@@ -73,7 +73,7 @@ def partitions(facts: Facts) -> Iterator[Finding]:
             found.setdefault(problem.kind, []).append(f"{state.topic}-{state.partition}")
             reasons.setdefault(problem.kind, problem.reason)
     for kind, names in found.items():
-        code = kind if kind in codes.CODES else codes.NOT_TOLD
+        code = kind if kind in codes.CODES else codes.DIAGNOSTICS_UNAVAILABLE
         observation = f"{abbreviate(names)}: {reasons[kind]}"
         subject = f"{len(names)} partition{'' if len(names) == 1 else 's'}"
         yield Finding(_SEVERITY.get(kind, ERROR), code, subject, observation, _ADVICE.get(kind, "see the runbook"))
@@ -198,4 +198,4 @@ def failed_checks(facts: Facts) -> Iterator[Finding]:
     unresponsive = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
     for subject, reason in sorted(facts.failed_checks.items()):
         if not subject.endswith(unresponsive):
-            yield Finding(WARNING, codes.NOT_TOLD, subject, f"could not be checked: {reason}", advice)
+            yield Finding(WARNING, codes.DIAGNOSTICS_UNAVAILABLE, subject, f"could not be checked: {reason}", advice)

@@ -70,7 +70,7 @@ async def take_sample(client: Client, request: SampleRequest) -> Sample:
     )
     unresponsive = {broker: error.message for broker, error in health_responses.items() if isinstance(error, FlyqError)}
     logs_requested_at, wall_ms = clock.monotonic(), clock.wall_ms()
-    logs = await cluster_admin.leader_logs(states, silent=frozenset(unresponsive))
+    logs = await cluster_admin.leader_logs(states, unresponsive_brokers=frozenset(unresponsive))
     health = {broker: reasons for broker, reasons in health_responses.items() if not isinstance(reasons, FlyqError)}
     return Sample(logs_requested_at, wall_ms, cluster, states, logs, health, unresponsive, listings, groups, errors)
 

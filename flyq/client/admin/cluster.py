@@ -146,15 +146,15 @@ class ClusterAdmin:
         }
 
     async def leader_logs(
-        self, states: Iterable[c.PartitionDescription], *, silent: frozenset[int] = frozenset()
+        self, states: Iterable[c.PartitionDescription], *, unresponsive_brokers: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
         """Return the leaders' logs by topic ID and partition, omitting leaders that do not respond.
 
-        `silent` lists brokers that the caller already knows to be unresponsive. They are not queried.
+        `unresponsive_brokers` lists brokers that the caller already knows to be unresponsive. They are not queried.
         """
         by_leader: dict[int, list[m.PartitionRef]] = {}
         for state in states:
-            if state.leader is not None and state.leader not in silent:
+            if state.leader is not None and state.leader not in unresponsive_brokers:
                 by_leader.setdefault(state.leader, []).append(m.PartitionRef(state.topic_id, state.partition))
 
         async def query(connection: Connection) -> list[m.LogInfo]:

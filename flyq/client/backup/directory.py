@@ -73,7 +73,9 @@ class BackupDirectory(PrivateDirectory):
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
         if name != MANIFEST and not _PRESERVED_MANIFEST_NAME.fullmatch(name):
-            raise UsageError(f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.kept()])}")
+            raise UsageError(
+                f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.earlier_manifests()])}"
+            )
         path = self.path_of(name)
         try:
             size = self.size(name)
@@ -89,14 +91,14 @@ class BackupDirectory(PrivateDirectory):
         self.replace(name, encode_manifest(manifest))
         return name
 
-    def kept(self) -> list[str]:
+    def earlier_manifests(self) -> list[str]:
         return list(filter(_PRESERVED_MANIFEST_NAME.fullmatch, self.names()))
 
     def remove_unused(self) -> None:
         """Delete the data files that no manifest lists."""
         self.sync()  # if the last backup was killed, its manifest may not be durable yet; flush it before deleting
         names = self.names()
-        manifests = {MANIFEST, *self.kept()}.intersection(names)
+        manifests = {MANIFEST, *self.earlier_manifests()}.intersection(names)
         used = {file.name for name in manifests for file in self.read_manifest(name).files()}
         for name in names:
             if name not in used and re.match(DATA_FILE, name):

@@ -31,7 +31,7 @@ class Remote:
     """The cluster that is backed up or restored. All methods raise `FlyqError`."""
 
     def __init__(self, client: Client) -> None:
-        self._cluster = client._open_cluster()
+        self._cluster = client._require_open_cluster()
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
 

@@ -64,12 +64,12 @@ class WatchedCluster(Protocol):
 class NewLeaderBackoff:
     """Short retry delays for a broker whose metadata is older than the client's.
 
-    A new leader may learn of its leadership just after the old leader has redirected clients to it. `times` counts
+    A new leader may learn of its leadership just after the old leader has redirected clients to it. `attempts` counts
     the consecutive attempts for each key.
     """
 
     def __init__(self) -> None:
-        self.times: dict[object, int] = {}
+        self.attempts: dict[object, int] = {}
 
     def delay(self, key: object, error: FlyqError, epoch: int) -> float | None:
         """Return the delay in seconds if `error` shows that the broker is behind leader epoch `epoch`, or else None.
@@ -79,10 +79,10 @@ class NewLeaderBackoff:
         broker_epoch = error.details.get("leader_epoch")
         is_stale = isinstance(error, NotLeader) and type(broker_epoch) is int and broker_epoch < epoch
         if not is_stale and not isinstance(error, NotReady):
-            self.times.pop(key, None)
+            self.attempts.pop(key, None)
             return None
-        times = self.times[key] = self.times.get(key, 0) + 1
-        return _STALE_BROKER_BACKOFF_SECONDS * 2.0 ** min(times, 10)
+        attempts = self.attempts[key] = self.attempts.get(key, 0) + 1
+        return _STALE_BROKER_BACKOFF_SECONDS * 2.0 ** min(attempts, 10)
 
 
 class _LostLeader:
@@ -113,13 +113,13 @@ class LeaderWatch:
         view = self._cluster.cache.leader(tp.topic, tp.partition)
         return view is not None and view.leader is not None and view.leader_epoch > epoch
 
-    def lost(
+    def report_failed_leader(
         self, tp: TopicPartition, broker: int | None, epoch: int, callback: Callable[[], None], *, after: float = 0.0
     ) -> None:
         """Report that the leader of `epoch` failed, and call `callback` once a newer leader is known.
 
-        `broker` is that leader, or None if there was none. Polling starts after `after` seconds, unless `found` is
-        called first.
+        `broker` is that leader, or None if there was none. Polling starts after `after` seconds, unless
+        `stop_watching` is called first.
         """
         now = self._loop.time()
         entry = self.lost_leaders.get(tp)
@@ -132,7 +132,7 @@ class LeaderWatch:
         if self._task is None:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
-    def found(self, tp: TopicPartition, callback: Callable[[], None] | None = None) -> None:
+    def stop_watching(self, tp: TopicPartition, callback: Callable[[], None] | None = None) -> None:
         """Stop watching a partition, or only remove the callback `callback` if given. Cheap when nothing is watched."""
         entry = self.lost_leaders.get(tp) if self.lost_leaders else None
         if entry is not None:

@@ -54,7 +54,7 @@ async def group_by_leader(
             continue
         leader, epoch = view.partitions[tp.partition]
         if leader is None:
-            errors[tp] = NotLeader(view.no_leader(tp.partition))
+            errors[tp] = NotLeader(view.no_leader_message(tp.partition))
         else:
             by_leader.setdefault(leader, []).append(LeaderRef(tp, view.topic_id, epoch))
     return by_leader, errors
@@ -113,7 +113,9 @@ async def _send_until_leader_changes(
     try:
         # If the response is slow, the watch starts to poll other brokers for a newer leader.
         for ref in partitions:
-            cluster.watch.lost(ref.tp, broker, ref.leader_epoch, on_new_leader, after=cluster.watch.suspect_seconds)
+            cluster.watch.report_failed_leader(
+                ref.tp, broker, ref.leader_epoch, on_new_leader, after=cluster.watch.suspect_seconds
+            )
         futures: list[asyncio.Future[Any]] = [request_task, leader_changed]
         await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
         if request_task.done():
@@ -123,7 +125,7 @@ async def _send_until_leader_changes(
     finally:
         request_task.cancel()
         for ref in partitions:
-            cluster.watch.found(ref.tp, on_new_leader)
+            cluster.watch.stop_watching(ref.tp, on_new_leader)
 
 
 async def _send_to_broker(

@@ -35,7 +35,7 @@ class TopicView(msgspec.Struct, frozen=True):
     leaderless: dict[int, str] = {}
     """The reason that a broker reported for each partition without a leader."""
 
-    def no_leader(self, partition: int) -> str:
+    def no_leader_message(self, partition: int) -> str:
         """Return the error message for a partition without a leader."""
         reason = self.leaderless.get(partition)
         return f"{self.name}-{partition} has no leader" + (f": {reason}" if reason else "")
@@ -88,9 +88,9 @@ class MetadataCache:
         host, port = details.get("host"), details.get("port")
         if leader not in self.brokers and isinstance(host, str) and type(port) is int and host and 0 < port < 65536:
             self.brokers = {**self.brokers, leader: BrokerAddress(leader, host, port)}
-        return self.hint(topic, partition, leader, epoch)
+        return self.update_leader(topic, partition, leader, epoch)
 
-    def hint(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
+    def update_leader(self, topic: str, partition: int, leader: int, leader_epoch: int) -> bool:
         """Cache this leader if its epoch is newer and its address is cached. Return whether the cache changed."""
         view = self.topics.get(topic)
         if view is None or not 0 <= partition < len(view.partitions) or leader not in self.brokers:

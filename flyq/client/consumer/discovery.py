@@ -98,7 +98,7 @@ class TopicDiscovery:
                 break
         self._interval = max(1.0, partitions / _PARTITIONS_PER_SECOND)
         names = [name for name in names if not is_internal(name)]
-        if self._matcher.is_isolated:  # the pattern is matched in a helper process, so `select` blocks
+        if self._matcher.needs_helper_process:  # the pattern is matched in a helper process, so `select` blocks
             return await asyncio.to_thread(self._matcher.select, names)
         return self._matcher.select(names)
 

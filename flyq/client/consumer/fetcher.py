@@ -180,7 +180,7 @@ class Fetcher:
     def _postpone_leaderless(self, state: PartitionState, now: float) -> None:
         topic = self._cluster.cache.topics.get(state.tp.topic)
         view = self._leader(state.tp)
-        reason = topic.no_leader(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
+        reason = topic.no_leader_message(state.tp.partition) if topic is not None else f"{state.tp} has no leader"
         self._postpone(state, NotLeader(reason), now, None, view.leader_epoch if view is not None else -1)
 
     # -- leader failures ----------------------------------------------------------------------------------
@@ -190,7 +190,7 @@ class Fetcher:
         for fetch in [f for f in self._fetches if f.suspect_at <= now]:
             fetch.suspect_at = _NEVER
             for state, epoch in fetch.epochs():
-                self._watch.lost(state.tp, fetch.broker, epoch, self._leader_found)
+                self._watch.report_failed_leader(state.tp, fetch.broker, epoch, self._leader_found)
             self._abandon_if_leader_changed(fetch)
 
     def _retry_on_new_leader(self, state: PartitionState, broker: int | None, epoch: int, error: FlyqError) -> None:
@@ -201,7 +201,7 @@ class Fetcher:
             state.retry_at = 0.0
         else:
             self._awaiting_leader[state] = epoch
-            self._watch.lost(state.tp, broker, epoch, self._leader_found)
+            self._watch.report_failed_leader(state.tp, broker, epoch, self._leader_found)
 
     def _leader_found(self) -> None:
         """Resume the partitions for which the metadata now names a newer leader."""
@@ -268,7 +268,9 @@ class Fetcher:
             self._awaiting_connection[state] = broker
             view = self._leader(state.tp)
             self._awaiting_leader[state] = epoch = view.leader_epoch if view is not None else -1
-            self._watch.lost(state.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+            self._watch.report_failed_leader(
+                state.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds
+            )
         self._cluster.open_soon(broker).add_done_callback(functools.partial(self._on_connect_finished, broker, entries))
 
     def _on_connect_finished(self, broker: int, entries: list[FetchEntry], task: asyncio.Task[Connection]) -> None:
@@ -287,7 +289,7 @@ class Fetcher:
             if isinstance(error, FlyqError):
                 self._postpone(state, error, now, broker, epoch)
             else:
-                self._watch.found(state.tp, self._leader_found)
+                self._watch.stop_watching(state.tp, self._leader_found)
         self.send_fetches()
 
     def _on_response(self, fetch: _Fetch, future: asyncio.Future[tuple[Message, memoryview]]) -> None:
@@ -339,10 +341,10 @@ class Fetcher:
                 )
             if not result.lease:  # L9: without a lease, the broker may no longer be the leader
                 self._retry_on_new_leader(entry.state, fetch.broker, requested.leader_epoch, LeaseExpired())
-            elif self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.times:
-                self._new_leader_backoff.times.pop(entry.state, None)
+            elif self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.attempts:
+                self._new_leader_backoff.attempts.pop(entry.state, None)
                 self._awaiting_leader.pop(entry.state, None)
-                self._watch.found(entry.state.tp, self._leader_found)
+                self._watch.stop_watching(entry.state.tp, self._leader_found)
 
     def _on_partition_error(self, entry: FetchEntry, result: FetchResult, now: float, broker: int, epoch: int) -> None:
         error = error_from_code(result.error, result.message, result.details)

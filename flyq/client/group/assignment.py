@@ -277,16 +277,16 @@ class AssignmentState:
         self.processing.clear()
         return True
 
-    def due(self) -> dict[AssignedPartition, OffsetAndMetadata]:
+    def offsets_to_commit(self) -> dict[AssignedPartition, OffsetAndMetadata]:
         """Return the offsets that are processed but not committed.
 
         This includes the starting position of a partition without a committed offset. Its next owner could otherwise
         start later and skip the records in between.
         """
-        due: dict[AssignedPartition, OffsetAndMetadata] = {}
+        offsets_to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         for owned in self.by_key.values():
             owned.sync_with_tracker()
             owned.sync_with_position()
             if owned.done is not None and owned.done != owned.committed:
-                due[owned] = owned.done
-        return due
+                offsets_to_commit[owned] = owned.done
+        return offsets_to_commit

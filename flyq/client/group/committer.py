@@ -108,7 +108,9 @@ class Committer:
     async def _send(self, batch: CommitOffsets) -> Outcome:
         identity = self._get_identity({owned.key: owned.serial for owned in batch})
         still_owned = {
-            owned: offset for owned, offset in batch.items() if owned.key in identity.held and not owned.is_removed
+            owned: offset
+            for owned, offset in batch.items()
+            if owned.key in identity.still_owned and not owned.is_removed
         }
         outcome: Outcome = {
             owned: _commit_failed(owned, "no longer assigned to this consumer")

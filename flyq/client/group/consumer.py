@@ -144,7 +144,7 @@ class GroupConsumer(Consumer[K, V]):
         if session is not None:
             # Called for its side effect: it saves the starting positions for the final commit, before the fetch state
             # is cleared.
-            session.assignments.due()
+            session.assignments.offsets_to_commit()
         if fetcher is not None:
             fetcher.stop()
             fetcher.state.assign((), None)
@@ -244,7 +244,7 @@ class GroupConsumer(Consumer[K, V]):
         lost: list[TopicPartition] = []
         if offsets is None:
             session.finish()
-            to_commit = session.assignments.due()
+            to_commit = session.assignments.offsets_to_commit()
             lost = list(session.assignments.lost_uncommitted)
             session.assignments.lost_uncommitted.clear()
         else:

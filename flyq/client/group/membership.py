@@ -76,12 +76,12 @@ Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | Partition
 
 
 class CommitIdentity(NamedTuple):
-    """The member ID, epoch and sequence number of a commit (O1). `held` has the partitions still owned."""
+    """The member ID, epoch and sequence number of a commit (O1). `still_owned` has the partitions still owned."""
 
     member: bytes
     epoch: int
     seq: int
-    held: frozenset[PartitionKey]
+    still_owned: frozenset[PartitionKey]
 
 
 class View(NamedTuple):
@@ -148,10 +148,10 @@ class Membership:
     def commit_identity(self, partitions: Serials) -> CommitIdentity:
         """Return the identity for a new commit of these partitions. Retries must reuse it."""
         with self._lock:
-            held = frozenset(key for key, serial in partitions.items() if self._serials.get(key) == serial)
-            if not held:
-                return CommitIdentity(self._member.member_id, 0, 0, held)
-            return CommitIdentity(*self._member.next_commit_identity(), held)
+            still_owned = frozenset(key for key, serial in partitions.items() if self._serials.get(key) == serial)
+            if not still_owned:
+                return CommitIdentity(self._member.member_id, 0, 0, still_owned)
+            return CommitIdentity(*self._member.next_commit_identity(), still_owned)
 
     def released(self, partitions: Serials) -> None:
         """Release these partitions. All work on them must have ended."""

@@ -274,7 +274,7 @@ class Rebalance:
             resolved = {owned.key: offset for owned, offset in offsets.items() if offset >= 0}
             if not await store_start_offsets(self._cluster, self._group.group_id, resolved, _FETCH_SECONDS):
                 # Older brokers reject start offsets once a group has members. Store them with an ordinary commit.
-                await self.commit_due(offsets)
+                await self.commit_processed(offsets)
             waiting = [owned for owned in waiting if owned not in offsets]
             self._awaiting_start_offset -= offsets.keys()
             self.notify_changed()
@@ -325,7 +325,7 @@ class Rebalance:
             still_owned = [owned for owned in fetching if not owned.is_removed]
             if still_owned:
                 await self._call_listener("on_partitions_revoked", still_owned)
-            await self.commit_due(still_owned)
+            await self.commit_processed(still_owned)
         finally:
             not_lost = [owned for owned in to_release if not owned.is_removed]
             self._assignments.remove(not_lost, lost=False)
@@ -335,14 +335,18 @@ class Rebalance:
             self._emit("partitions_revoked", f"revoked {listing}", partitions=[str(owned.tp) for owned in fetching])
         self.notify_changed()
 
-    async def commit_due(self, partitions: Iterable[AssignedPartition] | None = None) -> None:
+    async def commit_processed(self, partitions: Iterable[AssignedPartition] | None = None) -> None:
         """Auto-commit the processed offsets of `partitions` (default: all). Rejections are reported as events."""
         if not self.auto_commits:
             return
         chosen = None if partitions is None else set(partitions)
-        due = {owned: offset for owned, offset in self._assignments.due().items() if chosen is None or owned in chosen}
-        if due:
-            self.report(await self._committer.commit(due))
+        offsets_to_commit = {
+            owned: offset
+            for owned, offset in self._assignments.offsets_to_commit().items()
+            if chosen is None or owned in chosen
+        }
+        if offsets_to_commit:
+            self.report(await self._committer.commit(offsets_to_commit))
 
     def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
         for owned, error in outcome.items():
@@ -382,7 +386,7 @@ class Rebalance:
             async with asyncio.timeout_at(deadline):
                 if fetching and self.listener_enabled.is_set():
                     await self._call_listener("on_partitions_revoked", fetching)
-                await self.commit_due()
+                await self.commit_processed()
         except TimeoutError:
             self._emit("commit_failed", "the consumer closed before its final commit was confirmed",
                        error="TimeoutError")  # fmt: skip

@@ -217,7 +217,7 @@ class Runner:
             await asyncio.wait(self._tasks)
         try:
             async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
-                await self._session.commit_due()
+                await self._session.commit_processed()
         except (TimeoutError, ClientClosed):
             pass  # closing the consumer retries the commit and reports a failure
         await self._dead_letters.aclose()

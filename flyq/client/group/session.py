@@ -191,8 +191,8 @@ class GroupSession:
         """Replace the manual assignment. New partitions start at the group's offsets."""
         removed = [owned for tp, owned in self.assignments.by_tp.items() if topic_ids.get(tp) != owned.key[0]]
         if removed and self.auto_commits:
-            due = self.assignments.due()
-            await self._commit({owned: due[owned] for owned in removed if owned in due})
+            offsets_to_commit = self.assignments.offsets_to_commit()
+            await self._commit({owned: offsets_to_commit[owned] for owned in removed if owned in offsets_to_commit})
         new = {tp: AssignedPartition((topic_id, tp.partition), 0) for tp, topic_id in topic_ids.items()}
         new = {
             tp: owned
@@ -272,16 +272,16 @@ class GroupSession:
         while True:
             await asyncio.sleep(self._group.auto_commit_interval_ms / 1000)
             try:
-                await self.commit_due()
+                await self.commit_processed()
             except FlyqError as error:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
 
-    async def commit_due(self) -> None:
+    async def commit_processed(self) -> None:
         """Commit the processed offsets. Rejections become events, not exceptions."""
-        await self._commit(self.assignments.due())
+        await self._commit(self.assignments.offsets_to_commit())
 
-    async def _commit(self, due: Mapping[AssignedPartition, Any]) -> None:
-        outcome = await self.committer.commit(due) if due else {}
+    async def _commit(self, offsets_to_commit: Mapping[AssignedPartition, Any]) -> None:
+        outcome = await self.committer.commit(offsets_to_commit) if offsets_to_commit else {}
         if self.rebalance is not None:
             self.rebalance.report(outcome)
             return
@@ -315,7 +315,7 @@ class GroupSession:
                     await self.rebalance.left.wait()
             elif self.auto_commits:
                 async with asyncio.timeout_at(deadline):
-                    await self.commit_due()
+                    await self.commit_processed()
         except TimeoutError:
             self._cluster.events.emit(
                 "group_trouble", "the consumer closed before the coordinator confirmed that it left the group",

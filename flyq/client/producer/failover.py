@@ -87,7 +87,7 @@ class Failover:
         for request in overdue:
             request.suspect_at = _NEVER
             for _, queue, epoch in request.waiting():
-                self._watch.lost(queue.tp, request.broker, epoch, self._leader_found)
+                self._watch.report_failed_leader(queue.tp, request.broker, epoch, self._leader_found)
             self._abandon_if_leader_changed(request, now)
         return bool(overdue)
 
@@ -101,7 +101,9 @@ class Failover:
         if any(request.broker == broker and request.suspect_at == _NEVER for request in self.requests):
             for queue in queues:
                 epoch = queue.topic.view.partitions[queue.partition].leader_epoch
-                self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+                self._watch.report_failed_leader(
+                    queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds
+                )
 
     def retry_on_new_leader(self, queue: PartitionQueue, broker: int | None, epoch: int, error: FlyqError) -> None:
         """Handle a queue postponed by an error from the leader of `epoch`: retry as soon as a newer leader is known."""
@@ -115,21 +117,23 @@ class Failover:
             queue.retry_at = 0.0
         else:
             self._awaiting_leader[queue] = epoch
-            self._watch.lost(queue.tp, broker, epoch, self._leader_found)
+            self._watch.report_failed_leader(queue.tp, broker, epoch, self._leader_found)
 
     def found(self, queue: PartitionQueue) -> None:
         """Stop looking for a new leader for the queue, because a write succeeded."""
-        if self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.times:
-            self._new_leader_backoff.times.pop(queue, None)
+        if self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.attempts:
+            self._new_leader_backoff.attempts.pop(queue, None)
             self._awaiting_leader.pop(queue, None)
-            self._watch.found(queue.tp, self._leader_found)
+            self._watch.stop_watching(queue.tp, self._leader_found)
 
     def on_connecting(self, queues: Sequence[PartitionQueue], broker: int) -> None:
         """Note that queues wait for a connection. If connecting takes too long, look for new leaders."""
         for queue in queues:
             epoch = queue.topic.view.partitions[queue.partition].leader_epoch
             self._awaiting_connection[queue] = (broker, epoch)
-            self._watch.lost(queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds)
+            self._watch.report_failed_leader(
+                queue.tp, broker, epoch, self._leader_found, after=self._watch.suspect_seconds
+            )
 
     def on_connect_finished(self, queues: Sequence[PartitionQueue], broker: int) -> list[tuple[PartitionQueue, int]]:
         """Finish a connection attempt. Return the queues that were still waiting for it, each with its leader epoch."""
@@ -138,7 +142,7 @@ class Failover:
             awaited_broker, epoch = self._awaiting_connection.get(queue, (-1, -1))
             if awaited_broker == broker:  # otherwise the queue has moved to another leader
                 del self._awaiting_connection[queue]
-                self._watch.found(queue.tp, self._leader_found)
+                self._watch.stop_watching(queue.tp, self._leader_found)
                 found.append((queue, epoch))
         return found
 

@@ -311,7 +311,7 @@ class Producer(Generic[K, V]):
     async def _yield_to_loop(self) -> None:
         """Yield once, so that a send loop does not starve the sender and other tasks."""
         yield_at, verified = self._yield_at, self._owner.verified
-        await self._yield.take()
+        await self._yield.yield_once()
         if self._yield_at == yield_at:  # otherwise a concurrent `send` has already started the next interval
             self._yield_at = self._time() + _YIELD_INTERVAL
             if verified and asyncio.get_running_loop() is self._loop:

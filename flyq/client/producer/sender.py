@@ -237,7 +237,7 @@ class Sender:
             if view is None:
                 continue
             if view.leader is None:
-                error = NotLeader(queue.topic.view.no_leader(queue.partition))
+                error = NotLeader(queue.topic.view.no_leader_message(queue.partition))
                 self._accumulator.postpone(queue, error, now)
                 self._failover.retry_on_new_leader(queue, None, view.leader_epoch, error)
             else:

@@ -118,7 +118,7 @@ class _Stream:
         self._ended = False
 
     @property
-    def waiting(self) -> int:
+    def queued_bytes(self) -> int:
         """The bytes of queued responses."""
         return sum(map(len, self._queued_responses.values()))
 
@@ -167,8 +167,8 @@ class _Stream:
         self._queued_responses[path_index] = body
         self._wake.set()
         streams = self._live.streams
-        if sum(stream.waiting for stream in streams) > MAX_QUEUED_BYTES:
-            max(streams, key=lambda stream: stream.waiting).end()  # evict the stream with the largest backlog
+        if sum(stream.queued_bytes for stream in streams) > MAX_QUEUED_BYTES:
+            max(streams, key=lambda stream: stream.queued_bytes).end()  # evict the stream with the largest backlog
 
     async def _send(self, response: web.StreamResponse) -> None:
         """Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects."""

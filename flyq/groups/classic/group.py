@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flyq.groups.members import NEVER, NEW_COORDINATOR_SECONDS, Token
+from flyq.groups.members import FAILOVER_GRACE_SECONDS, NEVER, Token
 from flyq.metadata.commands.group_commands import StoredMember
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import (
@@ -23,7 +23,7 @@ from flyq.model.errors import (
     UnknownMember,
 )
 from flyq.model.messages.core import Message, Result, error_fields
-from flyq.model.messages.group import MAX_SHORT_EPOCH, Generation
+from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     JoinGroupRequest,
@@ -66,7 +66,7 @@ class ClassicGroup:
 
     def __init__(self, generation: Generation, members: Iterable[StoredMember], now: float) -> None:
         self.generation = generation
-        self.members = {m.member: Member(m, now + m.session_ms / 1000 + NEW_COORDINATOR_SECONDS) for m in members}
+        self.members = {m.member: Member(m, now + m.session_ms / 1000 + FAILOVER_GRACE_SECONDS) for m in members}
         self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
         """The `stored` part of every member. It is immutable, so a checkpoint need not copy it."""
         self.responses: list[HeldResponse] = []
@@ -76,7 +76,7 @@ class ClassicGroup:
         """For each list of protocol names, in order of preference, the number of members that sent it."""
         self._waiting_count = 0
         self._initial_delay_until = 0.0
-        self._phase_deadline = self._rebalance_deadline(now + NEW_COORDINATOR_SECONDS)
+        self._phase_deadline = self._rebalance_deadline(now + FAILOVER_GRACE_SECONDS)
         for member in self.members.values():
             member.synced = generation.phase != "syncing"
 
@@ -275,7 +275,7 @@ class ClassicGroup:
         old = self.generation
         if old.phase != "joining":
             return
-        number = old.number % MAX_SHORT_EPOCH + 1
+        number = old.number % MAX_KAFKA_MEMBER_EPOCH + 1
         if not self.members:
             self.generation = Generation(number, "empty", old.protocol_type)
         elif self._waiting_count and self._all_joined(now):

@@ -93,7 +93,7 @@ def _read_only_configs(call: Call) -> dict[str, m.ConfigValue]:
     values = {
         "auto.create.topics.enable": str(broker.settings.auto_create_topics).lower(),
         "broker.id": broker.broker_id,
-        "default.replication.factor": min(DEFAULT_REPLICATION_FACTOR, len(broker.image.assignable)),
+        "default.replication.factor": min(DEFAULT_REPLICATION_FACTOR, len(broker.image.assignable_brokers)),
         "delete.topic.enable": "true",
         "log.dirs": broker.settings.data_dir,
         "node.id": broker.broker_id,

@@ -15,7 +15,7 @@ from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import error_fields
-from flyq.model.messages.group import LEAVE_STATIC, Subscription, short_epoch
+from flyq.model.messages.group import LEAVE_STATIC, Subscription, kafka_member_epoch
 from flyq.model.security import ResourceKind, resource_name
 
 _STATES = {
@@ -147,7 +147,7 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
     topics = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
     if any(call.missing_topic_error(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
         return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
-    epoch = short_epoch(max((member.epoch for member in info.members), default=0))
+    epoch = kafka_member_epoch(max((member.epoch for member in info.members), default=0))
     return t.ConsumerGroup(0, None, name, _state(info), epoch, epoch, _assignor(info), members)
 
 
@@ -157,7 +157,7 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
         member_id=_member_id(group, member),
         instance_id=optional_text(member.instance),
         # A static member that has left temporarily is reported with the epoch `LEAVE_STATIC` (-2).
-        member_epoch=LEAVE_STATIC if member.away else short_epoch(member.epoch),
+        member_epoch=LEAVE_STATIC if member.away else kafka_member_epoch(member.epoch),
         client_id=member.client_id,
         client_host=_host(member),
         subscribed_topic_names=subscription.topics,

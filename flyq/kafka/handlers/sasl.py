@@ -66,9 +66,9 @@ def _scram(session: Session, token: bytes) -> bytes:
     if server is None:
         server = session.scram = logins.server(None, _SCRAM[session.mechanism])
         challenge = server.first(token)
-        logins.check_pause(remote, server.user)
+        logins.check_login_backoff(remote, server.user)
         return challenge
-    logins.check_pause(remote, server.user)  # check again, or concurrent attempts would escape the backoff
+    logins.check_login_backoff(remote, server.user)  # check again, or concurrent attempts would escape the backoff
     try:
         proof = server.final(token, repeated_nonce=True)
         _complete_login(session, logins.by_password(remote, server.user, server.matched_credential))
@@ -89,7 +89,7 @@ async def _plain(session: Session, token: bytes) -> security.Session:
     if is_token(password):
         return logins.by_token(remote, password)
     async with session.broker.password_check:
-        logins.check_pause(remote, user)
+        logins.check_login_backoff(remote, user)
         credential = await asyncio.to_thread(logins.check_password, user, password)
         if credential is None:
             session.login_penalty = logins.failed(remote, user)

@@ -71,7 +71,7 @@ def _new_topic(call: Call, topic: t.NewTopic) -> ka.KafkaNewTopic:
         replicas = [brokers for _, brokers in assigned]
         return ka.KafkaNewTopic(topic.name, len(replicas), len(replicas[0]), configs, replicas)
     if factor == -1:
-        factor = min(DEFAULT_REPLICATION_FACTOR, len(call.broker.image.assignable))
+        factor = min(DEFAULT_REPLICATION_FACTOR, len(call.broker.image.assignable_brokers))
     if factor < 1:
         raise e.InvalidReplicationFactor(f"the replication factor must be positive or -1, not {factor}")
     partitions = call.broker.settings.num_partitions if partitions == -1 else partitions

@@ -90,14 +90,14 @@ class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fi
 class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unknown_fields=True, omit_defaults=True):
     """O4: remove a member.
 
-    With `away`, a static member is only marked as absent: it keeps its partitions, but cannot commit.
+    With `left_temporarily`, a static member is only marked as absent: it keeps its partitions, but cannot commit.
     """
 
     leader_epoch: Epoch
     group: GroupId
     member: MemberId
     time_ms: TimeMs
-    away: bool = msgspec.field(default=False, name="away")
+    left_temporarily: bool = msgspec.field(default=False, name="away")
     joined: RaftIndex | None = None
     """The epoch in which a KIP-848 member joined. A delayed command then cannot remove the member after a rejoin."""
 

@@ -7,7 +7,13 @@ from collections.abc import Mapping
 from flyq.metadata.commands.commands import AlterClusterConfigs, AlterTopicConfigs
 from flyq.model.errors import InvalidConfig, MetadataConflict
 from flyq.model.feature_levels import KAFKA_LEVEL
-from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, RECORD_SETTINGS, is_storable, needed_level, split_kafka_only
+from flyq.model.kafka_topic_config import (
+    KAFKA_ONLY_KEYS,
+    RECORD_SETTINGS,
+    is_storable,
+    required_feature_level,
+    split_kafka_only,
+)
 from flyq.model.nearest import did_you_mean
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, canonical_config
 
@@ -46,6 +52,6 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
     native, kafka_only = split_kafka_only(configs) if for_topic and level >= KAFKA_LEVEL else (configs, {})
     native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
     for key, value in native.items():
-        if key in RECORD_SETTINGS and level < (needed := needed_level({key: value}, for_topic=for_topic)):
+        if key in RECORD_SETTINGS and level < (needed := required_feature_level({key: value}, for_topic=for_topic)):
             raise InvalidConfig(f"{key}={value[:100]} needs feature level {needed}; upgrade all brokers first")
     return dict(sorted((canonical_config(native) | kafka_only).items()))

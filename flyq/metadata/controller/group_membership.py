@@ -102,7 +102,7 @@ def _inherit_assignment(group: GroupDraft, instance: bytes | None, epoch: int) -
     instance_owner = None if instance is None else group.static_member(instance)
     if instance is None or instance_owner is None:
         return {}
-    if not instance_owner.away:
+    if not instance_owner.left_temporarily:
         raise UnreleasedInstance(
             f"instance id {group_text(instance):.100} is in use by member {instance_owner.member_id.hex()}",
             {"member": instance_owner.member_id.hex()},
@@ -125,7 +125,7 @@ def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
-    if member is None or member.away:
+    if member is None or member.left_temporarily:
         raise UnknownMember(f"the group has no member {command.member.hex()}")
     if member.epoch != command.previous:
         raise MetadataConflict(
@@ -158,12 +158,12 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
     # `joined` is the epoch in which a KIP-848 member joined. It differs if the member has rejoined under the same id.
     if member is None or command.joined != (member.kafka.joined if member.kafka else None):
         raise UnknownMember(f"the group has no member {command.member.hex()}")
-    if not command.away:
+    if not command.left_temporarily:
         group.remove_member(member, command.time_ms)
     elif member.instance is None:
         raise InvalidRequest(f"member {command.member.hex()} is not a static member and cannot leave temporarily")
-    elif not member.away:
-        group.set_member(msgspec.structs.replace(member, away=True))
+    elif not member.left_temporarily:
+        group.set_member(msgspec.structs.replace(member, left_temporarily=True))
     return draft.record(image), Reply({"members": group.member_count})
 
 

@@ -116,7 +116,7 @@ def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:
 def _check_member_commit(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:
     """Return the error code that rejects a member's commit to the partition, or `OK_CODE`."""
     member = group.member(commit.member)
-    if member is None or member.away:
+    if member is None or member.left_temporarily:
         return UnknownMember.code
     assigned_epoch = member.assigned.get(key)
     if assigned_epoch is None:

@@ -132,7 +132,11 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
         return OK_CODE
     member = group.member(commit.member)
     if group.classic is None:
-        return UnknownMember.code if member is None or member.away else _check_epoch(group, member, commit, key)
+        return (
+            UnknownMember.code
+            if member is None or member.left_temporarily
+            else _check_epoch(group, member, commit, key)
+        )
     if commit.instance is not None and (instance_owner := group.static_member(commit.instance)) is not member:
         return UnknownMember.code if instance_owner is None else FencedInstance.code
     if member is None:

@@ -49,7 +49,7 @@ def place_on_usable(
     `last_leader` is the preferred leader of the last partition of a topic that grows. Returns an empty list if no
     broker has to be avoided, or if the partitions cannot be placed at all.
     """
-    brokers = image.assignable
+    brokers = image.assignable_brokers
     live = [broker for broker in brokers if not broker.fenced]
     usable = [broker for broker in live if broker.broker_id not in image.impaired] or live
     if not 0 < len(usable) < len(brokers) or not 1 <= replication_factor <= len(brokers):

@@ -22,7 +22,7 @@ from flyq.model.feature_levels import REASSIGNMENT_LEVEL
 
 def eligible_brokers(image: MetadataImage) -> dict[int, BrokerState]:
     """Return the brokers that may be given new replicas."""
-    return {broker.broker_id: broker for broker in image.assignable}
+    return {broker.broker_id: broker for broker in image.assignable_brokers}
 
 
 def reassign_partitions(image: MetadataImage, index: int, command: ReassignPartitions) -> Decision:

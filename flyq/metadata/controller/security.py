@@ -282,7 +282,7 @@ def _require_token(view: SecurityView, token_id: str) -> Token:
     return token
 
 
-def password_level(image: MetadataImage) -> int:
+def feature_level_for_password(image: MetadataImage) -> int:
     """Return the feature level that storing a new password needs. SCRAM-SHA-512 is used if all brokers support it."""
     upgraded = all(broker.level >= SCRAM_SHA_512_LEVEL for broker in image.brokers.values())
     return SCRAM_SHA_512_LEVEL if upgraded else SECURITY_LEVEL

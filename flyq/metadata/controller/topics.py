@@ -36,8 +36,10 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     name = check_topic_name(command.name)
     if is_internal(name):
         raise InternalTopic(f"the name {name!r} is reserved for an internal topic")
-    if image.feature_level < name_level(name):
-        raise InternalTopic(f"the name {name!r} needs feature level {name_level(name)}; upgrade all brokers first")
+    if image.feature_level < feature_level_for_name(name):
+        raise InternalTopic(
+            f"the name {name!r} needs feature level {feature_level_for_name(name)}; upgrade all brokers first"
+        )
     if (existing := image.topic(name)) is not None:
         raise TopicExists(f"topic {name!r} already exists", {"topic_id": existing.topic_id})
     if not 1 <= command.partitions <= MAX_PARTITIONS_PER_TOPIC:
@@ -45,7 +47,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
             f"a topic must have 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {command.partitions}"
         )
     _check_partition_limit(image, command.partitions)
-    brokers = len(image.assignable)
+    brokers = len(image.assignable_brokers)
     if not 1 <= command.replication_factor <= brokers:
         raise InvalidReplicationFactor(
             f"the replication factor must be from 1 to {brokers} (the number of brokers), not "
@@ -53,8 +55,8 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
         )
     configs = MappingProxyType(_initial_configs(image, command))
     empty = TopicState(name, index, configs, (), command.time_ms)
-    assignable = image.assignable
-    replicas = place(assignable, image.partition_count, command.partitions, command.replication_factor)
+    assignable_brokers = image.assignable_brokers
+    replicas = place(assignable_brokers, image.partition_count, command.partitions, command.replication_factor)
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
@@ -62,7 +64,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 
 
-def name_level(name: str) -> int:
+def feature_level_for_name(name: str) -> int:
     """Return the feature level that a new topic's name needs."""
     return UNDERSCORE_TOPICS_LEVEL if name.startswith("__") and not is_internal(name) else 1
 
@@ -106,7 +108,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
             f"{MAX_PARTITIONS_PER_TOPIC}, not {command.count_total}"
         )
     _check_partition_limit(image, command.count_total - count)
-    brokers = image.assignable
+    brokers = image.assignable_brokers
     if topic.replication_factor > len(brokers):
         raise InvalidReplicationFactor(
             f"topic {topic.name!r} needs {topic.replication_factor} brokers, but only {len(brokers)} are not draining"
@@ -129,11 +131,12 @@ def _checked_assignment(
         raise InvalidReplicationFactor(
             f"the replica assignment lists {len(assignment)} partitions, but {count} are being created"
         )
-    assignable = {broker.broker_id for broker in image.assignable}
+    assignable_brokers = {broker.broker_id for broker in image.assignable_brokers}
     for replicas in assignment:
-        if not len(replicas) == len(assignable.intersection(replicas)) == factor:
+        if not len(replicas) == len(assignable_brokers.intersection(replicas)) == factor:
             raise InvalidReplicationFactor(
-                f"each partition needs {factor} distinct brokers out of {sorted(assignable)}, not {replicas[:20]}"
+                f"each partition needs {factor} distinct brokers out of {sorted(assignable_brokers)}, "
+                f"not {replicas[:20]}"
             )
     return [tuple(replicas) for replicas in assignment]
 

@@ -14,7 +14,7 @@ import msgspec
 
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
-from flyq.model.messages.group import MAX_SHORT_EPOCH, Generation, Subscription, short_epoch
+from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation, Subscription, kafka_member_epoch
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
@@ -82,17 +82,17 @@ class MemberState(msgspec.Struct, frozen=True):
     instance: bytes | None = None
     client_id: str = ""
     host: str = ""
-    away: bool = False
+    left_temporarily: bool = False
     kafka: KafkaMember | None = None
     classic: ClassicMember | None = None
     """Set for a member that uses the classic protocol. `epoch`, `assigned` and `topics` are then unused."""
 
     def resolve_epoch(self, short: int) -> int | None:
-        """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `short_epoch`.
+        """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `kafka_member_epoch`.
 
         Returns None if `short` is not positive, the epoch predates the join, or this is not a KIP-848 member.
         """
-        epoch = self.epoch - (short_epoch(self.epoch) - short) % MAX_SHORT_EPOCH
+        epoch = self.epoch - (kafka_member_epoch(self.epoch) - short) % MAX_KAFKA_MEMBER_EPOCH
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
 
 

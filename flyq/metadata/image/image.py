@@ -256,7 +256,7 @@ class MetadataImage:
         return frozenset(key for key, broker in self.brokers.items() if broker.disk_full or broker.disk_stalled)
 
     @property
-    def assignable(self) -> list[BrokerState]:
+    def assignable_brokers(self) -> list[BrokerState]:
         """Brokers that may be given new replicas."""
         return [broker for broker in self.brokers.values() if broker.broker_id not in self.roster.draining]
 

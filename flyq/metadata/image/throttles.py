@@ -22,7 +22,7 @@ def replica_rates(image: MetadataImage, state: PartitionState, follower: int) ->
     configs = image.topics_by_id[state.topic_id].configs
 
     def rate(broker: int | None, rate_key: str, replicas_key: str) -> int | None:
-        if broker is None or not keys.lists_replica(configs.get(replicas_key, ""), state.partition, broker):
+        if broker is None or not keys.includes_replica(configs.get(replicas_key, ""), state.partition, broker):
             return None
         overrides, defaults = (image.broker_configs.get(key, {}) for key in (broker, keys.ALL_BROKERS))
         value = int(overrides.get(rate_key, defaults.get(rate_key, keys.UNLIMITED)))

@@ -64,7 +64,7 @@ class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     instance: bytes | None
     client_id: str
     host: str
-    away: bool
+    left_temporarily: bool
     kafka: KafkaMember | None = None
     classic: ClassicMember | None = None
 
@@ -136,7 +136,7 @@ def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
             m.instance,
             m.client_id,
             m.host,
-            m.away,
+            m.left_temporarily,
             *(_to_builtins((m.kafka, m.classic)) if m.kafka or m.classic else ()),
         ]
         for _, m in sorted(group.members.items(), key=_by_key)
@@ -209,7 +209,7 @@ def _group(row: GroupRow) -> GroupState:
             member_row.instance,
             member_row.client_id,
             member_row.host,
-            member_row.away,
+            member_row.left_temporarily,
             member_row.kafka,
             member_row.classic,
         )

@@ -40,12 +40,12 @@ ProtocolName = Annotated[bytes, Meta(max_length=255)]
 TopicPattern = Annotated[bytes, Meta(max_length=MAX_TOPIC_PATTERN)]
 Phase = Literal["empty", "joining", "syncing", "stable"]
 
-MAX_SHORT_EPOCH = 2**31 - 1
+MAX_KAFKA_MEMBER_EPOCH = 2**31 - 1
 
 
-def short_epoch(epoch: int) -> int:
+def kafka_member_epoch(epoch: int) -> int:
     """Map a member epoch, which is a Raft index, to the positive 32-bit integers of the Kafka protocol."""
-    return epoch % MAX_SHORT_EPOCH + 1
+    return epoch % MAX_KAFKA_MEMBER_EPOCH + 1
 
 
 class Subscription(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

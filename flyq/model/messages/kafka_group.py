@@ -107,7 +107,7 @@ class LeaveGroupResponse(Message):
 class ConsumerHeartbeatRequest(Message):
     """A KIP-848 heartbeat. A field that is None is unchanged.
 
-    Member epochs, here and in the response, are in the 32-bit form that `short_epoch` returns.
+    Member epochs, here and in the response, are in the 32-bit form that `kafka_member_epoch` returns.
     """
 
     group: GroupId

@@ -57,7 +57,7 @@ class FrameReader:
         self._kind = 0
 
     @property
-    def held(self) -> int:
+    def buffered_bytes(self) -> int:
         """The number of buffered bytes not yet returned as frames."""
         return self._end - self._start + (self._filled if self._body is not None else 0)
 
@@ -101,8 +101,8 @@ class FrameReader:
         """Return the next complete frame, or None. After `FrameTooLarge` or `MalformedFrame`, close the link."""
         if self._body is not None:
             return self._next_large(self._body)
-        start, held = self._start, self._end - self._start
-        if held < _HEAD.size:
+        start, buffered_bytes = self._start, self._end - self._start
+        if buffered_bytes < _HEAD.size:
             return None
         size, kind = _HEAD.unpack_from(self._view, start)
         if size > self.limit:
@@ -110,8 +110,8 @@ class FrameReader:
         if size < 1 or kind not in KINDS:
             raise MalformedFrame(f"invalid frame of kind {kind} and {size} bytes")
         frame_size = _HEAD.size - 1 + size
-        if held < frame_size:
-            if frame_size - held > min(_LARGE, len(self._view) // 2):
+        if buffered_bytes < frame_size:
+            if frame_size - buffered_bytes > min(_LARGE, len(self._view) // 2):
                 self._begin_large(kind, size - 1)
             return None
         frame = Frame(kind, bytes(self._view[start + _HEAD.size : start + frame_size]))

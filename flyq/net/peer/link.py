@@ -148,7 +148,7 @@ class Link(asyncio.BufferedProtocol):
 
     async def _within_handshake_time(self, future: asyncio.Future[T]) -> T:
         try:
-            async with asyncio.timeout(self._settings.handshake):
+            async with asyncio.timeout(self._settings.handshake_timeout):
                 return await asyncio.shield(future)
         except asyncio.CancelledError:
             if future.cancelled():
@@ -176,7 +176,7 @@ class Link(asyncio.BufferedProtocol):
             return False
         if unsent := self._send_queue.unsent:
             free = self._settings.max_unsent - unsent
-            if size > free + (self._settings.reserve if size <= _MAX_CONTROL_BYTES else 0):
+            if size > free + (self._settings.control_reserve if size <= _MAX_CONTROL_BYTES else 0):
                 return False
         self._last_sent = self._loop.time()
         head = frame_head(KIND_MESSAGE, size)

@@ -158,9 +158,9 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The largest frame that a peer may send, including its kind byte."""
     max_unsent: int
     """The send queue limit per peer. Further messages are dropped, as by a lossy network (RF15)."""
-    reserve: int = 0
+    control_reserve: int = 0
     """Extra send queue room for messages of at most 16 KiB."""
-    handshake: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
+    handshake_timeout: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
     """The timeout for the TLS handshake, and then again for the hello."""
     heartbeat_interval: float = RAFT_LINK_IDLE_MS / 1000
     """A side that has sent nothing for this long sends a heartbeat."""

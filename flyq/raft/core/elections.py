@@ -88,27 +88,27 @@ class Election:
         """Grant or refuse a vote. A refusal is sent too, so that the candidate learns this node's term."""
         state, term, granted = self._state, self._state.term, False
         # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
-        if not leader_active or (request.transfer and not request.pre):
-            if state.full:
+        if not leader_active or (request.transfer and not request.pre_vote):
+            if state.full_member:
                 granted = self.first_election.may_vote(peer, request) and self._library.grants_vote(peer, request)
-            elif request.term > term and not request.pre:
+            elif request.term > term and not request.pre_vote:
                 self._library.set_term(request.term, None)
-        if granted and request.pre:
+        if granted and request.pre_vote:
             self.first_election.on_pre_vote_granted(peer, request)
-        voted = granted and not request.pre
+        voted = granted and not request.pre_vote
         if state.term != term:
             self.step_down(now)
         elif voted:
             self.reset_timer(now)
         self._peers.send(
-            peer, VoteReply(state.term, request.round, request.pre, granted), state.vote_seq if voted else 0
+            peer, VoteReply(state.term, request.round, request.pre_vote, granted), state.vote_seq if voted else 0
         )
 
     # -- campaigning ------------------------------------------------------------------------------------------
 
     def _can_campaign(self) -> bool:
         state = self._state
-        return state.full and not state.term_pending() and not state.writer_stalled and state.installing is None
+        return state.full_member and not state.term_pending() and not state.writer_stalled and state.installing is None
 
     def on_timeout(self, now: int) -> None:
         """Start a PreVote. An observer only forgets the leader."""
@@ -144,9 +144,9 @@ class Election:
         """Count a vote granted in the current round."""
         if not response.granted or response.round != self.round:
             return
-        if response.pre and self.role is Role.PRE_CANDIDATE:
+        if response.pre_vote and self.role is Role.PRE_CANDIDATE:
             self._count_pre_vote(peer, now)
-        elif not response.pre and self.role is Role.CANDIDATE and response.term == self._state.term:
+        elif not response.pre_vote and self.role is Role.CANDIDATE and response.term == self._state.term:
             self._library.count_vote(peer, response.term)
             self._check_won()
 

@@ -21,7 +21,7 @@ class FirstElectionGuard:
 
     def missed_first_election(self, message: Message) -> bool:
         """Whether this node is new and the message shows that the cluster has already elected a leader."""
-        if not self._state.new:
+        if not self._state.is_new_node:
             return False
         if isinstance(message, VoteRequest):
             log = self._state.log
@@ -33,7 +33,7 @@ class FirstElectionGuard:
 
         Otherwise the election may have begun before this directory was installed, and the node may have voted in it.
         """
-        return not self._state.new or request.pre or self._pre_voted.get(peer) == request.round - 1
+        return not self._state.is_new_node or request.pre_vote or self._pre_voted.get(peer) == request.round - 1
 
     def on_pre_vote_granted(self, peer: int, request: VoteRequest) -> None:
         """Allow a vote in the candidate's next round."""
@@ -45,7 +45,7 @@ class FirstElectionGuard:
         A new node first gives the other voters time to show that the cluster already exists.
         """
         config = self._state.config
-        if not self._state.new or pre_votes == len(config.voters):
+        if not self._state.is_new_node or pre_votes == len(config.voters):
             return True
         if self._majority_since is None:
             self._majority_since = now

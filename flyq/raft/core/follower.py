@@ -38,7 +38,7 @@ class Follower:
 
     def acknowledge(self, leader: int, prev_index: int = 0) -> None:
         """Report to the leader how far the log matches, and how much of that is durable."""
-        rejoin = not self._state.full
+        rejoin = not self._state.full_member
         response = AppendReply(self.term, True, prev_index, self.match(), self.verified, 0, self._sent_at, rejoin)
         self._peers.send(leader, response)
 
@@ -65,7 +65,7 @@ class Follower:
         self._reject(peer, request, self.match(), hint)
 
     def _reject(self, peer: int, request: Append, match: int, hint: int) -> None:
-        rejoin = not self._state.full
+        rejoin = not self._state.full_member
         response = AppendReply(
             self.term, False, request.prev_index, match, self.verified, hint, request.sent_at, rejoin
         )
@@ -87,7 +87,9 @@ class Follower:
                 return
             else:
                 offset = self._collect(chunk)
-        self._peers.send(peer, SnapshotReply(self.term, chunk.index, chunk.crc, offset, chunk.sent_at, not state.full))
+        self._peers.send(
+            peer, SnapshotReply(self.term, chunk.index, chunk.crc, offset, chunk.sent_at, not state.full_member)
+        )
 
     def _collect(self, chunk: SnapshotChunk) -> int:
         received, snapshot_id = self._snapshot_bytes, (chunk.index, chunk.snapshot_term, chunk.size, chunk.crc)

@@ -235,7 +235,7 @@ class Library:
     def grants_vote(self, peer: int, request: VoteRequest) -> bool:
         """Decide a vote request. A PreVote is decided by a copy of the node that has not voted and stores nothing."""
         raft = self._raft
-        if request.pre:
+        if request.pre_vote:
             raft = copy.copy(raft)
             raft._SyncObj__raftState, raft._SyncObj__votedForNodeId = pysyncobj._RAFT_STATE.FOLLOWER, None
             raft._SyncObj__setCurrentTerm = _ignore

@@ -60,8 +60,12 @@ class Machine:
         self._follower = Follower(state, self._peers, self._library)
         self._leader: Leader | None = None
         self._loss_accepted = loaded.loss_accepted
-        self._rejoin = None if loaded.full or config.observer else self._new_rejoin(loss_accepted=loaded.loss_accepted)
-        if config.observer and not loaded.full:  # an observer needs no rejoin: it never votes or counts for commits
+        self._rejoin = (
+            None if loaded.full_member or config.observer else self._new_rejoin(loss_accepted=loaded.loss_accepted)
+        )
+        if (
+            config.observer and not loaded.full_member
+        ):  # an observer needs no rejoin: it never votes or counts for commits
             state.set_marker(True)
         self.log, self.peers, self.other_voters = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
@@ -167,7 +171,7 @@ class Machine:
         # Defect response-term-ignored: a higher term in a response does not make a node step down.
         # A newly initialized node does not adopt a term until it votes. A stored term would make it look like an
         # established member after a restart (RF22).
-        if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED) and not state.new:
+        if message.term > state.term and not isinstance(message, _TERM_NOT_ADOPTED) and not state.is_new_node:
             election.set_term(message.term, None, now)
             self._apply_transitions()
         if isinstance(message, (messages.AppendReply, messages.SnapshotReply)):
@@ -184,7 +188,7 @@ class Machine:
             election.on_timeout_now(peer, message.term)
         elif isinstance(message, messages.TermQuery):
             self._peers.note_rejoining(peer)
-            self._peers.send(peer, messages.TermReply(state.term, message.nonce, not state.full))
+            self._peers.send(peer, messages.TermReply(state.term, message.nonce, not state.full_member))
         elif isinstance(message, messages.TermReply) and self._rejoin is not None:
             self._rejoin.on_term_reply(peer, message, now)
         elif isinstance(message, messages.RejoinDemand) and self._rejoin is None:
@@ -193,7 +197,7 @@ class Machine:
     def _begin_rejoin(self, now: int) -> None:
         if self._election.role is not Role.FOLLOWER:
             self._election.step_down(now)
-        self._rejoin = self._new_rejoin(loss_accepted=self._loss_accepted and self._state.new)
+        self._rejoin = self._new_rejoin(loss_accepted=self._loss_accepted and self._state.is_new_node)
         self._state.set_marker(False)
 
     def _on_leader_message(self, peer: int, message: messages.Append | messages.SnapshotChunk, now: int) -> None:
@@ -287,9 +291,9 @@ class Machine:
         return self._state.durable
 
     @property
-    def full(self) -> bool:
+    def full_member(self) -> bool:
         """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
-        return self._state.full
+        return self._state.full_member
 
     @property
     def snapshot(self) -> SnapshotData | None:
@@ -330,7 +334,7 @@ class Machine:
             term=self.term,
             leader=self.leader,
             has_lease=self.has_lease(self._now if now is None else now),
-            full=self.full,
+            full_member=self.full_member,
             commit=self.commit,
             durable=self.durable,
             last_index=self.log.last_index,

@@ -32,9 +32,9 @@ class PersistentState:
     def __init__(self, config: RaftConfig, loaded: LoadedState) -> None:
         self.config = config
         self.term, self.vote = loaded.term, loaded.vote
-        self.full = loaded.full
+        self.full_member = loaded.full_member
         """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
-        self.new = loaded.new and not config.observer
+        self.is_new_node = loaded.is_new_node and not config.observer
         """True until the node first votes or begins to rejoin (RF22)."""
         self.snapshot = loaded.snapshot
         base = loaded.snapshot or SnapshotData(0, 0, b"")
@@ -62,7 +62,7 @@ class PersistentState:
         self.vote_seq = self._queue(StoreTerm(self._seq + 1, self.generation, term, vote))
         if term != self.term:
             self.term_seq = self.vote_seq
-        self.term, self.vote, self.new = term, vote, False
+        self.term, self.vote, self.is_new_node = term, vote, False
 
     def term_pending(self) -> bool:
         """Whether the current term or vote is not durable yet."""
@@ -117,14 +117,14 @@ class PersistentState:
                 base = min(base, max(sending, self.log.tail_start(self.config.max_undurable_bytes)))
             self.log.compact(base)
 
-    def set_marker(self, full: bool) -> int:
+    def set_marker(self, full_member: bool) -> int:
         """Write or remove the marker file, which marks a full member, and return the step's number.
 
         On removal the node stops being a full member at once. On writing it becomes one only when the file is durable.
         """
-        self.full &= full
-        self.new = False
-        return self._queue(SetMarker(self._seq + 1, self.generation, full))
+        self.full_member &= full_member
+        self.is_new_node = False
+        return self._queue(SetMarker(self._seq + 1, self.generation, full_member))
 
     def _is_newer(self, index: int) -> bool:
         return self.snapshot is None or index > self.snapshot.index
@@ -177,7 +177,7 @@ class PersistentState:
                 self.installing, self.snapshot = None, step.snapshot
                 self.commit = self._hinted_commit = max(self.commit, step.snapshot.index)
             elif isinstance(step, SetMarker):
-                self.full = step.full
+                self.full_member = step.full_member
             if not (done.refused and step.seq == done.seq):
                 finished.append(step)
         return finished

@@ -81,21 +81,21 @@ class MemberStore(RaftStore):
             FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
         """
         with self._with_rejoin_advice(), self._translate_os_errors():
-            full = self._fs.exists(self._marker_path)
+            full_member = self._fs.exists(self._marker_path)
             loss_accepted = self._consume_accept_loss_file()
-            if full:
+            if full_member:
                 self._check_marker()
                 self._require(self._journal_path)
                 self._require(self._term_path)
             else:
                 self._create_missing_files()
             state = self._load_term()
-            hint = self._hints.load() if full else 0  # a rejoining node may lack committed entries
+            hint = self._hints.load() if full_member else 0  # a rejoining node may lack committed entries
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
-            new = full and (state.term == 0 or self._is_unused_copy())
-            loss_accepted &= new or not full
-            return LoadedState(state.term, state.vote, snapshot, entries, hint, full, loss_accepted, new)
+            is_new_node = full_member and (state.term == 0 or self._is_unused_copy())
+            loss_accepted &= is_new_node or not full_member
+            return LoadedState(state.term, state.vote, snapshot, entries, hint, full_member, loss_accepted, is_new_node)
 
     def _is_unused_copy(self) -> bool:
         fs = self._fs
@@ -141,7 +141,7 @@ class MemberStore(RaftStore):
                 case InstallSnapshot() | SaveSnapshot():
                     self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
                 case SetMarker():
-                    self._set_marker(step.full)
+                    self._set_marker(step.full_member)
                 case NoteCommit():
                     self._hints.note(min(step.commit, self.journal.end_index))
 
@@ -150,8 +150,8 @@ class MemberStore(RaftStore):
         check_free_space(self._fs, self._term_path, len(data))
         replace(self._fs, self._term_path, data)
 
-    def _set_marker(self, full: bool) -> None:
-        if full:
+    def _set_marker(self, full_member: bool) -> None:
+        if full_member:
             data = encode_marker(self._identity)
             check_free_space(self._fs, self._marker_path, len(data))
             replace(self._fs, self._marker_path, data)

@@ -94,7 +94,8 @@ class Follower:
             return  # corrupted in transit or invalid; the leader will resend it
         limits = self._shared.limits
         if self._queue and (
-            len(self._queue) >= limits.held_pushes or self._queued_bytes + push.size > limits.held_bytes
+            len(self._queue) >= limits.follower_queue_pushes
+            or self._queued_bytes + push.size > limits.follower_queue_bytes
         ):
             return  # the queue is full; the leader will detect the gap
         self._queue.append((push, batches))
@@ -219,8 +220,8 @@ class Follower:
         if start <= push.log_start:
             return self._reset(push, start)
         epochs = self._store.log.leader_epochs
-        run_start = max(epochs.run_start(push.prev_offset), self._store.log.log_start_offset)
-        return self._nack(self._leader(), push, DIVERGED, run_start, epochs.epoch_at(push.prev_offset))
+        epoch_start_at = max(epochs.epoch_start_at(push.prev_offset), self._store.log.log_start_offset)
+        return self._nack(self._leader(), push, DIVERGED, epoch_start_at, epochs.epoch_at(push.prev_offset))
 
     # -- the log ------------------------------------------------------------------------------------------------
 

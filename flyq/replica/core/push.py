@@ -45,7 +45,7 @@ class Pusher:
         self._shared = shared
         self._store = store
         self._state = state
-        self._first_own = epoch_start
+        self._epoch_start = epoch_start
         self._members = quorum(state.isr, None)
         self.update(state, self._members, now)
 
@@ -69,15 +69,15 @@ class Pusher:
         self._members = members
 
     def _update_new_replica(self, broker: int, progress: Progress, now: Now) -> None:
-        reassignment, copying = self._state.reassignment, self._shared.copying
+        reassignment, new_replica_tracker = self._state.reassignment, self._shared.new_replica_tracker
         if reassignment is None or broker in reassignment.original:
             progress.new_replica, rate = None, 0
         else:
             progress.new_replica = progress.new_replica or NewReplica(
-                copying, self._store.log.log_end_offset, now.seconds
+                new_replica_tracker, self._store.log.log_end_offset, now.seconds
             )
             rate = reassignment.throttle
-        throttles = copying.throttles(self._state.id, broker, rate)
+        throttles = new_replica_tracker.throttles(self._state.id, broker, rate)
         if throttles != progress.throttles:
             progress.throttles, progress.not_before = throttles, now.seconds
         if progress.new_replica is not None:
@@ -256,7 +256,7 @@ class Pusher:
             state.topic_id,
             state.partition,
             state.leader_epoch,
-            self._first_own,
+            self._epoch_start,
             start - 1,
             self._store.epoch_of(start - 1),
             watermark,

@@ -25,8 +25,8 @@ class Limits(msgspec.Struct, frozen=True):
 
     push_bytes: int = 1024 * 1024
     queued_bytes: int = 64 * 1024 * 1024
-    held_bytes: int = 8 * 1024 * 1024
-    held_pushes: int = 32
+    follower_queue_bytes: int = 8 * 1024 * 1024
+    follower_queue_pushes: int = 32
     catch_up_bytes_per_second: int = 0
 
 
@@ -44,8 +44,8 @@ class ReplicationState:
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)
-        self.copying = NewReplicaTracker()
-        self.copying.update(image, me)
+        self.new_replica_tracker = NewReplicaTracker()
+        self.new_replica_tracker.update(image, me)
         self.admit: Callable[[int], bool] = lambda size: True
         """Returns whether the disk has room for this many bytes of records (S7)."""
 

@@ -31,7 +31,7 @@ from flyq.replica.core.outputs import (
     Truncate,
 )
 from flyq.storage.files.log_types import AppendResult, ReadResult
-from flyq.storage.flush_policy import FlushPolicy, is_marked_unflushed
+from flyq.storage.flush_policy import FlushPolicy, needs_unflushed_marker
 from flyq.storage.producers.snapshot import Rows
 from flyq.storage.segment.epochs import LeaderEpochCache
 
@@ -94,7 +94,7 @@ class Store:
         self.flush = FlushPolicy(log.config, log.flushed_offset)
         self.policy = self.flush.policy
         """The flush policy in force: `group`, `interval` or `os`."""
-        if is_marked_unflushed(self.policy):
+        if needs_unflushed_marker(self.policy):
             self.exclusive(MarkUnflushed())
 
     @property

@@ -338,7 +338,7 @@ def _log_pass(partition: Partition, compaction: CompactionPass, seconds: float) 
         "compacted %s-%d up to offset %d: kept %d of %d records, rewrote %d segments (%s) as %d (%s) in %.1f s",
         partition.topic,
         partition.id.partition,
-        compaction.below,
+        compaction.end_offset,
         report.records_after,
         report.records_before,
         report.segments_before,

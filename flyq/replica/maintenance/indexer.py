@@ -112,7 +112,7 @@ class Indexer:
             return False
         if self._indexed_state.get(partition.id) == self._state_of(partition.log):
             if partition.config.index_secondary:
-                self.lookups.index_of(partition.log).caught_up()
+                self.lookups.index_of(partition.log).record_caught_up()
             return False
         return self._not_before.get(partition.id, 0.0) <= self._loop.time()
 

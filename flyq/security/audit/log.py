@@ -93,7 +93,7 @@ class EventDeduplicator:
 
     def __init__(self) -> None:
         self._seen: dict[Event, tuple[int, int]] = {}
-        self._refused: Counter[tuple[str, str]] = Counter()
+        self._refusals_by_source: Counter[tuple[str, str]] = Counter()
 
     def take(self, event: Event, now_ms: int) -> Iterator[Event]:
         """Yield the events to write now. Events other than logins and denials are never deduplicated."""
@@ -104,10 +104,10 @@ class EventDeduplicator:
         key = msgspec.structs.replace(event, remote=source_network(event.remote))
         if event.outcome and key not in self._seen:
             source = _refusal_source(key)
-            if self._refused[source] >= MAX_DISTINCT_REFUSALS:
+            if self._refusals_by_source[source] >= MAX_DISTINCT_REFUSALS:
                 event = key = Event(event.event, source[1], key.remote, outcome=_MERGED_OUTCOME)
             else:
-                self._refused[source] += 1
+                self._refusals_by_source[source] += 1
         since, times = self._seen.get(key, (now_ms, 0))
         self._seen[key] = since, times + 1
         if not times:
@@ -126,9 +126,9 @@ class EventDeduplicator:
         _, times = self._seen.pop(key)
         if key.outcome not in ("", _MERGED_OUTCOME):
             source = _refusal_source(key)
-            self._refused[source] -= 1
-            if not self._refused[source]:
-                del self._refused[source]
+            self._refusals_by_source[source] -= 1
+            if not self._refusals_by_source[source]:
+                del self._refusals_by_source[source]
         if times > 1:
             yield msgspec.structs.replace(key, times=times - 1)
 

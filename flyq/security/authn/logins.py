@@ -116,7 +116,7 @@ class Logins:
         found = self._view().user(user)
         return found.credential(algorithm) if found is not None else None
 
-    def check_pause(self, remote: str, name: str) -> None:
+    def check_login_backoff(self, remote: str, name: str) -> None:
         """Raise `BrokerBusy` if too many recent attempts have failed."""
         name = _truncate_name(name)
         wait = self._attempts.wait(remote, name, self._now())

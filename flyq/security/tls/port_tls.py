@@ -41,7 +41,7 @@ class PortTls(NamedTuple):
 
     context: ssl.SSLContext
     binding: ChannelBinding
-    handshake: float
+    handshake_cpu_seconds: float
     """The CPU time of one handshake, in seconds."""
     names: frozenset[str] = frozenset()
     """Host names and addresses in the certificate."""

@@ -29,13 +29,13 @@ class ValidationSettings(msgspec.Struct, frozen=True):
     memory: int = 256 * MIB
 
 
-NO_FILES = ValidationSettings()
+DEFAULT_VALIDATION_SETTINGS = ValidationSettings()
 
 
 class Isolation:
     """A pool of validator processes, started on demand: one for each concurrent call of `check`."""
 
-    def __init__(self, settings: ValidationSettings = NO_FILES) -> None:
+    def __init__(self, settings: ValidationSettings = DEFAULT_VALIDATION_SETTINGS) -> None:
         self._threads = FairThreads(THREADS, "flyq-validate")
         self._settings = settings
         self._idle: list[Helper] = []

@@ -33,29 +33,29 @@ class CompactionBacklog(NamedTuple):
         clean: The size of the segments that have been compacted.
         dirty: The size of the other segments.
         cleanable: The part of `dirty` that may be compacted now.
-        reach: The size of all segments that a pass would read.
+        pass_bytes: The size of all segments that a pass would read.
         segments: The number of those segments.
         ratio: The value that is compared with min.cleanable.dirty.ratio.
         held: The segments that cannot be compacted yet, grouped by reason.
         due: Whether the topic's strategy would start a pass now.
-        free_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting for it.
+        next_eligible_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting.
     """
 
     size: int
     clean: int
     dirty: int
     cleanable: int
-    reach: int
+    pass_bytes: int
     segments: int
     ratio: float
     compacted_to: int
     tombstones_due: bool
     held: tuple[HeldBack, ...]
     due: bool
-    free_in_ms: int
+    next_eligible_in_ms: int
 
     @property
-    def may_run(self) -> bool:
+    def has_work(self) -> bool:
         """Whether a manually requested pass would have work to do."""
         return self.segments > 0 and (self.cleanable > 0 or self.tombstones_due)
 
@@ -83,7 +83,7 @@ def backlog_of(
         clean=size - dirty,
         dirty=dirty,
         cleanable=view.dirty_bytes,
-        reach=sum(segment.size for segment in view.segments),
+        pass_bytes=sum(segment.size for segment in view.segments),
         segments=len(view.segments),
         ratio=view.dirty_ratio,
         compacted_to=view.compacted_to,
@@ -94,7 +94,7 @@ def backlog_of(
             if sum(segment_sizes)
         ),
         due=segments_to_compact(view, config, now_ms) > 0,
-        free_in_ms=max(1, min(too_recent) + config.min_compaction_lag_ms - now_ms) if too_recent else -1,
+        next_eligible_in_ms=max(1, min(too_recent) + config.min_compaction_lag_ms - now_ms) if too_recent else -1,
     )
 
 
@@ -140,7 +140,7 @@ def compaction_status(backlog: CompactionBacklog, config: TopicConfig) -> tuple[
         return (
             WITHIN_MIN_LAG,
             "uncompacted records are newer than min.compaction.lag.ms; some become eligible in "
-            f"{backlog.free_in_ms / 1000:,.0f} s",
+            f"{backlog.next_eligible_in_ms / 1000:,.0f} s",
         )
     if ACTIVE in reasons:
         return ACTIVE, "uncompacted records are in the active segment, which rolls at segment.bytes or segment.ms"

@@ -108,11 +108,11 @@ class CompactionPass:
         self.report = PassReport()
         self.last_tombstone = -1
         """The offset of the last tombstone that was kept."""
-        self.below = max(source.compacted_to, source.segments[0].base_offset)
+        self.end_offset = max(source.compacted_to, source.segments[0].base_offset)
         """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
-        span = min(max(source.segments[-1].next_offset - self.below, 0), MAX_KEY_MAP_OFFSETS - 1)
-        self._map = KeyMap(self.below, slots_for(budget, span), salt)
+        span = min(max(source.segments[-1].next_offset - self.end_offset, 0), MAX_KEY_MAP_OFFSETS - 1)
+        self._map = KeyMap(self.end_offset, slots_for(budget, span), salt)
 
     @property
     def generation(self) -> int:
@@ -127,8 +127,8 @@ class CompactionPass:
     # -- the keys -------------------------------------------------------------------------------------------
 
     def build_key_map(self) -> None:
-        """Map the keys of the dirty section until the key map is full, and advance `below` accordingly."""
-        start = self.below
+        """Map the keys of the dirty section until the key map is full, and advance `end_offset` accordingly."""
+        start = self.end_offset
         for segment in self.source.segments:
             if segment.next_offset <= start:
                 continue
@@ -142,7 +142,7 @@ class CompactionPass:
                         )
                     return
                 self.report.keys = len(self._map)
-                self.below = header.next_offset
+                self.end_offset = header.next_offset
 
     def _map_batch(self, header: BatchHeader, batch: memoryview) -> bool:
         """Add a batch's keys to the key map, or return False if they may not fit. An undecodable batch is skipped."""
@@ -165,7 +165,7 @@ class CompactionPass:
 
         Small adjacent segments are merged. An unchanged segment is rewritten only as part of a merge.
         """
-        remaining = [segment for segment in self.source.segments if segment.base_offset < self.below]
+        remaining = [segment for segment in self.source.segments if segment.base_offset < self.end_offset]
         while remaining:
             sources, prepared = self._prepare(remaining)
             del remaining[: len(sources)]
@@ -177,7 +177,7 @@ class CompactionPass:
         source, sources = self.source, remaining[:1]
         record_filter = CompactionFilter(
             self._map,
-            self.below,
+            self.end_offset,
             source.tombstones_expired_below,
             source.protected_offsets,
             source.log_start,

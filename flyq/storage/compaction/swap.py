@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from flyq.host.filesystem import FileSystem, write_new
 from flyq.storage.producers.snapshot import snapshot_offsets, snapshot_path
 from flyq.storage.segment.index_format import OFFSETS, TIMES
-from flyq.storage.segment.scan import BASE, DELTA, RECORD_COUNT, Damage, scan
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, scan
 from flyq.storage.segment.segment import LOG_SUFFIX, SEGMENT_SUFFIXES, stem_of
 
 SWAP_SUFFIX = ".swap"
@@ -62,8 +62,8 @@ def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
         file = fs.open_read(stem_of(directory, base) + LOG_SUFFIX)
         try:
             for _, fields, _ in scan(file, 0, file.size(), base, verify=False):
-                if fields[RECORD_COUNT] <= fields[DELTA]:
-                    end = fields[BASE] + fields[DELTA] + 1
+                if fields[RECORD_COUNT] <= fields[LAST_OFFSET_DELTA]:
+                    end = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
         except Damage:
             continue
         finally:

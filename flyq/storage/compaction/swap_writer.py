@@ -61,7 +61,7 @@ class SwapWriter:
         segment, size = self._segment, len(written.data)
         if not written.unchanged:
             self.start_writing()
-        segment.note(segment.size, written.base_offset, written.max_timestamp)
+        segment.index_batch(segment.size, written.base_offset, written.max_timestamp)
         segment.grow(size, written.next_offset)
         if self._source is None:
             self._buffer(written.data)

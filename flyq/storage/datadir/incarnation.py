@@ -50,7 +50,7 @@ class IncarnationTracker:
         self,
         fs: FileSystem,
         data_dir: str,
-        owned: Collection[PartitionId],
+        all_partitions: Collection[PartitionId],
         random_bytes: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         """Determine whether the previous incarnation may have lost data (B3), and start a new one."""
@@ -62,9 +62,9 @@ class IncarnationTracker:
         previous, last_clean = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
         self.previous = previous.incarnation
         self.was_clean = previous.incarnation > 0 and last_clean == previous
-        self.unflushed = Marker(fs, data_dir, UNFLUSHED_FILE, owned)
-        self.lossy = Marker(fs, data_dir, LOSSY_FILE, owned)
-        self.damaged = Marker(fs, data_dir, DAMAGED_FILE, owned)
+        self.unflushed = Marker(fs, data_dir, UNFLUSHED_FILE, all_partitions)
+        self.lossy = Marker(fs, data_dir, LOSSY_FILE, all_partitions)
+        self.damaged = Marker(fs, data_dir, DAMAGED_FILE, all_partitions)
         for marker in (self.unflushed, self.lossy, self.damaged):
             if marker.damaged:
                 self.notes.append(f"{marker.path} is damaged: every partition is treated as listed in it")

@@ -24,8 +24,8 @@ _KIND = b"FQMK"
 class Marker:
     """A set of partitions stored in a file; a missing file means empty. Not thread-safe. Methods raise `OSError`."""
 
-    def __init__(self, fs: FileSystem, data_dir: str, name: str, owned: Iterable[PartitionId]) -> None:
-        """Load the set. A damaged file could have listed any partition, so it counts as listing `owned`."""
+    def __init__(self, fs: FileSystem, data_dir: str, name: str, all_partitions: Iterable[PartitionId]) -> None:
+        """Load the set. A damaged file could have listed any partition, so it counts as listing `all_partitions`."""
         self._fs = fs
         self._data_dir = data_dir
         self.path = f"{data_dir}/{name}"
@@ -37,7 +37,7 @@ class Marker:
             pass
         except CorruptState:
             self.damaged = True
-            self.partitions = frozenset(owned)
+            self.partitions = frozenset(all_partitions)
 
     def add(self, partitions: Iterable[PartitionId]) -> None:
         """Durably add partitions. Skips the write if nothing changes."""

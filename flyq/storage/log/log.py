@@ -100,7 +100,7 @@ from flyq.storage.segment.retention import (
     roll_for_space,
     segment_limit,
 )
-from flyq.storage.segment.scan import BASE, DELTA, RECORD_COUNT, Damage, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
     LOG_SUFFIX,
@@ -657,7 +657,7 @@ class Log:
         active.last_used = now_ms
         newest, offset = -1, base
         for batch_position, header in batches:
-            active.note(position + batch_position, offset, header.max_timestamp)
+            active.index_batch(position + batch_position, offset, header.max_timestamp)
             if header.producer_id >= 0:
                 self.producers.appended(
                     header.producer_id,
@@ -1050,7 +1050,7 @@ class Log:
             return DeletedSegments(count, sum(segment.size for segment in deleted), self._range.start)
 
     @property
-    def has_deleted(self) -> bool:
+    def has_deleted_segments(self) -> bool:
         """Whether `purge_deleted` has files left to unlink."""
         return bool(self._segments.deleted)
 
@@ -1066,7 +1066,7 @@ class Log:
             except OSError as error:
                 self._status.fail(error, "unlinking deleted segments")
 
-    def locate_retained(self, limits: RetentionLimits) -> int:
+    def retention_start_offset(self, limits: RetentionLimits) -> int:
         """Return the offset in the oldest segment up to which retention may delete records, given `limits`.
 
         Returns 0 if the oldest segment has changed since `limits` were computed. Runs in a worker. Raises `CorruptLog`,
@@ -1163,7 +1163,7 @@ class Log:
             return NO_TIMESTAMP
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
-                if fields[BASE] + fields[DELTA] >= self.compacted_to and fields[RECORD_COUNT]:
+                if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= self.compacted_to and fields[RECORD_COUNT]:
                     # Use the base timestamp (field 7), or the max timestamp (8) if the first record has none.
                     first = fields[7] if fields[7] >= 0 else fields[8]
                     return min(first, dirty[0].first_append_ms or dirty[0].newest_ms(now_ms))
@@ -1344,18 +1344,20 @@ class Log:
         with self._lock:
             self._status.check_usable()
             state = self._state
-            if compaction.generation != state.generation or compaction.below < state.compacted_to:
+            if compaction.generation != state.generation or compaction.end_offset < state.compacted_to:
                 return
             new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
             marks = marks_after(
                 state.marks,
                 compaction.tombstones_expired_below,
-                compaction.below,
+                compaction.end_offset,
                 now_ms,
                 has_tombstones=new_tombstones,
             )
             try:
-                self._save(msgspec.structs.replace(self._current_state(), compacted_to=compaction.below, marks=marks))
+                self._save(
+                    msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
+                )
             except OSError as error:
                 self._status.fail(error, "saving the compaction progress")
 
@@ -1365,14 +1367,14 @@ class Log:
         """Apply a new topic configuration. Runs in a worker.
 
         Limits take effect immediately. A new index strategy applies to new segments immediately, to sealed ones after
-        `reindex_step`, and to the active one after `renew_active`.
+        `reindex_step`, and to the active one after `apply_index_strategy_to_active_segment`.
         """
         strategy = index_strategy_or_default(config, self.identity.partition)
         with self._lock:
             self._indexes.set_strategy(strategy)
             self.config = config
 
-    def renew_active(self) -> None:
+    def apply_index_strategy_to_active_segment(self) -> None:
         """Switch the active segment to the configured index strategy, rolling it unless it is empty.
 
         Runs in a worker with appends paused. Raises `StorageFailed`, `LogClosed`.

@@ -20,7 +20,7 @@ from flyq.storage.segment.active_index import ScanStart
 from flyq.storage.segment.backwards import backwards
 from flyq.storage.segment.batch_select import select
 from flyq.storage.segment.epochs import LeaderEpochCache
-from flyq.storage.segment.scan import BASE, DELTA, Damage, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, Damage, Fields
 from flyq.storage.segment.segment import (
     Segment,
     corrupt,
@@ -104,9 +104,9 @@ class LogReader:
         cached_only: bool,
     ) -> ReadResult | None:
         offset, max_bytes, limit = request
-        epochs, need = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
+        epochs, needed_bytes = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
         while True:
-            length = min(segment.size - position, need)
+            length = min(segment.size - position, needed_bytes)
             buffer = file.pread_cached(length, position) if cached_only else file.pread(length, position)
             if buffer is None:
                 return None
@@ -122,12 +122,12 @@ class LogReader:
                     position + selection.stop,
                 )
                 return ReadResult(view[selection.start : selection.stop], selection.start_offset, next_offset)
-            if not selection.need:
+            if not selection.needed_bytes:
                 return ReadResult(b"", offset, offset)
             position, expected = position + selection.start, next_offset
-            if position + selection.need > segment.size:
-                raise Damage(position, expected, f"the file ends inside a batch of {selection.need} bytes")
-            need = max(selection.need, max_bytes)
+            if position + selection.needed_bytes > segment.size:
+                raise Damage(position, expected, f"the file ends inside a batch of {selection.needed_bytes} bytes")
+            needed_bytes = max(selection.needed_bytes, max_bytes)
 
     def _segment_of(self, offset: int) -> Segment:
         """Return the segment that contains `offset`, which must be below the log end offset."""
@@ -173,7 +173,7 @@ class LogReader:
             try:
                 for data, fields in self._backwards(end, chunk_bytes):
                     yield data, fields
-                    end = fields[BASE]
+                    end = fields[BASE_OFFSET]
                 return
             except SegmentChanged:
                 attempts += 1
@@ -191,7 +191,7 @@ class LogReader:
         found: list[Buffer] = []
         remaining_bytes = max_bytes
         for data, fields in self.backwards(before, min(max(max_bytes, 64 * KIB), MIB)):
-            if fields[BASE] + fields[DELTA] >= up_to:
+            if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= up_to:
                 continue
             remaining_bytes -= len(data)
             if found and remaining_bytes < 0:

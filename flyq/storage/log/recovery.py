@@ -27,7 +27,7 @@ from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, ep
 from flyq.storage.segment.index_format import OFFSETS
 from flyq.storage.segment.index_strategy import index_strategy_or_default
 from flyq.storage.segment.restore import restore_from_file
-from flyq.storage.segment.scan import BASE, EPOCH, Damage, scan
+from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
 from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
 from flyq.storage.segment.torn_tail import intact_batch_follows, save_tail
@@ -264,9 +264,9 @@ class Recovery:
         try:
             for _, fields, _ in scan(file, 0, file.size(), base):
                 if found and fields[EPOCH] < found[-1].epoch:
-                    raise Damage(0, fields[BASE], f"leader epoch {fields[EPOCH]} follows {found[-1].epoch}")
+                    raise Damage(0, fields[BASE_OFFSET], f"leader epoch {fields[EPOCH]} follows {found[-1].epoch}")
                 if not found or fields[EPOCH] > found[-1].epoch:
-                    found.append(EpochEntry(fields[EPOCH], fields[BASE]))
+                    found.append(EpochEntry(fields[EPOCH], fields[BASE_OFFSET]))
         except Damage as damage:
             if not may_be_torn:
                 raise self._corrupt(damage.offset, f"{path}: {damage}") from None

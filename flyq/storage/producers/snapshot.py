@@ -16,7 +16,7 @@ from flyq.model.errors import CorruptState
 from flyq.model.limits import MIB
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.producers.state import ProducerTable
-from flyq.storage.segment.scan import BASE, DELTA, PRODUCER_EPOCH, PRODUCER_ID, SEQUENCE, Damage
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, PRODUCER_EPOCH, PRODUCER_ID, SEQUENCE, Damage
 from flyq.storage.segment.segment import Segment, corrupt
 
 SNAPSHOT_SUFFIX = ".psnap"
@@ -107,12 +107,17 @@ def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int
         scan_start = segment.locate(max(start, segment.base_offset))
         try:
             for _, fields, _ in segment.scan(scan_start):
-                base = fields[BASE]
+                base = fields[BASE_OFFSET]
                 if base >= end:
                     break
                 if fields[PRODUCER_ID] >= 0 and base >= start:
                     table.appended(
-                        fields[PRODUCER_ID], fields[PRODUCER_EPOCH], fields[SEQUENCE], fields[DELTA], base, now_ms
+                        fields[PRODUCER_ID],
+                        fields[PRODUCER_EPOCH],
+                        fields[SEQUENCE],
+                        fields[LAST_OFFSET_DELTA],
+                        base,
+                        now_ms,
                     )
         except Damage as damage:
             raise corrupt(segment, damage.offset, str(damage)) from None

@@ -70,7 +70,7 @@ class ActiveIndex:
         self._time_offsets = array("I")
         self._last_position = self._last_relative = 0
 
-    def note(self, position: int, relative: int, max_before: int) -> None:
+    def index_batch(self, position: int, relative: int, max_before: int) -> None:
         """Index a batch if the strategy selects it. `max_before` is the segment's largest timestamp before it."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.

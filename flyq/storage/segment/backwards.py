@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
-from flyq.storage.segment.scan import BASE, DELTA, EPOCH, Damage, Fields, scan
+from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, LAST_OFFSET_DELTA, Damage, Fields, scan
 from flyq.storage.segment.segment import Segment
 
 
@@ -33,9 +33,9 @@ def backwards(
         for start, offset, end in reversed(ranges):
             batches = [(fields, data) for _, fields, data in scan(file, start, end, offset)]
             for fields, data in reversed(batches):
-                if fields[BASE] >= end_offset:
+                if fields[BASE_OFFSET] >= end_offset:
                     continue
-                if fields[BASE] + fields[DELTA] < start_offset:
+                if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] < start_offset:
                     return
                 _check_epoch(fields, epochs)
                 yield data, fields
@@ -51,18 +51,20 @@ def _split_range(
     ranges: list[tuple[int, int, int]] = []
     start, first = position, offset
     for batch_position, fields, data in scan(segment.file(), position, stop, offset, verify=False, chunk=chunk):
-        if fields[BASE] >= end_offset:
+        if fields[BASE_OFFSET] >= end_offset:
             stop = batch_position
             break
         if batch_position + len(data) - start > chunk and batch_position > start:
             ranges.append((start, first, batch_position))
-            start, first = batch_position, fields[BASE]
+            start, first = batch_position, fields[BASE_OFFSET]
     if stop > start:
         ranges.append((start, first, stop))
     return ranges
 
 
 def _check_epoch(fields: Fields, epochs: LeaderEpochCache) -> None:
-    expected = epochs.epoch_at(fields[BASE])
+    expected = epochs.epoch_at(fields[BASE_OFFSET])
     if expected not in (fields[EPOCH], UNKNOWN_EPOCH):
-        raise Damage(0, fields[BASE], f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {expected}")
+        raise Damage(
+            0, fields[BASE_OFFSET], f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {expected}"
+        )

@@ -10,7 +10,7 @@ from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.records.batch_scan import scan_run
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
-from flyq.storage.segment.scan import BASE, CRC, DELTA, EPOCH, F_MAGIC, LENGTH, Damage, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, CRC, EPOCH, F_MAGIC, LAST_OFFSET_DELTA, LENGTH, Damage, Fields
 
 _unpack = HEADER.unpack_from
 
@@ -18,8 +18,8 @@ _unpack = HEADER.unpack_from
 class Selection(NamedTuple):
     """`data[start:stop]` holds the complete batches of the offsets [start_offset, next_offset).
 
-    If no batch was selected and `need` is positive, the caller must read at least that many bytes from
-    `start`, where the batch at `start_offset` begins, and try again. `need` is 0 if that batch extends beyond
+    If no batch was selected and `needed_bytes` is positive, the caller must read at least that many bytes from
+    `start`, where the batch at `start_offset` begins, and try again. `needed_bytes` is 0 if that batch extends beyond
     the offset limit.
     """
 
@@ -27,7 +27,7 @@ class Selection(NamedTuple):
     stop: int
     start_offset: int
     next_offset: int
-    need: int
+    needed_bytes: int
 
 
 def select(
@@ -45,9 +45,9 @@ def select(
     while available - cursor >= HEADER_SIZE:
         fields = _unpack(data, cursor)
         size = fields[LENGTH] + PREFIX_SIZE
-        next_offset = expected + fields[DELTA] + 1
-        if fields[BASE] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or next_offset <= expected:
-            problem = f"invalid batch header (base offset {fields[BASE]}, {size} bytes)"
+        next_offset = expected + fields[LAST_OFFSET_DELTA] + 1
+        if fields[BASE_OFFSET] != expected or not HEADER_SIZE <= size <= MAX_BATCH_BYTES or next_offset <= expected:
+            problem = f"invalid batch header (base offset {fields[BASE_OFFSET]}, {size} bytes)"
             break
         if next_offset <= offset:
             cursor += size

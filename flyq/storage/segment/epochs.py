@@ -14,7 +14,7 @@ from typing import NamedTuple
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptState, FencedLeaderEpoch
 from flyq.storage.files.checked_file import read_checked, write_checked
-from flyq.storage.segment.scan import BASE, EPOCH, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, Fields
 
 EPOCH_FILE = "leader-epochs"
 _KIND = b"FQLE"
@@ -89,7 +89,7 @@ class LeaderEpochCache:
         i = bisect_right(starts, offset)
         return epochs[i - 1] if i else UNKNOWN_EPOCH
 
-    def run_start(self, offset: int) -> int:
+    def epoch_start_at(self, offset: int) -> int:
         """Return the start offset of the epoch that contains `offset` (F3), or 0 below the first entry."""
         starts = self._state[0]
         i = bisect_right(starts, offset)
@@ -175,8 +175,8 @@ def epoch_check(epochs: LeaderEpochCache) -> Callable[[Fields], str]:
 
     def check(fields: Fields) -> str:
         nonlocal expected, end
-        if fields[BASE] >= end:
-            expected, end = epochs.span(fields[BASE])
+        if fields[BASE_OFFSET] >= end:
+            expected, end = epochs.span(fields[BASE_OFFSET])
         if expected in (fields[EPOCH], UNKNOWN_EPOCH):
             return ""
         return f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {expected}"

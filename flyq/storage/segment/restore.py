@@ -8,7 +8,7 @@ from flyq.host.filesystem import File
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.epochs import NO_END
 from flyq.storage.segment.index_format import MAX_RELATIVE
-from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields, scan
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, MAX_TIMESTAMP, Damage, Fields, scan
 from flyq.storage.segment.segment import Segment
 
 
@@ -34,13 +34,13 @@ def restore_from_file(
     segment.size, segment.next_offset = scan_start.position, segment.base_offset + scan_start.relative
     try:
         for position, fields, data in scan(file, segment.size, file_size, segment.next_offset, verify=verify):
-            next_offset = fields[BASE] + fields[DELTA] + 1
+            next_offset = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
             if next_offset > below:
                 break
             if check is not None and (reason := check(fields)):
-                raise Damage(position, fields[BASE], reason)
+                raise Damage(position, fields[BASE_OFFSET], reason)
             if not indexed:
-                segment.note(position, fields[BASE], fields[MAX_TIMESTAMP])
+                segment.index_batch(position, fields[BASE_OFFSET], fields[MAX_TIMESTAMP])
             elif fields[MAX_TIMESTAMP] > segment.max_timestamp:
                 segment.max_timestamp = fields[MAX_TIMESTAMP]
             indexed = False

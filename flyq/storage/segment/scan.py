@@ -13,7 +13,7 @@ from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFK
 
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 """An unpacked batch header. The constants below are indexes into it."""
-BASE, LENGTH, EPOCH, F_MAGIC, CRC, DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
+BASE_OFFSET, LENGTH, EPOCH, F_MAGIC, CRC, LAST_OFFSET_DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
 PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, RECORD_COUNT = 9, 10, 11, 12
 
 SCAN_CHUNK = MIB
@@ -39,27 +39,27 @@ def scan(
     checksums if `verify` is set. Buffers `chunk` bytes, or one batch if larger. Raises `OSError`, or `Damage` at the
     first invalid batch after yielding the earlier ones.
     """
-    position, need = start, 0
+    position, needed_bytes = start, 0
     while position < end:
-        read_size = min(max(chunk, need), end - position)
+        read_size = min(max(chunk, needed_bytes), end - position)
         view = memoryview(file.pread(read_size, position))
-        available, cursor, need = len(view), 0, HEADER_SIZE
+        available, cursor, needed_bytes = len(view), 0, HEADER_SIZE
         while available - cursor >= HEADER_SIZE:
             fields = _unpack(view, cursor)
             size = fields[LENGTH] + PREFIX_SIZE
             if reason := _validate_header(fields, size, expected):
                 raise Damage(position + cursor, expected, reason)
             if cursor + size > available:
-                need = size
+                needed_bytes = size
                 break
             if verify and crc32c(view[cursor + CRC_FROM : cursor + size]) != fields[CRC]:
                 raise Damage(position + cursor, expected, "checksum mismatch")
             yield position + cursor, fields, view[cursor : cursor + size]
-            expected += fields[DELTA] + 1
+            expected += fields[LAST_OFFSET_DELTA] + 1
             cursor += size
         position += cursor
-        if position + need > end and position < end:
-            raise Damage(position, expected, f"the batch needs {need} bytes, but only {end - position} remain")
+        if position + needed_bytes > end and position < end:
+            raise Damage(position, expected, f"the batch needs {needed_bytes} bytes, but only {end - position} remain")
         if available < read_size:
             raise Damage(position, expected, "unexpected end of file")
 
@@ -67,9 +67,9 @@ def scan(
 def _validate_header(fields: Fields, size: int, expected: int) -> str:
     if size < HEADER_SIZE or size > MAX_BATCH_BYTES:
         return f"invalid batch size of {size} bytes"
-    if fields[BASE] != expected:
-        return f"unexpected base offset {fields[BASE]}"
-    if fields[DELTA] < 0:
+    if fields[BASE_OFFSET] != expected:
+        return f"unexpected base offset {fields[BASE_OFFSET]}"
+    if fields[LAST_OFFSET_DELTA] < 0:
         return "the batch has a negative offset delta"
     if fields[F_MAGIC] != MAGIC and fields[F_MAGIC] != MAGIC_KAFKA:
         return f"the batch has unknown format {fields[F_MAGIC]}"

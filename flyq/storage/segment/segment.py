@@ -18,7 +18,7 @@ from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.active_index import ActiveIndex, IndexJournal, ScanStart
 from flyq.storage.segment.index_format import OFFSETS, TIMES, Footer
 from flyq.storage.segment.index_strategy import Wants
-from flyq.storage.segment.scan import BASE, DELTA, MAX_TIMESTAMP, Damage, Fields, scan
+from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, MAX_TIMESTAMP, Damage, Fields, scan
 from flyq.storage.segment.sealed_index import IndexDamaged, SealedIndex, write_sealed
 
 LOG_SUFFIX = ".log"
@@ -249,9 +249,9 @@ class Segment:
         except OSError as error:
             raise TruncationFailed(f"could not truncate {self.path} after a failed write: {error}") from error
 
-    def note(self, position: int, base_offset: int, max_timestamp: int) -> None:
+    def index_batch(self, position: int, base_offset: int, max_timestamp: int) -> None:
         """Index a batch that was written at `position`."""
-        self.index.note(position, base_offset - self.base_offset, self.max_timestamp)
+        self.index.index_batch(position, base_offset - self.base_offset, self.max_timestamp)
         if max_timestamp > self.max_timestamp:
             self.max_timestamp = max_timestamp
 
@@ -364,9 +364,9 @@ class Segment:
         index, newest, next_offset = ActiveIndex(*strategy), NO_TIMESTAMP, self.base_offset
         try:
             for position, fields, _ in scan(self.file(), 0, self.size, self.base_offset):
-                index.note(position, fields[BASE] - self.base_offset, newest)
+                index.index_batch(position, fields[BASE_OFFSET] - self.base_offset, newest)
                 newest = max(newest, fields[MAX_TIMESTAMP])
-                next_offset = fields[BASE] + fields[DELTA] + 1
+                next_offset = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
         except Damage as damage:
             raise corrupt(self, damage.offset, str(damage)) from None
         if next_offset != self.next_offset:

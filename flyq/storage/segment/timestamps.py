@@ -5,7 +5,7 @@ from __future__ import annotations
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.header import BatchHeader
 from flyq.records.slices import offsets_and_timestamps, open_slices
-from flyq.storage.segment.scan import BASE, MAX_TIMESTAMP, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, MAX_TIMESTAMP, Fields
 from flyq.storage.segment.segment import Segment
 
 
@@ -15,7 +15,7 @@ def first_at_or_after(segment: Segment, timestamp_ms: int, start: int, end: int)
     Usually decodes only one batch. Raises `Damage`, `CorruptLog`, `OSError`.
     """
     for _, fields, batch in segment.scan(segment.locate_time(timestamp_ms)):
-        if fields[BASE] >= end:
+        if fields[BASE_OFFSET] >= end:
             return None
         if fields[MAX_TIMESTAMP] < timestamp_ms:
             continue

@@ -8,7 +8,7 @@ from flyq.model.limits import KIB
 from flyq.storage.files.log_types import NO_TIMESTAMP
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
 from flyq.storage.segment.index_format import OFFSET_ENTRY, TIME_ENTRY
-from flyq.storage.segment.scan import BASE, DELTA, EPOCH, MAX_TIMESTAMP, Damage, scan
+from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, LAST_OFFSET_DELTA, MAX_TIMESTAMP, Damage, scan
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import Segment, corrupt
 
@@ -25,13 +25,13 @@ def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], Non
     """
     expected, epoch, epoch_end, unpaced = segment.base_offset, UNKNOWN_EPOCH, -1, 0
     for position, fields, data in scan(segment.file(), 0, segment.size, expected):
-        if fields[BASE] >= epoch_end:
-            epoch, epoch_end = epochs.span(fields[BASE])
+        if fields[BASE_OFFSET] >= epoch_end:
+            epoch, epoch_end = epochs.span(fields[BASE_OFFSET])
         if epoch not in (fields[EPOCH], UNKNOWN_EPOCH):
             raise Damage(
                 position, expected, f"the batch has leader epoch {fields[EPOCH]}, but the epoch file has {epoch}"
             )
-        expected = fields[BASE] + fields[DELTA] + 1
+        expected = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
         unpaced += len(data)
         if unpaced >= PACE_INTERVAL_BYTES:
             pace(unpaced)
@@ -58,7 +58,7 @@ def index_fault(segment: Segment) -> str:
     newest = NO_TIMESTAMP
     try:
         for batch_position, fields, _ in scan(segment.file(), 0, segment.size, segment.base_offset):
-            batch_relative = fields[BASE] - segment.base_offset
+            batch_relative = fields[BASE_OFFSET] - segment.base_offset
             if relative >= 0 and (
                 relative < batch_relative
                 or position < batch_position

@@ -22,7 +22,7 @@ def _link(data: bytes) -> None:
         reader.add(data[position : position + 50])
         while reader.next() is not None:
             pass
-        assert reader.held <= 1100
+        assert reader.buffered_bytes <= 1100
 
 
 def _link_in_place(data: bytes) -> None:
@@ -36,7 +36,7 @@ def _link_in_place(data: bytes) -> None:
         position += size
         while reader.next() is not None:
             pass
-        assert reader.held <= position
+        assert reader.buffered_bytes <= position
 
 
 def _message(data: bytes) -> None:

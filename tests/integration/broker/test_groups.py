@@ -24,7 +24,14 @@ from flyq.model.messages import offset as o
 from flyq.protocol import apis
 from flyq.records.builder import build_batch
 from flyq.records.message import Message
-from tests.support.group_rig import PlayedMember, fetch_offsets, fold_of, logs_follow, settle, state_of
+from tests.support.scripted_members import (
+    ScriptedMember,
+    committed_offsets,
+    fetch_offsets,
+    replay_offsets,
+    settle,
+    wait_for_offset_logs,
+)
 
 GROUP = b"workers"
 
@@ -37,8 +44,8 @@ async def topic(rig: Any, partitions: int = 6, name: str = "t") -> int:
     return int(await rig.create(name, partitions))
 
 
-def member(rig: Any, group: bytes = GROUP, *topics: str, **options: Any) -> PlayedMember:
-    return PlayedMember(rig.connection, group, *(topics or ("t",)), **options)
+def member(rig: Any, group: bytes = GROUP, *topics: str, **options: Any) -> ScriptedMember:
+    return ScriptedMember(rig.connection, group, *(topics or ("t",)), **options)
 
 
 async def call(rig: Any, api: apis.Api, message: m.Message) -> Any:
@@ -78,13 +85,13 @@ async def test_partitions_are_rebalanced_as_members_join_and_leave(rig: Any) -> 
 async def test_a_silent_member_is_removed_after_its_session_timeout(rig: Any) -> None:
     await topic(rig)
     stays = member(rig)
-    await stays.beat()
+    await stays.heartbeat()
     await short_sessions(rig)
     vanishes = member(rig)
     await settle([stays, vanishes], 6)
     async with asyncio.timeout(15):
         while len(stays.owned) < 6:
-            assert not (await stays.beat()).error
+            assert not (await stays.heartbeat()).error
             await asyncio.sleep(0.1)
     results = await vanishes.commit((*stays.owned[0], 1))
     assert results[0].error == errors.UnknownMember.code
@@ -96,7 +103,7 @@ async def test_a_static_member_regains_its_assignment(rig: Any) -> None:
     await settle([first, other], 6)
     had, others = sorted(first.owned), sorted(other.owned)
     second = member(rig, instance=b"host-1")
-    assert (await second.beat()).error == errors.UnreleasedInstance.code
+    assert (await second.heartbeat()).error == errors.UnreleasedInstance.code
     assert not (await first.leave(g.LEAVE_STATIC)).error
     assert (await first.commit((*had[0], 1)))[0].error == errors.UnknownMember.code
     third = member(rig, instance=b"host-1")
@@ -107,11 +114,11 @@ async def test_a_static_member_regains_its_assignment(rig: Any) -> None:
 async def test_an_operator_removes_members(rig: Any) -> None:
     await topic(rig)
     first = member(rig)
-    await first.beat()
+    await first.heartbeat()
     await short_sessions(rig)
     await first.leave()
     one, other = member(rig), member(rig)
-    await one.beat()
+    await one.heartbeat()
     await short_sessions(rig)
     await settle([one, other], 6)
     found = await call(rig, apis.REMOVE_MEMBERS, o.RemoveMembersRequest(GROUP, [one.member, b"nobody"]))
@@ -126,14 +133,14 @@ async def test_members_and_offsets_survive_a_broker_restart(rig: Any) -> None:
     one = member(rig)
     await settle([one], 6)
     assert not (await one.commit((topic_id, 0, 5), (topic_id, 1, 7)))[0].error
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
     for clean in (True, False):
         await rig.restart(clean)
         one.use(rig.connection)
         assert await fetch_offsets(rig.connection, GROUP) == {(topic_id, 0): 5, (topic_id, 1): 7}
         await settle([one], 6)
         assert not (await one.commit((topic_id, 0, 5)))[0].error
-        await logs_follow(rig.connection, lambda: image(rig))
+        await wait_for_offset_logs(rig.connection, lambda: image(rig))
 
 
 async def test_changed_subscriptions_and_assignors(rig: Any) -> None:
@@ -232,7 +239,7 @@ async def test_operators_reset_and_delete(rig: Any) -> None:
         await call(rig, apis.RESET_OFFSETS, wrong)
     assert not (await call(rig, apis.DELETE_GROUPS, o.DeleteGroupsRequest([GROUP]))).groups[0].error
     assert await fetch_offsets(rig.connection, GROUP) == {}
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
     described = await call(rig, apis.DESCRIBE_GROUPS, o.DescribeGroupsRequest([GROUP]))
     assert described.groups[0].error == errors.UnknownGroup.code
 
@@ -245,7 +252,7 @@ async def test_deleting_a_topic_deletes_its_offsets(rig: Any) -> None:
     await call(rig, apis.DELETE_TOPICS, m.DeleteTopicsRequest(["gone"]))
     assert await fetch_offsets(rig.connection, GROUP) == {(kept, 0): 6}
     await settle([one], 1)
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
 
 
 # -- bad input ------------------------------------------------------------------------------------------------------
@@ -267,7 +274,7 @@ async def test_ids_are_any_bytes(rig: Any, group: bytes) -> None:
     status, text = await rig.http("/metrics")
     assert status == 200
     assert "flyq_consumer_group_lag{" in text
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
 
 
 async def test_empty_and_oversized_ids(rig: Any) -> None:
@@ -287,10 +294,10 @@ async def test_invalid_joins(rig: Any) -> None:
         ({}, ("no/name",), errors.InvalidName.code),
     ):
         one = member(rig, b"bad", *topics, **options)
-        assert (await one.beat()).error == code
+        assert (await one.heartbeat()).error == code
     nothing = member(rig, b"bad")
     nothing.topics = []
-    assert (await nothing.beat()).error == errors.InvalidRequest.code
+    assert (await nothing.heartbeat()).error == errors.InvalidRequest.code
     never = member(rig, b"bad")
     assert (await never.send(7)).error == errors.UnknownMember.code
     assert (await never.leave()).error == errors.UnknownMember.code
@@ -303,12 +310,12 @@ async def test_invalid_joins(rig: Any) -> None:
 async def test_a_full_group_refuses_joins(rig: Any) -> None:
     await topic(rig, 1)
     one = member(rig)
-    await one.beat()
+    await one.heartbeat()
     await call(rig, apis.ALTER_GROUP, o.AlterGroupRequest(GROUP, {"max.members": "3"}))
     others = [member(rig) for _ in range(5)]
-    codes = [(await other.beat()).error for other in others]
+    codes = [(await other.heartbeat()).error for other in others]
     assert codes == [0, 0] + [errors.GroupFull.code] * 3
-    assert not (await one.beat()).error
+    assert not (await one.heartbeat()).error
 
 
 # -- __consumer_offsets ---------------------------------------------------------------------------------------------
@@ -319,7 +326,7 @@ async def test_the_offsets_topic_is_read_only_for_clients(rig: Any) -> None:
     one = member(rig)
     await settle([one], 1)
     await one.commit((topic_id, 0, 3))
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
     own = rig.topics[OFFSETS_TOPIC] = image(rig).groups.topic_id
     assert (await rig.produce(OFFSETS_TOPIC, b"x")).error == errors.InternalTopic.code
     delete = lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(own, 0, 1)])
@@ -393,18 +400,18 @@ async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, harm: Any, clean: bo
     await settle([one], 4)
     for offset in range(20):
         await one.commit(*((topic_id, partition, offset) for partition in range(4)))
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
     number = image(rig).groups.partition_of(GROUP).number
-    before = state_of(image(rig))
+    before = committed_offsets(image(rig))
     await rig.stop(clean)
     harm(Path(rig.config.broker.data_dir) / f"{OFFSETS_TOPIC}-{number}")
     await rig.start()
-    await logs_follow(rig.connection, lambda: image(rig))
-    assert state_of(image(rig)) == before
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
+    assert committed_offsets(image(rig)) == before
     one.use(rig.connection)
     await settle([one], 4)
     assert not (await one.commit((topic_id, 0, 99)))[0].error
-    await logs_follow(rig.connection, lambda: image(rig))
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
 
 
 async def test_the_log_stays_small(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -413,7 +420,7 @@ async def test_the_log_stays_small(rig: Any, monkeypatch: pytest.MonkeyPatch) ->
     topic_id = await topic(rig, 4)
     one = member(rig)
     await settle([one], 4)
-    await logs_follow(rig.connection, lambda: image(rig))  # they are made by now
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))  # they are made by now
     groups = image(rig).groups
     logs = rig.broker.core._groups.logs
     number = groups.partition_of(GROUP).number
@@ -424,8 +431,8 @@ async def test_the_log_stays_small(rig: Any, monkeypatch: pytest.MonkeyPatch) ->
         largest, shrunk, last = max(largest, log.size_bytes), shrunk + (log.size_bytes < last), log.size_bytes
     assert shrunk >= 2
     assert largest < 14_000
-    await logs_follow(rig.connection, lambda: image(rig))
-    assert len(await fold_of(rig.connection, groups.topic_id)) == 4
+    await wait_for_offset_logs(rig.connection, lambda: image(rig))
+    assert len(await replay_offsets(rig.connection, groups.topic_id)) == 4
 
 
 # -- lag ------------------------------------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from flyq.model.errors import NotReady
 from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
-from tests.support.group_rig import PlayedMember, fetch_offsets, logs_follow, read_log, settle
+from tests.support.scripted_members import ScriptedMember, fetch_offsets, read_log, settle, wait_for_offset_logs
 from tests.support.sim_filesystem import SimFileSystem
 
 CONFIG = BrokerConfig(
@@ -40,11 +40,11 @@ async def serving(fs: SimFileSystem, clean: bool = True) -> AsyncIterator[tuple[
         await broker.stop(clean)
 
 
-async def join(connection: ClientConnection) -> PlayedMember:
+async def join(connection: ClientConnection) -> ScriptedMember:
     """A member with all of a new topic."""
     created, _ = await connection.start_call(apis.CREATE_TOPICS, m.CreateTopicsRequest([m.NewTopic("t", 1)]))
     assert not created.topics[0].error
-    member = PlayedMember(connection, b"g", "t")
+    member = ScriptedMember(connection, b"g", "t")
     await settle([member], 1)
     return member
 
@@ -56,7 +56,7 @@ async def test_commits_continue_while_the_offsets_log_has_no_space(monkeypatch: 
         member = await join(connection)
         (key,) = member.owned
         await member.commit((*key, 1))
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
         groups = broker.core.image.groups
         assert groups is not None
         number = groups.partition_of(b"g").number
@@ -66,10 +66,10 @@ async def test_commits_continue_while_the_offsets_log_has_no_space(monkeypatch: 
         assert await fetch_offsets(connection, b"g") == {key: 5}
         assert len(await read_log(connection, groups.topic_id, number)) == 1
         broker.core._disk_reserve.refresh()  # there is some again
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
     async with serving(fs) as (broker, connection):
         assert await fetch_offsets(connection, b"g") == {key: 5}
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
 
 
 async def test_reading_the_offsets_logs_before_they_exist_raises_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -88,7 +88,7 @@ async def test_reading_the_offsets_logs_before_they_exist_raises_not_ready(monke
         with pytest.raises(NotReady, match="being created"):
             await read_log(connection, groups.topic_id, 0)
         may_open.set()
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
 
 
 async def test_a_broker_starts_without_space_for_the_offsets_logs(
@@ -101,7 +101,7 @@ async def test_a_broker_starts_without_space_for_the_offsets_logs(
         member = await join(connection)
         (key,) = member.owned
         await member.commit((*key, 1))
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
         groups = broker.core.image.groups
         assert groups is not None
         number = groups.partition_of(b"g").number
@@ -114,7 +114,7 @@ async def test_a_broker_starts_without_space_for_the_offsets_logs(
         assert not (await member.commit((*key, 2)))[0].error
         assert "offsets logs cannot be created yet: the disk is full" in caplog.text
         broker.core._disk_reserve.refresh()
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
 
 
 async def test_power_loss() -> None:
@@ -125,8 +125,8 @@ async def test_power_loss() -> None:
         (key,) = member.owned
         for offset in range(1, 9):
             await member.commit((*key, offset))
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
     fs.crash("lose")
     async with serving(fs) as (broker, connection):
         assert await fetch_offsets(connection, b"g") == {key: 8}
-        await logs_follow(connection, lambda: broker.core.image)
+        await wait_for_offset_logs(connection, lambda: broker.core.image)

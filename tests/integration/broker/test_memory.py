@@ -60,7 +60,7 @@ class Victim:
 @asynccontextmanager
 async def attackable(directory: Path, loop_name: str) -> AsyncIterator[Victim]:
     told, output = multiprocessing.Pipe(duplex=False)
-    command = ("tests.support.lone_broker", str(directory), loop_name)
+    command = ("tests.support.broker_process", str(directory), loop_name)
     process = WarmProcess(command, os.environ, directory.with_suffix(".log"), output=output)
     output.close()
     port = asyncio.StreamReader()

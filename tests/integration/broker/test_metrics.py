@@ -18,7 +18,7 @@ from flyq.model.messages import index as i
 from flyq.protocol import apis
 from flyq.storage.log.log import Log
 from flyq.telemetry.catalogue import METRICS
-from tests.support.group_rig import PlayedMember, settle
+from tests.support.scripted_members import ScriptedMember, settle
 
 OF_CLUSTERS = {"flyq_raft_follower_lag_entries", "flyq_follower_lag_records", "flyq_follower_lag_seconds"}
 """A broker alone has nobody to tell of."""
@@ -55,7 +55,7 @@ async def work(rig: Any, make_batch: Callable[..., bytearray], group: bytes = b"
     for partition in range(2):
         await rig.produce("clicks", b"a", b"b", partition=partition)
         await rig.fetch("clicks", partition=partition)
-    member = PlayedMember(rig.connection, group, "clicks")
+    member = ScriptedMember(rig.connection, group, "clicks")
     await member.coordinator()
     await settle([member], 2)
     await member.commit((clicks, 0, 1), (clicks, 1, 0))

@@ -259,7 +259,7 @@ def test_recovery_requires_its_arguments_and_confirmation(brokers: AdminBrokers,
     assert admin("partitions", "recover", "nosuch", "--broker", 1, "--reason", "x", "-y").code == 4
     brokers.metadata.fence(1)
     fenced = admin("partitions", "recover", "orders", "--broker", 1, "--reason", "x", "-y")
-    assert fenced.code == 1 and "broker 1 is not live" in fenced.err
+    assert fenced.code == 1 and "broker 1 is fenced" in fenced.err
 
 
 # -- brokers, configurations, Raft ------------------------------------------------------------------------
@@ -316,7 +316,7 @@ def test_configurations_of_topics_by_pattern(brokers: AdminBrokers, ask: Any, ad
 
 
 def test_raft(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
-    brokers.raft[1].gone = {3}
+    brokers.raft[1].disconnected = {3}
     brokers.down(3)
     rows = ask("raft", "status")["nodes"]
     assert [(row["node"], row["role"], row["term"], row["behind"]) for row in rows] == [
@@ -329,9 +329,9 @@ def test_raft(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     assert admin("raft", "transfer", 9, "-y").code == 4
     assert admin("raft", "transfer", "--dry-run").out == b"raft: would move (before 1, leader 2)\n"
     assert admin("raft", "transfer").code == 2  # nobody there to ask
-    assert brokers.raft[1].leads == 1
+    assert brokers.raft[1].leader_id == 1
     assert admin("raft", "transfer", 2, "-y").out == b"raft: moved (before 1, leader 2)\n"
-    assert brokers.raft[1].leads == 2
+    assert brokers.raft[1].leader_id == 2
 
 
 def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admin: Admin, ask: Any) -> None:

@@ -80,7 +80,7 @@ async def check_permissions(cluster, path):
         await admin.alter_acls(acls)
         for node in cluster.nodes.values():  # an export waits until that broker has applied the change
             async with cluster.connect(cluster.access.user, cluster.access.password, node) as client:
-                connection = await client._open_cluster().connection(node.node_id)
+                connection = await client._require_open_cluster().connection(node.node_id)
                 await connection.start_call(apis.EXPORT_METADATA, apis.EXPORT_METADATA.request())
         async with cluster.connect("ann", PASSWORD) as ann:
             with pytest.raises(NotAuthorized, match=message):

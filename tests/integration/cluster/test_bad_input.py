@@ -21,8 +21,8 @@ from tests.support.traffic import Traffic
 async def refused(node: Node, code: int = 1) -> str:
     """How a start ended that cannot succeed: its last line."""
     await node.launch()
-    node.wanted = False
-    assert await node.gone(30) == code, node.tail()
+    node.expect_running = False
+    assert await node.wait_for_exit(30) == code, node.tail()
     return node.log.read_text().splitlines()[-1]
 
 
@@ -117,7 +117,7 @@ async def test_certificates_of_other_clusters_are_refused(cluster: ProcessCluste
         for partition in (await cluster.partitions()).values():
             assert 3 not in partition.isr
         await traffic.stop()
-    node.wanted = False
+    node.expect_running = False
 
 
 def cluster_identity(cluster: ProcessCluster, node_id: int) -> Identity:

@@ -108,10 +108,10 @@ async def test_a_disk_failure_on_the_leader_does_not_fail_producers(cluster: Pro
     """S3: it stops. To its producers that is a change of leaders: they send again what it may have taken."""
     async with Traffic(cluster, partitions=1) as traffic:
         leader = await cluster.leader(traffic.topic)
-        leader.wanted = False
-        leader.order_disk(f"{call} {errno.EIO}")
-        assert await leader.gone() == 1
-        leader.order_disk()
+        leader.expect_running = False
+        leader.inject_disk_fault(f"{call} {errno.EIO}")
+        assert await leader.wait_for_exit() == 1
+        leader.inject_disk_fault()
         await traffic.acknowledged(50)
         await leader.start()
         await traffic.verify()

@@ -20,7 +20,7 @@ from flyq.model.messages import offset as o
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.support.cluster import Node, ProcessCluster
-from tests.support.group_rig import PlayedMember, settle
+from tests.support.scripted_members import ScriptedMember, settle
 
 MOST_MORE = 64 * MIB
 TYPED = {
@@ -71,7 +71,7 @@ async def topic_id(connection: ClientConnection) -> int:
 class Bystander:
     """A member of another group, that lives as it should."""
 
-    def __init__(self, member: PlayedMember) -> None:
+    def __init__(self, member: ScriptedMember) -> None:
         self.member = member
         self.slowest = 0.0
         self._task = asyncio.get_running_loop().create_task(self._live())
@@ -79,7 +79,7 @@ class Bystander:
     async def _live(self) -> None:
         while True:
             began = time.monotonic()
-            answer = await self.member.beat()
+            answer = await self.member.heartbeat()
             assert answer.error in (0, errors.LeaseExpired.code), answer  # the machine may be slow
             assert len(self.member.owned) == 4
             results = await self.member.commit(*((*key, self.member.seq) for key in self.member.owned))
@@ -94,7 +94,7 @@ class Bystander:
 
 
 async def bystander(node: Node) -> Bystander:
-    member = PlayedMember(await connect(node), b"others", "t")
+    member = ScriptedMember(await connect(node), b"others", "t")
     await settle([member], 4)
     return Bystander(member)
 

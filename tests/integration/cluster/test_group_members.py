@@ -7,7 +7,7 @@ import time
 import flyq
 from tests.support.cluster import ProcessCluster
 from tests.support.fake_broker import Events
-from tests.support.groups_at_work import GroupAtWork
+from tests.support.group_workload import GroupWorkload
 
 RATE = 1200.0
 """Records a second: what is waited for comes soon."""
@@ -18,33 +18,33 @@ HEARTBEAT_MS = 200
 
 async def test_members_join_and_leave(cluster: ProcessCluster) -> None:
     """Clean ends hand over without doing anything twice."""
-    async with GroupAtWork(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
+    async with GroupWorkload(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
         first = await work.start(3)
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         await work.start(2, "run")
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         assert await first[0].stop() == 0
         await work.progress(300)
         assert await work.members[-1].stop() == 0
         await work.start(2)
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         figures = await work.verify()
     print(figures)
 
 
 async def test_members_are_killed_and_paused(cluster: ProcessCluster) -> None:
-    async with GroupAtWork(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
+    async with GroupWorkload(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
         client = await cluster.client()
         await work.start(3)
         await work.start(2, "run")
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         await client.admin.alter_group("crew", {"session.timeout.ms": SESSION_MS})
         more = await work.start(2)  # a session holds for a member's life: these have the short one
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         await more[0].kill()
         more[1].pause()
@@ -56,17 +56,17 @@ async def test_members_are_killed_and_paused(cluster: ProcessCluster) -> None:
         await cluster.until(are_missed, "the sessions of both have ended")
         await work.progress(600)
         more[1].resume()
-        await work.at_work([more[1]])
+        await work.wait_until_consuming([more[1]])
         await work.progress(300)
-        print(await work.verify(harmed=more))
+        print(await work.verify(faulted=more))
 
 
 async def test_coordinators_are_killed(cluster: ProcessCluster) -> None:
-    async with GroupAtWork(cluster, heartbeat_ms=HEARTBEAT_MS) as work:
+    async with GroupWorkload(cluster, heartbeat_ms=HEARTBEAT_MS) as work:
         client = await cluster.client()
         await work.start(3)
         await work.start(2, "run")
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         for _ in range(2):
             [group] = (await client.admin.describe_groups(["crew"])).values()
@@ -82,10 +82,10 @@ async def test_coordinators_are_killed(cluster: ProcessCluster) -> None:
 
 
 async def test_a_rolling_restart(cluster: ProcessCluster) -> None:
-    async with GroupAtWork(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
+    async with GroupWorkload(cluster, rate=RATE, heartbeat_ms=HEARTBEAT_MS) as work:
         await work.start(3)
         await work.start(2, "run")
-        await work.at_work()
+        await work.wait_until_consuming()
         await work.progress(300)
         for node in cluster.nodes.values():
             await node.restart()

@@ -18,7 +18,7 @@ from flyq.protocol import apis
 from flyq.records.header import parse_header
 from flyq.records.reader import read_records
 from tests.support.cluster import Node, ProcessCluster
-from tests.support.group_rig import BEAT, PlayedMember, fetch_offsets
+from tests.support.scripted_members import POLL_SECONDS, ScriptedMember, fetch_offsets
 
 TOPIC, PARTITIONS = "jobs", 6
 GROUP = b"workers"
@@ -33,11 +33,11 @@ class Player:
 
     def __init__(self, cluster: ProcessCluster, group: bytes = GROUP) -> None:
         self.cluster = cluster
-        self.member: PlayedMember | None = None
+        self.member: ScriptedMember | None = None
         self.group = group
         self.node: Node | None = None
 
-    async def beat(self) -> PlayedMember:
+    async def heartbeat(self) -> ScriptedMember:
         """Until an answer of the coordinator came."""
         async with asyncio.timeout(60):
             while True:
@@ -45,7 +45,7 @@ class Player:
                     if self.node is None or not self.node.running:
                         await self._find()
                     assert self.member is not None
-                    found = await self.member.beat()
+                    found = await self.member.heartbeat()
                     if found.error not in AGAIN:
                         assert not found.error, found
                         return self.member
@@ -66,13 +66,13 @@ class Player:
         node = self.cluster.nodes[found.coordinator]
         connection = await ClientConnection.open(node.host, node.port, client_id="player", timeout=2.0)
         if self.member is None:
-            self.member = PlayedMember(connection, self.group, TOPIC)
+            self.member = ScriptedMember(connection, self.group, TOPIC)
         self.member.use(connection)
         self.node = node
 
     async def commit(self, offset: int) -> None:
         """All that it owns, at `offset`; a retry keeps epoch and seq (O1)."""
-        member = await self.beat()
+        member = await self.heartbeat()
         seq = member.commits + 1
         epoch, owned = member.epoch, [(*key, offset) for key in member.owned]
         assert owned
@@ -84,19 +84,19 @@ class Player:
                     return
                 except FlyqError:
                     self.node = None
-                    await self.beat()
+                    await self.heartbeat()
 
 
 async def settled(players: Iterable[Player], partitions: int = PARTITIONS) -> None:
     """All partitions are owned once."""
     async with asyncio.timeout(60):
         while True:
-            members = await asyncio.gather(*(player.beat() for player in players))
+            members = await asyncio.gather(*(player.heartbeat() for player in players))
             owned = [key for member in members for key in member.owned]
             assert len(owned) == len(set(owned))
             if len(owned) == partitions and all(member.last.heartbeat_ms > 300 for member in members):
                 return
-            await asyncio.sleep(BEAT)
+            await asyncio.sleep(POLL_SECONDS)
 
 
 async def create(cluster: ProcessCluster) -> int:

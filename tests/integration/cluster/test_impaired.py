@@ -20,7 +20,7 @@ async def test_a_controller_with_a_stalled_disk_resigns_every_role(cluster: Proc
         for number in range(PARTITIONS):
             await producer.send_and_wait("sole", b"kept", partition=number)
         victim = await cluster.raft_leader()
-        victim.order_disk(f"slow {seconds}")
+        victim.inject_disk_fault(f"slow {seconds}")
         for number in range(PARTITIONS):
             await producer.send_and_wait("t", b"v", key=b"k", headers=[("h", b"1")], partition=number)
 
@@ -28,7 +28,7 @@ async def test_a_controller_with_a_stalled_disk_resigns_every_role(cluster: Proc
         return all(victim.node_id not in p.isr for tp, p in (await cluster.partitions()).items() if tp.topic == "t")
 
     await cluster.until(left_the_isr, "the stalled broker leads nothing and is in no ISR")
-    await cluster.raft_leader(but=[victim])
+    await cluster.raft_leader(excluding=[victim])
     await client.admin.create_topics({"new": {"num_partitions": PARTITIONS}})
     await client.admin.delete_topics(["new"])
     options = {"group_id": "g", "auto_offset_reset": "earliest", "enable_auto_commit": False}
@@ -40,7 +40,7 @@ async def test_a_controller_with_a_stalled_disk_resigns_every_role(cluster: Proc
     assert victim.node_id in [broker.broker_id for broker in (await victim.metadata()).brokers]  # not fenced
     assert "the disk is hung or very slow" in victim.log.read_text()
 
-    victim.order_disk()
+    victim.inject_disk_fault()
     await cluster.in_sync(60)
     assert "the disk has recovered" in victim.log.read_text()
 
@@ -51,7 +51,7 @@ async def test_a_quiet_client_does_not_send_changes_to_a_frozen_controller(clust
     victim = await cluster.raft_leader()
     victim.pause()
     try:
-        await cluster.raft_leader(but=[victim])
+        await cluster.raft_leader(excluding=[victim])
         assert (await client.admin.create_topics({"after": {}}))["after"].topic_id > 0
     finally:
         victim.resume()

@@ -12,7 +12,7 @@ async def test_a_leader(cluster: ProcessCluster) -> None:
     async with Traffic(cluster) as traffic:
         leader = await cluster.leader(traffic.topic)
         await leader.kill()
-        await cluster.leader(traffic.topic, but=[leader])
+        await cluster.leader(traffic.topic, excluding=[leader])
         await traffic.acknowledged(50)
         await leader.start()
         await cluster.in_sync()

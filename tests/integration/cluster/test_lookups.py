@@ -70,7 +70,7 @@ async def test_lookups_survive_killed_leaders(cluster: ProcessCluster) -> None:
         killed.append(leader)
         looking = asyncio.create_task(_look_all_the_time(client))
         await leader.kill()
-        await cluster.leader("t", round_, but=[leader])
+        await cluster.leader("t", round_, excluding=[leader])
         await produce(client, done, 400)
         done += 400
         looking.cancel()

@@ -67,7 +67,7 @@ async def test_old_metadata_on_every_broker(tmp_path: Path, accepted: bool) -> N
         if not accepted:
             for node in nodes:
                 await node.launch()
-                node.wanted = False
+                node.expect_running = False
             await cluster.until(lambda: any("metadata is older" in n.tail() for n in nodes), "a broker refuses")
             for node in nodes:
                 if node.running:
@@ -97,7 +97,7 @@ async def test_brokers_without_the_changed_partition_refuse_old_metadata_too(tmp
         others = [node for node in nodes if not (node.data / "new-0").exists()]
         for node in others:
             await node.launch()
-            node.wanted = False
+            node.expect_running = False
         await cluster.until(lambda: any("metadata is older" in n.tail() for n in others), "a broker refuses")
         for node in others:
             if node.running:

@@ -53,8 +53,8 @@ async def test_a_broker_with_other_metadata_stops_and_the_others_report_it(tmp_p
         forget_topic(wrong, cluster_id, "orders")
         for expected in ("differs from that of voters 1, 2", "metadata-differs exists"):
             await wrong.launch()
-            wrong.wanted = False
-            assert await wrong.gone() != 0
+            wrong.expect_running = False
+            assert await wrong.wait_for_exit() != 0
             assert expected in wrong.tail()
         assert list(wrong.data.glob("**/orders-0"))
         assert "broker 3 has different metadata" in (await right.get("/healthz", 10))[1]

@@ -20,7 +20,7 @@ async def test_a_leader_is_isolated(hosts: NetnsCluster, how: str, clients: bool
     async with Traffic(hosts, partitions=2) as traffic:
         leader = await hosts.leader(traffic.topic)
         getattr(hosts.network, how)(leader.node_id, clients=clients)
-        await hosts.leader(traffic.topic, but=[leader])
+        await hosts.leader(traffic.topic, excluding=[leader])
         await traffic.acknowledged(30)
         hosts.network.heal()
         await hosts.in_sync()
@@ -50,10 +50,10 @@ async def test_acks_1_writes_to_an_isolated_leader_are_lost_and_the_checker_dete
     async with Traffic(hosts, partitions=1, acks=1) as traffic:
         leader = await hosts.leader(traffic.topic)
         hosts.network.cut(leader.node_id, clients=False)
-        await hosts.leader(traffic.topic, but=[leader])
+        await hosts.leader(traffic.topic, excluding=[leader])
         await traffic.acknowledged(50)
         hosts.network.heal()
-        report = await traffic.judge()
+        report = await traffic.final_report()
         assert {"lost-write", "unseen"} & set(report.found), str(report)
         assert set(report.found) <= EXPECTED, str(report)
         await traffic.identical()

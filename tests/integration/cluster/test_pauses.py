@@ -19,7 +19,7 @@ async def test_a_paused_leader_wakes_as_a_zombie(cluster: ProcessCluster) -> Non
     async with Traffic(cluster) as traffic:
         zombie = await cluster.leader(traffic.topic)
         zombie.pause()
-        await cluster.leader(traffic.topic, but=[zombie])
+        await cluster.leader(traffic.topic, excluding=[zombie])
         await traffic.acknowledged(50)
         zombie.resume()
         await cluster.in_sync()

@@ -63,9 +63,9 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
         await client.admin.drain_broker(4)
         assert "broker 4 kept" in await shell(cluster, "flyq admin brokers decommission 4 --cancel")
         assert not await client.admin.drain_broker(4, cancel=True)
-        four.wanted = False
+        four.expect_running = False
         assert "broker 4 removed" in await shell(cluster, procedure("Removing a broker"))
-        assert await four.gone() == 1
+        assert await four.wait_for_exit() == 1
         assert "broker 4 was decommissioned" in await refusal(four)
         del cluster.nodes[4]
         await cluster.in_sync()

@@ -124,7 +124,7 @@ async def test_writes_in_flight_get_their_responses_before_the_connection_closes
             await until(lambda: rig.registry.budget.used > used)
             rig.sweep(11)
         raw.send(write(bytes(MIB)))
-        await until(lambda: any(connection._failed for connection in rig.registry.connections))
+        await until(lambda: any(connection._closing for connection in rig.registry.connections))
         rig.released.set()
         assert [produced(await raw.receive()) for _ in range(2)] == [(0, 0), (0, 1)]
         assert await raw.is_closed() and rig.delayed == 2
@@ -223,7 +223,7 @@ async def test_a_closing_connection_is_read_while_writes_arrive_and_the_password
         (connection,) = (one for one in rig.registry.connections if one.peer.session is not None)
         rig.expire_sessions()
         raw.send(write(b"a", 0))
-        await until(lambda: connection._lingering is not None)
+        await until(lambda: connection._linger_timer is not None)
         connection._end_linger()
         raw.send(write(b"b", 0))
         assert await rig.stored(2) == [b"a", b"b"]

@@ -58,7 +58,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[ProcessCluster]:
 @pytest.fixture
 async def browser(tmp_path: Path) -> AsyncIterator[Browser]:
     async with Browser(tmp_path / "browser") as made:
-        await made.look(1280, 900)
+        await made.set_viewport(1280, 900)
         yield made
 
 
@@ -96,7 +96,7 @@ async def test_every_page_records_and_a_killed_leader(
     await cluster.in_sync()
     for path, text in PAGES.items():
         await show(browser, cluster, path, text)
-        assert await browser.ask("document.querySelector('[role=alert]')?.innerText ?? ''") == "", path
+        assert await browser.evaluate("document.querySelector('[role=alert]')?.innerText ?? ''") == "", path
 
     await find_a_record_by_keys(browser, cluster)
     await the_command_finds_the_same(browser, cluster, capfd)
@@ -106,9 +106,9 @@ async def test_every_page_records_and_a_killed_leader(
 
     await kill_a_leader(browser, cluster)
     await browser.until("/led by|changed leader/.test(document.querySelector('.events').innerText)")
-    await browser.ask("document.querySelector('.how').click()")
+    await browser.evaluate("document.querySelector('.how').click()")
     await browser.until("document.querySelector('.advice li, .advice p')")
-    assert browser.complaints == []
+    assert browser.page_errors == []
 
 
 async def check_lag_and_axes(browser: Browser, cluster: ProcessCluster) -> None:
@@ -121,7 +121,7 @@ async def check_lag_and_axes(browser: Browser, cluster: ProcessCluster) -> None:
         await consumer.getone()
         await consumer.commit()
     await show(browser, cluster, "", "more than 5 minutes behind")
-    assert await browser.ask("document.querySelector('.lagging tbody a').innerText") == "archiver"
+    assert await browser.evaluate("document.querySelector('.lagging tbody a').innerText") == "archiver"
     await browser.until("/B.s/.test(document.querySelector('.value-axis').innerText)")
     await browser.until("/^[0-9]{2}:[0-9]{2}/.test(document.querySelector('.time-axis').innerText)")
     await show(browser, cluster, "topics/old", "archiver")
@@ -138,19 +138,19 @@ async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> No
     await browser.press("ArrowDown")
     await browser.press("Enter")
     await browser.until("document.querySelector('h1')?.innerText === 'orders'")
-    await browser.ask("document.querySelector('a.button.main').focus()")
+    await browser.evaluate("document.querySelector('a.button.main').focus()")
     await browser.press("Enter")
     await browser.until("document.querySelectorAll('.records tbody tr').length === 50")
-    await browser.ask(
+    await browser.evaluate(
         "[...document.querySelectorAll('.form label')].find(l => /Key/.test(l.innerText)).control.focus()"
     )
     await browser.type("k41")
     await browser.press("Enter")
     await browser.until("document.querySelectorAll('.records tbody tr').length === 1")
-    await browser.ask("document.querySelector('.records button').focus()")
+    await browser.evaluate("document.querySelector('.records button').focus()")
     await browser.press("Enter")
     await browser.until("document.querySelector('.content.json')?.innerText.includes('\"number\": 41')")
-    command = await browser.ask("document.querySelector('.record .command code').innerText")
+    command = await browser.evaluate("document.querySelector('.record .command code').innerText")
     assert command == f"flyq consume orders -p 2 -o 13 -n 1 -b {cluster.nodes[1].address}"
 
 
@@ -177,20 +177,20 @@ async def page_and_command(
     browser: Browser, output: pytest.CaptureFixture[str], query: str, count: int
 ) -> tuple[set[str], set[str], str]:
     """The records of the page and of its command, and what stands beside that."""
-    await browser.ask("document.querySelector('main').replaceChildren()")  # what is read next is the next page's
-    await browser.ask(f"location.hash = {f'#/messages/orders?{query}'!r}")
+    await browser.evaluate("document.querySelector('main').replaceChildren()")  # what is read next is the next page's
+    await browser.evaluate(f"location.hash = {f'#/messages/orders?{query}'!r}")
     await browser.until(f"document.querySelector('main').innerText.includes('{count} record')")
-    await browser.ask("document.querySelector('details summary').click()")
+    await browser.evaluate("document.querySelector('details summary').click()")
     await browser.until("document.querySelector('details code')")
-    rows = await browser.ask("[...document.querySelectorAll('.records tbody tr')].map((row) => row.dataset.at)")
-    text = await browser.ask("document.querySelector('details code').innerText")
+    rows = await browser.evaluate("[...document.querySelectorAll('.records tbody tr')].map((row) => row.dataset.at)")
+    text = await browser.evaluate("document.querySelector('details code').innerText")
     program, *arguments = shlex.split(text)
     output.readouterr()
     with patch.dict(os.environ, environment(), clear=True):
         code = await asyncio.to_thread(run, [*arguments, "--record-format", "%p:%o\\n"])
     out, err = output.readouterr()
     assert (program, code, err) == ("flyq", 0, ""), text
-    beside = await browser.ask("document.querySelector('details p')?.innerText ?? ''")
+    beside = await browser.evaluate("document.querySelector('details p')?.innerText ?? ''")
     return {*rows}, {*out.split()}, beside
 
 
@@ -198,18 +198,18 @@ async def what_is_hostile_stays_text(browser: Browser, cluster: ProcessCluster) 
     """HTML, control characters and turned text, in a key, a header, a value and a group's name."""
     shown = "<img src=x onerror=alert(1)><script>document.title='owned'</script>\u2400\u241b[31m\u27e8U+202E\u27e9evil"
     await show(browser, cluster, "messages/orders?partition=1", "owned")
-    await browser.ask("document.querySelector('.records button').click()")
+    await browser.evaluate("document.querySelector('.records button').click()")
     await browser.until("document.querySelector('.record .facts')")
-    facts = await browser.ask("document.querySelector('.record .facts').innerText")
+    facts = await browser.evaluate("document.querySelector('.record .facts').innerText")
     assert facts.count(shown) == 3, facts
-    assert await browser.ask("document.querySelector('.record .content').innerText") == shown
+    assert await browser.evaluate("document.querySelector('.record .content').innerText") == shown
     await show(browser, cluster, "groups", "<img")
-    await browser.ask("[...document.querySelectorAll('tbody a')].find(a => a.innerText.includes('<img')).click()")
+    await browser.evaluate("[...document.querySelectorAll('tbody a')].find(a => a.innerText.includes('<img')).click()")
     await browser.until(
         "document.querySelector('h1')?.innerText.startsWith('<img') && /Committed/.test(document.body.innerText)"
     )
-    assert await browser.ask("document.querySelectorAll('main img, main script').length") == 0
-    assert "owned" not in str(await browser.ask("document.title")).split("'")[0]
+    assert await browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
+    assert "owned" not in str(await browser.evaluate("document.title")).split("'")[0]
 
 
 async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -> None:
@@ -219,7 +219,7 @@ async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -
 
     async def form(name: str, data: str) -> str | None:
         script = f"Uint8Array.from({data!r}.match(/../g) ?? [], (x) => parseInt(x, 16))"
-        found = await browser.ask(f"import('/ui/bytes.js').then((m) => m.{name}({script}))")
+        found = await browser.evaluate(f"import('/ui/bytes.js').then((m) => m.{name}({script}))")
         return None if found is None else " ".join(str(found).split())
 
     # RFC 8949, appendix A
@@ -240,4 +240,4 @@ async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -
     )
     assert await form("asJson", b"{no}".hex()) is None
     assert await form("asHex", b"A\x00\xff".hex()) == "000000 41 00 ff A··"
-    assert browser.complaints == []
+    assert browser.page_errors == []

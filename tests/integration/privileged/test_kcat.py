@@ -13,7 +13,7 @@ import pytest
 
 import flyq
 from tests.support.cluster import TIMEOUT
-from tests.support.debian import fetch, fetch_with_needs, require_packages, unpack
+from tests.support.debian import fetch, fetch_with_dependencies, require_packages, unpack
 from tests.support.kafka import KafkaCluster, kafka_broker
 from tests.support.loop_disk import require_privileges
 
@@ -28,7 +28,7 @@ def kcat(tmp_path_factory: pytest.TempPathFactory) -> Kcat:
     require_privileges()
     require_packages("kcat")
     directory = tmp_path_factory.mktemp("kcat")
-    fetch_with_needs(directory, ["kcat"])
+    fetch_with_dependencies(directory, ["kcat"])
     fetch(directory, "download", "kcat")  # not included above if it is installed
     unpack(directory, directory)
     environment = os.environ | {"LD_LIBRARY_PATH": ":".join(map(str, directory.glob("**/lib/*-linux-gnu*")))}

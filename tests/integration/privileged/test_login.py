@@ -17,7 +17,7 @@ async def log_in(browser: Browser, password: str) -> None:
     """Fill in the form as a person does."""
     await browser.until("document.querySelector('[name=user]')")
     for field, text in (("user", "admin"), ("password", password)):
-        await browser.ask(f"document.querySelector('[name={field}]').focus()")
+        await browser.evaluate(f"document.querySelector('[name={field}]').focus()")
         await browser.type(text)
     await browser.press("Enter")
 

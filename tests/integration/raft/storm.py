@@ -19,7 +19,7 @@ from collections import Counter
 from pathlib import Path
 
 from tests.integration.raft.test_processes import FAST, JOURNAL, SNAPSHOT, Cuts, member
-from tests.support.raft_cluster import Load, NodeGone, RaftCluster
+from tests.support.raft_cluster import Load, NodeUnavailable, RaftCluster
 
 
 class Storm:
@@ -56,7 +56,7 @@ class Storm:
         except TimeoutError:
             self.counts["kills"] += 1
             await victim.kill()
-        await victim.gone()
+        await victim.wait_for_exit()
         await victim.start()
 
     async def pause(self) -> None:
@@ -93,7 +93,7 @@ class Storm:
         await self.load.confirm(100)
         await self.load.pause()
         await self.load.check()
-        self.load.go_on()
+        self.load.resume()
         self.counts["checks"] += 1
 
 
@@ -113,7 +113,7 @@ async def run(minutes: float, seed: int) -> dict[str, int]:
                     for _ in range(8):
                         await storm.one()
                     await storm.check()
-            except (AssertionError, NodeGone, TimeoutError):
+            except (AssertionError, NodeUnavailable, TimeoutError):
                 print(cluster.logs(), file=sys.stderr)
                 raise
             await load.stop()

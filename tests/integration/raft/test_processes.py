@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.raft_cluster import Load, NodeGone, NodeProcess, Proxy, RaftCluster
+from tests.support.raft_cluster import Load, NodeProcess, NodeUnavailable, Proxy, RaftCluster
 
 ClusterOf = Callable[..., Awaitable[RaftCluster]]
 FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallback_ms": 600, "heartbeat_ms": 30}
@@ -26,7 +26,7 @@ HASTY = {
 async def member(node: NodeProcess) -> None:
     """Waits until it takes part in full (RF18)."""
     async with asyncio.timeout(30):
-        while not (await node.call("status"))["full"]:  # noqa: ASYNC110
+        while not (await node.call("status"))["full_member"]:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
 
@@ -98,7 +98,7 @@ async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: 
     victim = leader if whom == "leader" else cluster.nodes[(leader.node_id + 1) % 3]
     victim.pause()
     await load.confirm(200)
-    new = await cluster.leader(but=victim.node_id)
+    new = await cluster.leader(excluding=victim.node_id)
     term = (await new.call("status"))["term"]
     await asyncio.sleep(1.0)  # and an election before: the victim's own timers are far behind
     victim.resume()
@@ -176,10 +176,10 @@ async def test_kill_9_at_each_step(cluster_of: ClusterOf, steps: list[tuple[str,
         kill = {"operation": operation, "suffix": suffix, "nth": nth, "when": when}
         await victim.launch(kill=kill)
         if steps is TERM:
-            with contextlib.suppress(NodeGone):
+            with contextlib.suppress(NodeUnavailable):
                 await victim.ready()
             await leader.stop()  # hands over: a new term for all
-        assert await victim.gone() == -signal.SIGKILL, f"{kill} never came"
+        assert await victim.wait_for_exit() == -signal.SIGKILL, f"{kill} never came"
         await cluster.start([node for node in cluster.nodes if not node.running])
         await load.confirm(50)
         await member(victim)
@@ -237,7 +237,7 @@ async def test_an_isolated_leader(cluster_of: ClusterOf, cut: str) -> None:
         await load.confirm(200)
         old = await cluster.leader()
         await cuts.isolate(old.node_id, hears=cut == "hears", speaks=cut == "speaks")
-        new = await cluster.leader(but=old.node_id)
+        new = await cluster.leader(excluding=old.node_id)
         await load.confirm(200)
         assert cuts.stalled_bytes > 0, "the cut took no effect"
         assert new is not old
@@ -313,7 +313,7 @@ async def test_two_wiped_of_three_do_not_decide(cluster_of: ClusterOf) -> None:
     with pytest.raises(TimeoutError):
         await cluster.leader(timeout=1.4)  # three election timeouts, or more
     for node in cluster.nodes[:2]:
-        assert not (await node.call("status"))["full"]
+        assert not (await node.call("status"))["full_member"]
 
 
 @pytest.mark.parametrize("name", ["journal", "term", "snapshot"])
@@ -334,7 +334,7 @@ async def test_a_damaged_file_refuses_to_start(cluster_of: ClusterOf, name: str,
         data = bytearray(file.read_bytes())
         data[len(data) // 2] ^= 1
         file.write_bytes(data)
-    with pytest.raises(NodeGone, match=rf"{name}.*(move|stop)"):
+    with pytest.raises(NodeUnavailable, match=rf"{name}.*(move|stop)"):
         await victim.start()
 
 
@@ -345,5 +345,5 @@ async def test_a_directory_of_another_node_is_refused(cluster_of: ClusterOf) -> 
         await node.stop()
     cluster.nodes[0].directory.rename(cluster.directory / "aside")
     cluster.nodes[1].directory.rename(cluster.nodes[0].directory)
-    with pytest.raises(NodeGone, match="belongs to node 1"):
+    with pytest.raises(NodeUnavailable, match="belongs to node 1"):
         await cluster.nodes[0].start()

@@ -367,7 +367,7 @@ async def test_a_linked_member_that_violates_the_protocol_is_disconnected(net: N
 
 @pytest.mark.parametrize("stage", ["tcp", "tls", "half a hello"])
 async def test_a_slow_peer_loses_its_slot(net: Net, stage: str) -> None:
-    net.settings = replace(RAFT, handshake=0.5)
+    net.settings = replace(RAFT, handshake_timeout=0.5)
 
     async def act(transport: TlsTransport) -> None:
         reader, writer = await net.dial(transport.port, None if stage == "tcp" else net.authority.tls(1))

@@ -275,7 +275,7 @@ async def test_a_slow_reader_is_bounded_and_reported(net: Net) -> None:
         small += 1
         assert small < 1000
     assert small > 200
-    assert one.network.unsent(2) <= MAX_PEER_UNSENT + PEER.reserve
+    assert one.network.unsent(2) <= MAX_PEER_UNSENT + PEER.control_reserve
     writer.transport.abort()
     await one.next("lost")
     assert one.network.unsent(2) == 0

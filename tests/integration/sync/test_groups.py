@@ -198,7 +198,7 @@ def test_a_conflict_is_raised_in_the_middle_of_a_batch(client: sync.Client, fill
         with client.consumer(partitions=[place], **settings) as two:
             two.commit({place: 2})
         assert one.getone().offset == 1
-        one._background.run(one._inner._group_session.commit_due)  # type: ignore[attr-defined]
+        one._background.run(one._inner._group_session.commit_processed)  # type: ignore[attr-defined]
         with pytest.raises(e.OffsetConflict):
             one.getone()
         assert one.getone().offset == 2

@@ -10,7 +10,7 @@ import msgspec
 from flyq.groups.members import KafkaHeartbeat
 from flyq.model import errors as e
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.group import Subscription, short_epoch
+from flyq.model.messages.group import Subscription, kafka_member_epoch
 
 if TYPE_CHECKING:
     from tests.sim.groups.kafka_world import KafkaWorld
@@ -172,7 +172,7 @@ class ConsumerClient(KafkaClient):
         elif response.error:
             self.dead, self.coordinator = response.error in (e.UnreleasedInstance.code, e.FencedInstance.code), None
         else:
-            self.generation, self.in_sync = short_epoch(response.epoch), True
+            self.generation, self.in_sync = kafka_member_epoch(response.epoch), True
             self.session_until = self.sent_at + response.session_ms / 1000
             if self.target != set(response.assigned):
                 self.target, self.reconciled = frozenset(response.assigned), False

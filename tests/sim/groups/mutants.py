@@ -62,7 +62,7 @@ def o1_assignment_epoch_is_ignored() -> Patches:
 
     def validate(group: GroupDraft, commit: Any, key: Any) -> int:
         member = group.member(commit.member)
-        return OK_CODE if member is not None and not member.away and key in member.assigned else 111
+        return OK_CODE if member is not None and not member.left_temporarily and key in member.assigned else 111
 
     yield group_offsets, "_check_member_commit", validate
 
@@ -212,7 +212,7 @@ def o4_responds_without_a_lease() -> Patches:
 @mutant
 def o4_a_new_coordinator_does_not_wait() -> Patches:
     """O4: a new coordinator starts its timers as if each member's last heartbeat were a session old."""
-    yield coordinator_module, "NEW_COORDINATOR_SECONDS", -11.5
+    yield coordinator_module, "FAILOVER_GRACE_SECONDS", -11.5
 
 
 @mutant
@@ -243,7 +243,7 @@ def o4_fenced_is_removed_at_once() -> Patches:
         found = fence(self, group_id, member_id, moment)
         if found:
             group = self._groups[group_id]
-            self._remove(group, member_id, group.live[member_id], moment, away=False)
+            self._remove(group, member_id, group.live[member_id], moment, left_temporarily=False)
         return found
 
     yield GroupCoordinator, "fence", remove_immediately
@@ -316,7 +316,7 @@ def o4_active_static_member_is_replaced() -> Patches:
     def replace_holder(group: GroupDraft, instance: bytes | None, epoch: int) -> Any:
         holder = None if instance is None else group.static_member(instance)
         if holder is not None:
-            group.set_member(msgspec.structs.replace(holder, away=True))
+            group.set_member(msgspec.structs.replace(holder, left_temporarily=True))
         return inherited(group, instance, epoch)
 
     yield group_membership, "_inherit_assignment", replace_holder

@@ -188,7 +188,11 @@ class Oracle:
             require(not len(old.members), "O1: a non-member committed in a group with members")
             return
         member = old.members.get(entry.member)
-        require(member is not None and not member.away, "I15: an unknown or absent member committed", entry.member)
+        require(
+            member is not None and not member.left_temporarily,
+            "I15: an unknown or absent member committed",
+            entry.member,
+        )
         assert member is not None
         since = member.assigned.get(key)
         require(since is not None, "I15: a commit to an unassigned partition")

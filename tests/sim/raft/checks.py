@@ -135,16 +135,16 @@ class Checker:
 
     # -- messages: only durable state is ever revealed  ------------------------------------------------------------
 
-    def sent(self, node: int, disk: Disk, full: bool, peer: int, message: Message) -> None:
+    def sent(self, node: int, disk: Disk, full_member: bool, peer: int, message: Message) -> None:
         demand(message.term <= disk.term, f"RF4: node {node} sends term {message.term}, its disk has {disk.term}")
         if isinstance(message, AppendReply) and not message.rejoin:
-            demand(full, f"RF18: node {node} acknowledges as a full member while rejoining")
+            demand(full_member, f"RF18: node {node} acknowledges as a full member while rejoining")
             stored_entry = self._agrees(disk, message.matched, message.term)
             demand(stored_entry, f"RF1: node {node} acknowledges {message.matched}, not on disk")
-        elif isinstance(message, VoteReply) and message.granted and not message.pre:
+        elif isinstance(message, VoteReply) and message.granted and not message.pre_vote:
             stored = (disk.term, disk.vote) == (message.term, peer)
-            demand(full and stored, f"RF4: node {node} grants {peer} a vote in {message.term} that {disk} lacks")
-        elif isinstance(message, VoteRequest) and not message.pre:
+            demand(full_member and stored, f"RF4: node {node} grants {peer} a vote in {message.term} that {disk} lacks")
+        elif isinstance(message, VoteRequest) and not message.pre_vote:
             demand(
                 (disk.term, disk.vote) == (message.term, node),
                 f"RF4: node {node} campaigns before storing its own vote",
@@ -164,7 +164,7 @@ class Checker:
 
     # -- roles ---------------------------------------------------------------------------------------------------
 
-    def leads(self, node: int, life: bytes, term: int, term_at_end: int | None) -> None:
+    def leads(self, node: int, process_id: bytes, term: int, term_at_end: int | None) -> None:
         """Check a claim of leadership; the first call for a term counts as the election.
 
         `term_at_end` is the term in the leader's log at the last committed index. Log matching covers the earlier
@@ -172,9 +172,9 @@ class Checker:
         """
         known = self.leaders.get(term)
         if known is not None:
-            demand(known == (node, life), f"two leaders in term {term}: {known[0]} and {node}")
+            demand(known == (node, process_id), f"two leaders in term {term}: {known[0]} and {node}")
             return
-        self.leaders[term] = (node, life)
+        self.leaders[term] = (node, process_id)
         last = len(self.committed) - 1
         demand(
             term_at_end == self.committed[last][0] or self.committed[last][0] > term,

@@ -175,7 +175,7 @@ class Cluster:
 
     # -- events into a machine ------------------------------------------------------------------------------------
 
-    def give(self, node: Node, event: Event) -> None:
+    def deliver_event(self, node: Node, event: Event) -> None:
         """Deliver an event to the state machine, or buffer it while the process is paused."""
         if node.machine is None:
             return
@@ -228,13 +228,13 @@ class Cluster:
             demand(passive, f"RF20: observer {node.number} takes part in an election")
         if machine.role is not Role.LEADER or machine.term in self.checker.leaders:
             if machine.role is Role.LEADER:
-                self.checker.leads(node.number, node.life, machine.term, None)
+                self.checker.leads(node.number, node.process_id, machine.term, None)
             return
         last = len(self.checker.committed) - 1
         end = machine.log.term_at(last)
         if end is None and last < machine.log.base_index:
             end = self.checker.committed[last][0]
-        self.checker.leads(node.number, node.life, machine.term, end)
+        self.checker.leads(node.number, node.process_id, machine.term, end)
         self.count("elections")
         self._check_votes(node.number, machine.term)
         for other in self.nodes:  # a node that resumes may still win an earlier term's election
@@ -278,7 +278,9 @@ class Cluster:
                 continue
             term = machine.log.term_at(match)
             # a lost disk still counts until the leader learns the new process id (RF7)
-            lost = self.checker.wiped.get(number, ()) if machine.peers[number].last_process_id != peer.life else ()
+            lost = (
+                self.checker.wiped.get(number, ()) if machine.peers[number].last_process_id != peer.process_id else ()
+            )
             held = [peer.disk, *lost]
             demand(
                 term is not None and any(disk.covers(match, term) for disk in held),
@@ -324,24 +326,24 @@ class Cluster:
         due = max(node.machine.deadline() - node.skew, self.now + MS)
         if node.tick_at is None or due < node.tick_at:
             node.tick_at = due
-            self.at(due, "tick", node, node.life)
+            self.at(due, "tick", node, node.process_id)
 
-    def _on_tick(self, node: Node, life: bytes) -> None:
-        if node.life != life or node.machine is None or node.tick_at is None or self.now < node.tick_at:
+    def _on_tick(self, node: Node, process_id: bytes) -> None:
+        if node.process_id != process_id or node.machine is None or node.tick_at is None or self.now < node.tick_at:
             return
         node.tick_at = None
         if self.now < node.paused_until:
             return
-        self.give(node, Tick())
+        self.deliver_event(node, Tick())
 
     def pause(self, node: Node, length: int) -> None:
         if node.machine is None or self.now < node.paused_until:
             return
         node.paused_until = self.now + length
-        self.after(length, "resume", node, node.life, length)
+        self.after(length, "resume", node, node.process_id, length)
 
-    def _on_resume(self, node: Node, life: bytes, length: int) -> None:
-        if node.life != life or node.machine is None:
+    def _on_resume(self, node: Node, process_id: bytes, length: int) -> None:
+        if node.process_id != process_id or node.machine is None:
             return
         self.note("resume", node.number)
         waiting, node.inbox = node.inbox, []
@@ -362,13 +364,13 @@ class Cluster:
             delay = node.slow_write
         delay = int(delay * (0.5 + self.rng.random()))
         done = max(self.now, node.writer_stuck_until) + delay
-        self.at(done, "written", node, node.life)
+        self.at(done, "written", node, node.process_id)
 
-    def _on_written(self, node: Node, life: bytes) -> None:
-        if node.life != life or node.machine is None:
+    def _on_written(self, node: Node, process_id: bytes) -> None:
+        if node.process_id != process_id or node.machine is None:
             return
         if self.now < node.writer_stuck_until:
-            self.at(node.writer_stuck_until, "written", node, life)
+            self.at(node.writer_stuck_until, "written", node, process_id)
             return
         group = node.writing
         try:
@@ -380,7 +382,7 @@ class Cluster:
             self._crash(node, power=False)
             return
         node.track_membership(group)
-        self.give(node, done)
+        self.deliver_event(node, done)
         if node.machine is not None:
             self._start_writing(node)
 
@@ -404,11 +406,13 @@ class Cluster:
             delay = 100 + int(rng.random() * (min(world.delay, 5 * MS) if self.healed else world.delay))
             if not self.healed and world.late and rng.random() < world.late:
                 delay += int(rng.random() * 10 * SECOND)
-            self.after(delay, "deliver", receiver, receiver.life, sender.number, sender.life, message)
+            self.after(delay, "deliver", receiver, receiver.process_id, sender.number, sender.process_id, message)
 
-    def _on_deliver(self, receiver: Node, life: bytes, sender: int, sender_process_id: bytes, message: Message) -> None:
-        if receiver.life == life and receiver.machine is not None:
-            self.give(receiver, Received(sender, sender_process_id, message))
+    def _on_deliver(
+        self, receiver: Node, process_id: bytes, sender: int, sender_process_id: bytes, message: Message
+    ) -> None:
+        if receiver.process_id == process_id and receiver.machine is not None:
+            self.deliver_event(receiver, Received(sender, sender_process_id, message))
 
     def dial(self, a: Node, b: Node) -> None:
         if a is not b and (a in self.voters or b in self.voters):
@@ -426,19 +430,19 @@ class Cluster:
         self.connected.add(pair)
         hellos = [(b, self._hello(a)), (a, self._hello(b))]
         for node, hello in hellos:
-            self.give(node, hello)
+            self.deliver_event(node, hello)
 
     @staticmethod
     def _hello(node: Node) -> PeerUp:
         assert node.machine is not None
-        return PeerUp(node.number, node.incarnation, node.life, not node.machine.full)
+        return PeerUp(node.number, node.incarnation, node.process_id, not node.machine.full_member)
 
     def disconnect(self, a: Node, b: Node) -> None:
         pair = frozenset((a.number, b.number))
         if pair in self.connected:
             self.connected.remove(pair)
-            self.give(a, PeerDown(b.number))
-            self.give(b, PeerDown(a.number))
+            self.deliver_event(a, PeerDown(b.number))
+            self.deliver_event(b, PeerDown(a.number))
 
     # -- proposals ------------------------------------------------------------------------------------------------
 
@@ -460,7 +464,7 @@ class Cluster:
         command = b"" if barrier else b"%d %s" % (ticket, b"x" * self.rng.choice((0, 0, 10, 60, 120)))
         self.checker.proposed(ticket, command, node.number)
         expires = node.clock(self.now) + self.rng.choice((100, 1000, 5000)) * MS
-        self.give(node, Propose(ticket, command, expires, KIND_NOOP if barrier else KIND_COMMAND))
+        self.deliver_event(node, Propose(ticket, command, expires, KIND_NOOP if barrier else KIND_COMMAND))
         return ticket
 
     # -- the end --------------------------------------------------------------------------------------------------
@@ -494,7 +498,10 @@ class Cluster:
     def _has_recovered(self) -> bool:
         last = len(self.checker.committed) - 1
         caught_up = all(
-            n.machine is not None and n.machine.full and self.now >= n.paused_until and n.chain.index >= last - 30
+            n.machine is not None
+            and n.machine.full_member
+            and self.now >= n.paused_until
+            and n.chain.index >= last - 30
             for n in self.nodes
         )
         return caught_up and any(n.machine is not None and n.machine.has_lease(n.clock(self.now)) for n in self.nodes)

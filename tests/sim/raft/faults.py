@@ -172,7 +172,7 @@ class FaultyCluster(Cluster):
     def do_transfer(self) -> None:
         for node in self.nodes:
             if node.machine is not None and node.machine.leader == node.number:
-                self.give(node, TransferRequest())
+                self.deliver_event(node, TransferRequest())
 
     def do_storm(self) -> None:
         """Half of all messages are lost for a while."""

@@ -45,7 +45,7 @@ class TermNotLoaded(MemberStore):
 
     def load_member(self) -> LoadedState:
         loaded = super().load_member()
-        return LoadedState(0, None, loaded.snapshot, loaded.entries, loaded.commit, loaded.full)
+        return LoadedState(0, None, loaded.snapshot, loaded.entries, loaded.commit, loaded.full_member)
 
 
 class RejoinSkipped(MemberStore):
@@ -135,9 +135,9 @@ EDITS = {
         "self.batch is None and self._state.vote != self._state.config.node_id or self.end is None",
     ),
     "ConflictsKept": Edit(PersistentState, "truncate", "self._queue(Truncate(", "(Truncate("),
-    "NewLifeKeepsMatch": Edit(Library, "reset_match", "self.match[peer] = 0", "pass"),
+    "RestartedPeerKeepsMatch": Edit(Library, "reset_match", "self.match[peer] = 0", "pass"),
     "VotesCounted": Edit(Library, "count_vote", "peer not in self._voted", "True"),
-    "NoStickiness": Edit(Election, "on_vote_request", "not leader_active", "True"),
+    "DisruptiveVotesGranted": Edit(Election, "on_vote_request", "not leader_active", "True"),
     "HandoverKeepsLease": Edit(Leader, "has_lease", "not self.transferring", "True"),
     "InstallCommitsAtOnce": Edit(
         PersistentState, "install", "self._queued_index =", "self.commit = self._queued_index ="
@@ -146,7 +146,7 @@ EDITS = {
     "MarkerWithoutTarget": Edit(
         Rejoin, "_store_vote", "= self._state.vote_seq", "= self.marker_seq = self._state.set_marker(True)"
     ),
-    "ReinstalledVotes": Edit(PersistentState, "__init__", "loaded.new and", "False and"),
+    "ReinstalledVotes": Edit(PersistentState, "__init__", "loaded.is_new_node and", "False and"),
     "NewNodeFollows": Edit(
         FirstElectionGuard, "missed_first_election", "isinstance(message, (Append, SnapshotChunk))", "False"
     ),
@@ -171,7 +171,7 @@ EDITS = {
 }
 # Random seeds do not find these two; scripted scenarios in tests/unit/raft/test_cluster_scenarios.py do.
 OLD_REPLIES_COUNT = Edit(Leader, "on_reply", "response.term != self._state.term", "False")
-REJOIN_ASKS_ONE_PEER = Edit(Rejoin, "on_term_reply", "if len(self._responses)", "if members or len(self._responses)")
+REJOIN_QUERIES_ONE_PEER = Edit(Rejoin, "on_term_reply", "if len(self._responses)", "if members or len(self._responses)")
 STORES = {
     store.__name__: store
     for store in (VoteNotStored, TermNotLoaded, RejoinSkipped, TruncationForgotten, NoSyncAtStartup)

@@ -40,7 +40,7 @@ class Node:
         self.make = make
         self.make_store = make_store
         self.incarnation = 0
-        self.life = b""
+        self.process_id = b""
         self.machine: Machine | None = None
         self.store: MemberStore | None = None
         self.disk = Disk()
@@ -78,7 +78,7 @@ class Node:
     def start(self, now: int, config: RaftConfig) -> None:
         """Start a new process. Errors of the store propagate."""
         self.incarnation += 1
-        self.life = self.rng.randbytes(8)
+        self.process_id = self.rng.randbytes(8)
         self.store = self._new_store()
         loaded = self.store.load_member()
         if self.full_on_disk:
@@ -87,8 +87,8 @@ class Node:
         self.disk = Disk()
         self.disk.load(loaded)
         self.ahead = copy.deepcopy(self.disk)
-        self.full_on_disk = loaded.full
-        self.reinstalled &= loaded.full
+        self.full_on_disk = loaded.full_member
+        self.reinstalled &= loaded.full_member
         self.machine = self.make(config, loaded, self.clock(now), self.rng.random)
         self.chain = self._chain_of(loaded)
         self.snapshot_index = self.snapshot_requested = self.chain.index
@@ -148,14 +148,14 @@ class Node:
         """Track from the written steps whether the node is a full member."""
         for step in group:
             if isinstance(step, SetMarker):
-                self.full_on_disk, self.reinstalled = step.full, False
+                self.full_on_disk, self.reinstalled = step.full_member, False
 
     def wipe(self, directory: str) -> None:
         """Replace the disk with an empty one."""
         self.fs.remove_tree(directory)
         self.fs.sync_all("/d")
         self.disk = Disk()
-        self.life = b""
+        self.process_id = b""
         self.full_on_disk = False
 
     # -- state machine ----------------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Node:
     def is_leaving(self) -> bool:
         """Whether the marker is being removed, or was when the process ended."""
         steps = (*self.steps, *self.writing, *self.interrupted)
-        return any(isinstance(step, SetMarker) and not step.full for step in steps)
+        return any(isinstance(step, SetMarker) and not step.full_member for step in steps)
 
     def is_saving(self) -> bool:
         return any(isinstance(step, SaveSnapshot) for step in (*self.steps, *self.writing))

@@ -71,7 +71,8 @@ def test_two_reinstalled_voters_do_not_bootstrap_a_second_cluster_beside_the_thi
 
 
 def test_without_the_wait_a_second_cluster_is_bootstrapped():
-    with Edit(FirstElectionGuard, "may_campaign", "not self._state.new", "True").applied(), pytest.raises(Violation):
+    no_wait = Edit(FirstElectionGuard, "may_campaign", "not self._state.is_new_node", "True")
+    with no_wait.applied(), pytest.raises(Violation):
         reinstall_two()
 
 
@@ -105,7 +106,7 @@ def test_all_voters_bootstrap_a_cluster_without_waiting_or_rejoining():
 
 @pytest.mark.parametrize(("pre_voted", "term"), [(True, 1), (False, 0)])
 def test_the_first_vote_follows_a_pre_vote_and_nothing_else_changes_the_term(pre_voted, term):
-    machine = Machine(RaftConfig(node_id=0, voters=(0, 1, 2)), LoadedState(new=True), 0, lambda: 0.5)
+    machine = Machine(RaftConfig(node_id=0, voters=(0, 1, 2)), LoadedState(is_new_node=True), 0, lambda: 0.5)
     machine.handle(PeerUp(1, 1, b"process1", False), 0)
     messages = [
         VoteReply(7, 0, True, False),

@@ -152,7 +152,7 @@ def l1_epoch_start_is_zero() -> Patches:
 
     def zero(self: Leader, *args: Any) -> None:
         init(self, *args)
-        self.epoch_start = self.pusher._first_own = 0
+        self.epoch_start = self.pusher._epoch_start = 0
 
     yield Leader, "__init__", zero
 

@@ -31,7 +31,7 @@ from flyq.replica.steps import perform
 from flyq.storage.datadir.inventory import cluster_identities
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
-from flyq.storage.flush_policy import is_marked_unflushed
+from flyq.storage.flush_policy import needs_unflushed_marker
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
 from tests.sim.replication.consensus import CLUSTER
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 DATA = "/data"
 DOWN, STARTING, UP = "down", "starting", "up"
-LIMITS = Limits(push_bytes=2048, queued_bytes=64 * 1024, held_bytes=16 * 1024, held_pushes=8)
+LIMITS = Limits(push_bytes=2048, queued_bytes=64 * 1024, follower_queue_bytes=16 * 1024, follower_queue_pushes=8)
 
 
 class NodeClock:
@@ -177,7 +177,7 @@ class Node:
                 self._schedule_deletion(partition)
             else:
                 assert partition in assigned, f"A7: {self.id} has no evidence for deleting {partition}"
-        flushed = [p for p, log in manager.logs.items() if not is_marked_unflushed(log.config.flush_policy)]
+        flushed = [p for p, log in manager.logs.items() if not needs_unflushed_marker(log.config.flush_policy)]
         stale = [p for p in flushed if p in manager.incarnation_tracker.unflushed.partitions]
         for partition in stale:
             manager.logs[partition].sync()

@@ -226,7 +226,7 @@ class RaftBroker(Node):
 
     def _raft_message(self, sender: int, content: tuple[bytes, bytes, Message]) -> None:
         sender_process_id, receiver_process_id, message = content
-        if self.raft.machine is None or receiver_process_id != self.raft.life:
+        if self.raft.machine is None or receiver_process_id != self.raft.process_id:
             return
         if not isinstance(message, Append) or message.entries:
             self.world.count("message")

@@ -144,7 +144,7 @@ class Member(RaftNode):
         self.fs.sync_dir(DIRECTORY.rpartition("/")[0])
         self.disk = Disk()
         self.interrupted = []
-        self.life = b""
+        self.process_id = b""
         self.full_on_disk = False
 
     # -- the writer -------------------------------------------------------------------------------------------
@@ -167,7 +167,7 @@ class Member(RaftNode):
         for step in steps:
             self.disk.done(step)
             if isinstance(step, SetMarker):
-                self.full_on_disk = step.full
+                self.full_on_disk = step.full_member
         rest = [step for step in self.writing if step not in steps]
         self.writing = rest
 
@@ -219,7 +219,7 @@ class Member(RaftNode):
         if end is None and last < machine.log.base_index:
             end = history.committed[last][0]
         new = machine.term not in history.leaders
-        history.leads(self.number, self.life, machine.term, end)
+        history.leads(self.number, self.process_id, machine.term, end)
         if new:
             self._check_votes(machine.term, history, members)
         return new

@@ -88,7 +88,7 @@ class RaftWorld(World):
         self.after(LINKS_EVERY * (0.5 + self.rng.random()), self.elect)
         for a, b in combinations(self.brokers, 2):
             link = self.links.get((a.id, b.id))
-            if link is not None and link != (a.raft.life, b.raft.life):
+            if link is not None and link != (a.raft.process_id, b.raft.process_id):
                 self.disconnect(a, b)
             elif link is None:
                 self.connect(a, b)
@@ -102,7 +102,7 @@ class RaftWorld(World):
         """Connect two brokers, and deliver their handshakes."""
         if not (self._is_running(a) and self._is_running(b) and self.network.reachable(a.id, b.id)):
             return
-        self.links[a.id, b.id] = (a.raft.life, b.raft.life)
+        self.links[a.id, b.id] = (a.raft.process_id, b.raft.process_id)
         hellos = [(b, self._hello(a)), (a, self._hello(b))]
         for broker, hello in hellos:
             with self.attempt(broker):
@@ -112,7 +112,7 @@ class RaftWorld(World):
     def _hello(broker: RaftBroker) -> PeerUp:
         raft = broker.raft
         assert raft.machine is not None
-        return PeerUp(broker.id, raft.incarnation, raft.life, not raft.machine.full)
+        return PeerUp(broker.id, raft.incarnation, raft.process_id, not raft.machine.full_member)
 
     def disconnect(self, a: RaftBroker, b: RaftBroker) -> None:
         """Close a connection. If either broker is paused, it is closed later."""
@@ -120,7 +120,7 @@ class RaftWorld(World):
         if process_ids is None:
             return
         sides = ((a, b.id, process_ids[0]), (b, a.id, process_ids[1]))
-        alive = [(broker, peer) for broker, peer, pid in sides if broker.raft.life == pid]
+        alive = [(broker, peer) for broker, peer, pid in sides if broker.raft.process_id == pid]
         if any(broker.raft.machine is not None and broker.paused_until > self.now for broker, _ in alive):
             return
         del self.links[a.id, b.id]
@@ -135,7 +135,7 @@ class RaftWorld(World):
         if process_ids is None:
             return
         sender_process_id, receiver_process_id = process_ids if sender.id < receiver else process_ids[::-1]
-        if sender_process_id == sender.raft.life:
+        if sender_process_id == sender.raft.process_id:
             if self.rng.random() < 0.1:
                 message = decode(encode(message))
             self.note(f"{sender.id}{type(message).__name__}{message.term}")
@@ -301,7 +301,7 @@ class RaftFaults(Faults):
         found = super().convergence_problems()
         for broker in self.world.brokers:
             machine = broker.raft.machine
-            if machine is None or not machine.full or broker.applied < len(self.world.consensus.committed) - 5:
+            if machine is None or not machine.full_member or broker.applied < len(self.world.consensus.committed) - 5:
                 found.append((broker.id, "Raft", machine and machine.status(), broker.applied))
         if self._leader() is None:
             found.append("no Raft leader")

@@ -10,7 +10,7 @@ import pytest
 
 from flyq.app.broker import Broker
 from flyq.app.config import load_config, load_settings
-from flyq.app.new_cluster import Plan, check_free, make_plan, parse_broker, write_cluster
+from flyq.app.new_cluster import Plan, check_no_existing_files, make_plan, parse_broker, write_cluster
 from flyq.app.peers import peer_setup
 from flyq.broker.lifecycle import BrokerCore
 from flyq.host.clock import SystemClock
@@ -88,7 +88,7 @@ def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
         assert setup is not None and setup.tls is not None
         assert setup.voters == (1, 2, 3)
         boot = MemberStore(OsFileSystem(), str(mine / "data/raft"), "blue", broker_id).load_member()
-        assert boot.full and boot.term == 0
+        assert boot.full_member and boot.term == 0
     for key in (
         directory / "authority.key",
         directory / "1/node.key",
@@ -140,7 +140,7 @@ def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
         made(tmp_path, make_plan(LOCAL, "green"))
     assert {p: p.read_bytes() for p in directory.rglob("*") if p.is_file()} == before
     with pytest.raises(UsageError):
-        check_free(OsFileSystem(), str(directory), make_plan(["9@127.0.0.1"]))
+        check_no_existing_files(OsFileSystem(), str(directory), make_plan(["9@127.0.0.1"]))
 
 
 class FailingFileSystem(OsFileSystem):

@@ -80,8 +80,8 @@ class Group:
     def may_deliver(self, owned: AssignedPartition) -> bool:
         return self.may_finish(owned) and not owned.revoked
 
-    async def commit_due(self) -> None:
-        for done in self.assignments.due().values():
+    async def commit_processed(self) -> None:
+        for done in self.assignments.offsets_to_commit().values():
             self.committed = done.offset
             if not self.finished.issuperset(range(done.offset)):
                 self.violations.append(f"committed {done.offset} past an unfinished record")
@@ -168,7 +168,7 @@ class Group:
     async def settle(self) -> None:
         for _ in range(40):
             await asyncio.sleep(0)
-        await self.commit_due()
+        await self.commit_processed()
 
 
 ERRORS = {

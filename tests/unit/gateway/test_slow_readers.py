@@ -33,7 +33,7 @@ async def slow_reader(door: Any) -> asyncio.StreamWriter:
 
 async def settled(door: Any) -> None:
     async with asyncio.timeout(20):
-        while door.registry.unsent or door.registry.held:  # noqa: ASYNC110 (as above)
+        while door.registry.unsent or door.registry.slow_readers:  # noqa: ASYNC110 (as above)
             await asyncio.sleep(0.001)
 
 

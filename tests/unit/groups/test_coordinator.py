@@ -10,7 +10,7 @@ import pytest
 
 from flyq.groups.active import REBALANCE_DELAY_SECONDS
 from flyq.groups.coordinator import JOIN_BURST, JOINS_PER_SECOND, GroupCoordinator, JoinRateLimiter
-from flyq.groups.members import NEW_COORDINATOR_SECONDS, MemberResponse, Moment, Propose
+from flyq.groups.members import FAILOVER_GRACE_SECONDS, MemberResponse, Moment, Propose
 from flyq.metadata.commands.commands import (
     AddPartitions,
     BrokerEndpoint,
@@ -290,7 +290,7 @@ def test_static_members_regain_their_partitions() -> None:
     assert bench.answers[token].error == UnreleasedInstance.code
     bench.beat(b"m1", -2, instance=b"i")
     bench.settle()
-    assert bench.state(b"m1").away
+    assert bench.state(b"m1").left_temporarily
     assert bench.error(b"m1", bench.state(b"m1").epoch) is FencedMember
     bench.settle(20)
     assert bench.has(b"m1") == had
@@ -348,7 +348,7 @@ def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
     began = bench.now
     bench.settle(45)
     assert bench.state(b"m1")
-    bench.now = began + 45 + NEW_COORDINATOR_SECONDS - 0.01
+    bench.now = began + 45 + FAILOVER_GRACE_SECONDS - 0.01
     bench.rest()
     assert bench.state(b"m1")
     bench.settle(0.1)

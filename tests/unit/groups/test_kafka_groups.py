@@ -23,7 +23,7 @@ from flyq.model import limits
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.ids import START_MEMBER
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.group import Generation, Subscription, short_epoch
+from flyq.model.messages.group import Generation, Subscription, kafka_member_epoch
 from tests.support.metadata_cluster import MetadataCluster
 
 
@@ -251,8 +251,8 @@ def test_largest_subscription_fits_a_command() -> None:
 def test_short_epochs_wrap_around() -> None:
     epochs = range(2**31 - 4, 2**31 + 2)
     member = MemberState(b"m", epochs[-2], {}, (), 1, 1, kafka=KafkaMember(epochs[1], Subscription()))
-    assert all(0 < short_epoch(epoch) < 2**31 for epoch in epochs)
-    assert [member.resolve_epoch(short_epoch(epoch)) for epoch in epochs] == [None, *epochs[1:-1], None]
+    assert all(0 < kafka_member_epoch(epoch) < 2**31 for epoch in epochs)
+    assert [member.resolve_epoch(kafka_member_epoch(epoch)) for epoch in epochs] == [None, *epochs[1:-1], None]
 
 
 @given(st.integers(0, 30), st.binary(max_size=12))

@@ -18,7 +18,7 @@ from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.replay import replay_all
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatRequest, short_epoch
+from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatRequest, kafka_member_epoch
 from tests.support.metadata_cluster import MetadataCluster
 
 
@@ -109,7 +109,7 @@ def heartbeat_group(rig, kind):
     def beat(member, epoch, owned=()):
         request = kind(b"g", member, epoch, 1, owned=list(owned), topics=["t"])
         if kind is KafkaHeartbeat:
-            request.epoch, request.reports_owned = short_epoch(epoch) if epoch > 0 else epoch, True
+            request.epoch, request.reports_owned = kafka_member_epoch(epoch) if epoch > 0 else epoch, True
         rig.call(rig.coordinator.heartbeat, request)
 
     members = [b"%d" % number for number in range(rig.size)]

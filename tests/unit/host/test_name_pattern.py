@@ -24,7 +24,7 @@ def test_results_are_those_of_re(text, flags) -> None:
 
 def test_re2_replaces_backtracking() -> None:
     pattern = NamePattern(re.compile(r"([a-z]+-?)+\.events|warehouse.*"))
-    assert not pattern.is_isolated
+    assert not pattern.needs_helper_process
     assert pattern.select([LONG, "x" * 249, "shop.events"]) == [LONG, "shop.events"]
 
 

@@ -113,7 +113,7 @@ def test_snapshot_of_version_3() -> None:
     assert (groups.topic_id, len(groups.partitions)) == (17, 2)
     group = groups.group(b"billing\xff")
     assert group is not None
-    assert {m: (s.epoch, dict(s.assigned), s.away) for m, s in group.members.items()} == {
+    assert {m: (s.epoch, dict(s.assigned), s.left_temporarily) for m, s in group.members.items()} == {
         b"m1": (21, {(18, 0): 21, (18, 1): 21}, True)
     }
     assert {k: (e.offset, e.index) for k, e in group.offsets.items()} == {(18, 0): (7, 23), (18, 1): (9, 23)}

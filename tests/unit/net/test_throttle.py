@@ -153,14 +153,14 @@ async def test_connections_beyond_the_quota_are_closed() -> None:
 
 async def test_a_stop_does_not_wait_for_held_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     is_held = asyncio.Event()
-    real = ConnectionThrottle.holds
+    real = ConnectionThrottle.must_wait
 
-    def holds(throttle: ConnectionThrottle, *arguments: object) -> bool:
+    def must_wait(throttle: ConnectionThrottle, *arguments: object) -> bool:
         if found := real(throttle, *arguments):
             is_held.set()
         return found
 
-    monkeypatch.setattr(ConnectionThrottle, "holds", holds)
+    monkeypatch.setattr(ConnectionThrottle, "must_wait", must_wait)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, 100 * KIB)

@@ -99,11 +99,11 @@ def test_a_large_frame_waits_for_the_budget_and_goes_on() -> None:
     stream = frame_bytes(b"m", payload)
     assembler.get_buffer()[:1000] = stream[:1000]
     assert assembler.received(1000) == []
-    assert assembler.wanted == len(stream)
-    budget.wait(assembler.wanted, assembler.granted)
+    assert assembler.awaited_bytes == len(stream)
+    budget.wait(assembler.awaited_bytes, assembler.granted)
     held = budget.used
     budget.release(900 * KIB)
-    assert assembler.wanted == 0
+    assert assembler.awaited_bytes == 0
     assert held == 900 * KIB + 1000
     assert budget.used == len(stream)
     assert feed(assembler, budget, stream[1000:], [70_000]) == [(b"m", payload)]

@@ -25,7 +25,11 @@ class Sender:
 
     def read(self) -> None:
         """One read of the socket, as far as the connection may read at all."""
-        if self.assembler.wanted or not self.unread or (self.budget.is_overcommitted and not self.assembler.reserved):
+        if (
+            self.assembler.awaited_bytes
+            or not self.unread
+            or (self.budget.is_overcommitted and not self.assembler.reserved)
+        ):
             return
         buffer = self.assembler.get_buffer()
         count = min(len(buffer), len(self.unread))
@@ -33,8 +37,8 @@ class Sender:
         self.unread = self.unread[count:]
         for frame in self.assembler.received(count):
             self.cost = frame.cost
-        if self.assembler.wanted:
-            self.budget.wait(self.assembler.wanted, self.assembler.granted, self.assembler.held)
+        if self.assembler.awaited_bytes:
+            self.budget.wait(self.assembler.awaited_bytes, self.assembler.granted, self.assembler.buffered)
 
     def answer(self) -> bool:
         cost, self.cost = self.cost, 0
@@ -72,7 +76,7 @@ def test_partial_frames_do_not_block_their_own_reservation() -> None:
     got: list[str] = []
     for name in "abc":
         budget.take(20)
-        budget.wait(90, lambda name=name: got.append(name), held=20)  # type: ignore[misc]
+        budget.wait(90, lambda name=name: got.append(name), buffered=20)  # type: ignore[misc]
     assert budget.used == 120
     assert not budget.is_overcommitted, "what waits is not what is served"
     budget.release(60)
@@ -87,7 +91,7 @@ def test_a_cancelled_waiter_no_longer_blocks_others() -> None:
     budget.take(50)
     got: list[str] = []
     budget.take(10)
-    leave = budget.wait(100, lambda: got.append("a"), held=10)
+    leave = budget.wait(100, lambda: got.append("a"), buffered=10)
     budget.wait(40, lambda: got.append("b"))
     assert got == []
     leave()
@@ -140,7 +144,7 @@ def test_thousands_can_be_served_at_once() -> None:
 
     for number in range(3000):
         budget.take(100)
-        budget.wait(1000, granted(number), held=100)
+        budget.wait(1000, granted(number), buffered=100)
     budget.release(40 * MIB)
     assert list(served) == list(range(3000))
 

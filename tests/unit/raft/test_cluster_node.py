@@ -225,8 +225,8 @@ async def test_a_wiped_disk_rejoins_and_counts_again(group: Group) -> None:
     group.disks[victim] = SimFileSystem(77)
     group.disks[victim].make_dirs("/data")
     await group.start(victim)
-    assert not group.nodes[victim].status().full
-    await group.until(lambda: group.nodes[victim].status().full)
+    assert not group.nodes[victim].status().full_member
+    await group.until(lambda: group.nodes[victim].status().full_member)
     await group.until(lambda: group.machines[victim].applied == group.machines[leader.node_id].applied)
     third = 3 - leader.node_id - victim
     await group.nodes[third].stop()
@@ -252,7 +252,7 @@ async def test_one_copy_suffices_when_an_operator_accepts_the_loss(
     await group.start(wiped)
     await (await group.leader()).propose(b"new")
     await group.until(lambda: group.machines[wiped].applied == [b"kept", b"new"])
-    assert group.nodes[wiped].status().full
+    assert group.nodes[wiped].status().full_member
 
 
 async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: Group) -> None:
@@ -263,8 +263,8 @@ async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: G
     await group.nodes[victim].stop()
     group.incarnations[victim] -= 1
     await group.start(victim)
-    await group.until(lambda: not group.nodes[victim].status().full)
-    await group.until(lambda: group.nodes[victim].status().full)
+    await group.until(lambda: not group.nodes[victim].status().full_member)
+    await group.until(lambda: group.nodes[victim].status().full_member)
     group.nodes[victim].set_incarnation(5)
     assert group.nodes[victim].driver.own_hello().incarnation == 5
 
@@ -485,7 +485,7 @@ async def test_a_snapshot_behind_an_append_that_waits_for_room_is_abandoned(grou
     assert saved is not None
     with pytest.raises(StorageFull):
         await asyncio.wait_for(saved, TIMEOUT)
-    assert leader.driver.saving
+    assert leader.driver.is_snapshot_pending
     later = leader.driver.save_snapshot(leader._applier.capture())
     assert later is not None
     for refused in (later, leader.take_snapshot()):
@@ -494,7 +494,7 @@ async def test_a_snapshot_behind_an_append_that_waits_for_room_is_abandoned(grou
     group.disks[leader.node_id].limit_space(None)
     await asyncio.wait_for(proposal, TIMEOUT)
     await group.settled(leader)
-    assert not leader.driver.saving
+    assert not leader.driver.is_snapshot_pending
     await leader.take_snapshot()
     assert group.failures[leader.node_id] == []
 

@@ -15,7 +15,7 @@ from flyq.raft.machine_types import Received, Role, TransferRequest
 from flyq.raft.messages import AppendReply
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, quiet
-from tests.sim.raft.mutants import OLD_REPLIES_COUNT, REJOIN_ASKS_ONE_PEER
+from tests.sim.raft.mutants import OLD_REPLIES_COUNT, REJOIN_QUERIES_ONE_PEER
 from tests.sim.raft.node import DIRECTORY, Node
 
 
@@ -185,7 +185,7 @@ def test_a_leader_that_was_stopped_wakes_up_and_does_not_lead() -> None:
 def test_a_clean_handover_takes_no_election_timeout() -> None:
     c = cluster()
     first, before = leading(c), term(c)
-    c.give(first, TransferRequest())
+    c.deliver_event(first, TransferRequest())
     c.run_for(300)
     assert leading(c) is not first
     assert term(c) == before + 1
@@ -214,7 +214,7 @@ def test_a_wiped_node_comes_back_and_counts_again() -> None:
     c = cluster()
     wipe(c, followers(c)[0])
     c.run_for(8000)
-    assert all(node.machine is not None and node.machine.full for node in c.nodes)
+    assert all(node.machine is not None and node.machine.full_member for node in c.nodes)
     c.heal()
 
 
@@ -223,7 +223,7 @@ def test_a_wiped_leader_comes_back_as_a_follower() -> None:
     first = leading(c)
     wipe(c, first)
     c.run_for(15_000)
-    assert first.machine is not None and first.machine.full
+    assert first.machine is not None and first.machine.full_member
     c.heal()
 
 
@@ -245,11 +245,11 @@ def late_reply() -> Cluster:
     c.run_for(14_000)
     second = leading(c)
     assert second is not first
-    c.give(second, TransferRequest(first.number))
+    c.deliver_event(second, TransferRequest(first.number))
     c.run_for(300)
     assert leading(c) is first
     assert first.disk.term_at(end) != late.disk.term_at(end)
-    c.give(first, Received(late.number, late.life, reply))
+    c.deliver_event(first, Received(late.number, late.process_id, reply))
     c.run_for(100)
     return c
 
@@ -298,7 +298,7 @@ def test_a_wiped_node_does_not_help_an_old_leader_to_forget() -> None:
 
 def test_a_wiped_node_that_polls_only_some_peers_would_be_unsafe() -> None:
     """The same with the rule switched off: what the two others committed is replaced."""
-    with pytest.raises(AssertionError), REJOIN_ASKS_ONE_PEER.applied():
+    with pytest.raises(AssertionError), REJOIN_QUERIES_ONE_PEER.applied():
         forgotten_majority()
 
 
@@ -307,7 +307,7 @@ def test_two_wiped_of_five_come_back() -> None:
     for node in followers(c)[:2]:
         wipe(c, node)
     c.run_for(12_000)
-    assert all(node.machine is not None and node.machine.full for node in c.nodes)
+    assert all(node.machine is not None and node.machine.full_member for node in c.nodes)
     c.heal()
 
 
@@ -318,9 +318,9 @@ def test_a_wiped_node_waits_until_all_others_have_said_their_term() -> None:
     wipe(c, lost)
     cut(c, lost, other, 20_000)
     c.run_for(15_000)
-    assert lost.machine is not None and not lost.machine.full
+    assert lost.machine is not None and not lost.machine.full_member
     c.run_for(10_000)
-    assert lost.machine.full and leading(c) is first
+    assert lost.machine.full_member and leading(c) is first
     c.heal()
 
 
@@ -339,7 +339,7 @@ def test_a_late_node_gets_a_snapshot_although_the_leader_changes_in_the_middle()
         if len(late.machine._follower._snapshot_bytes) >= 16:
             break
     assert len(late.machine._follower._snapshot_bytes) >= 16
-    c.give(old, TransferRequest(next(node.number for node in others if node is not old)))
+    c.deliver_event(old, TransferRequest(next(node.number for node in others if node is not old)))
     c.run_for(15_000)
     assert leading(c) is not old
     assert c.counts["installs"] >= 1
@@ -362,7 +362,7 @@ def test_a_directory_from_a_backup_is_sent_into_rejoin() -> None:
     seen_in_rejoin = False
     for _ in range(1000):
         c.run_for(10)
-        seen_in_rejoin = seen_in_rejoin or (node.machine is not None and not node.machine.full)
+        seen_in_rejoin = seen_in_rejoin or (node.machine is not None and not node.machine.full_member)
     assert seen_in_rejoin
-    assert node.machine is not None and node.machine.full, "and comes back"
+    assert node.machine is not None and node.machine.full_member, "and comes back"
     c.heal()

@@ -211,7 +211,7 @@ def test_a_member_is_not_taken_for_standalone_after_a_crash_in_its_first_start(f
         disk.crash_at(None)
         disk.crash()
         check_mode(disk, "/data", standalone=False)
-        assert not MemberStore(disk, DIRECTORY, "c", 0).load_member().full
+        assert not MemberStore(disk, DIRECTORY, "c", 0).load_member().full_member
 
 
 async def test_a_member_without_its_term_file_is_recognised_by_a_later_term(fs: SimFileSystem) -> None:
@@ -267,7 +267,7 @@ def test_a_member_is_not_taken_for_standalone_after_a_crash_in_cluster_init(fs: 
         check_mode(disk, "/data", standalone=False)
         if not (finished := disk.exists(f"{DIRECTORY}/marker")):
             MemberStore(disk, DIRECTORY, "c", 0).initialise()
-        assert MemberStore(disk, DIRECTORY, "c", 0).load_member().full
+        assert MemberStore(disk, DIRECTORY, "c", 0).load_member().full_member
     assert finished
 
 

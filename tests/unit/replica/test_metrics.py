@@ -17,13 +17,13 @@ def moved(before: tuple[int, ...], after: tuple[int, ...], leader: int | None = 
 
 def test_the_leader_counts_isr_expansions_and_shrinks() -> None:
     changes = IsrChanges(1)
-    changes.moved([moved((1, 2, 3), (1,)), moved((1, 2), (1, 3)), moved((1, 2), (1, 2))])
+    changes.count_changes([moved((1, 2, 3), (1,)), moved((1, 2), (1, 3)), moved((1, 2), (1, 2))])
     assert (changes.shrinks, changes.expands) == (3, 1)
 
 
 def test_partitions_led_elsewhere_are_skipped() -> None:
     changes = IsrChanges(1)
-    changes.moved([moved((1, 2, 3), (2,), leader=2), moved((1, 2), (), leader=None)])
+    changes.count_changes([moved((1, 2, 3), (2,), leader=2), moved((1, 2), (), leader=None)])
     assert (changes.shrinks, changes.expands) == (0, 0)
 
 

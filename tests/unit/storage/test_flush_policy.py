@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
-from flyq.storage.flush_policy import MAX_MARKS, FlushPolicy, is_marked_unflushed
+from flyq.storage.flush_policy import MAX_MARKS, FlushPolicy, needs_unflushed_marker
 
 
 def policy(name: str, **config: Any) -> FlushPolicy:
@@ -99,7 +99,7 @@ def test_a_truncated_log_is_flushed() -> None:
 
 def test_only_group_needs_no_marker() -> None:
     """B3."""
-    assert [is_marked_unflushed(name) for name in ("group", "interval", "os")] == [False, True, True]
+    assert [needs_unflushed_marker(name) for name in ("group", "interval", "os")] == [False, True, True]
 
 
 @settings(deadline=None, max_examples=200)

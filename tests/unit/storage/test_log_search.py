@@ -12,7 +12,7 @@ from flyq.model.errors import CorruptLog
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import computed_crc, parse_header
 from flyq.storage.log.log import Log
-from flyq.storage.segment.scan import DELTA
+from flyq.storage.segment.scan import LAST_OFFSET_DELTA
 from tests.unit.storage.log_helpers import NOW, batch, check_dense, config, fill, new_log, put, reopen
 
 FAR = 1 << 60
@@ -71,7 +71,9 @@ def test_backwards_is_forwards_reversed(log: Log, chunk: int) -> None:
 
 @pytest.mark.parametrize("size", [1, 500, 5000, 10**7])
 def test_whole_batches_before_an_offset(log: Log, size: int) -> None:
-    whole = [(fields[0], fields[0] + fields[DELTA] + 1, bytes(data)) for data, fields in log.backwards()][::-1]
+    whole = [(fields[0], fields[0] + fields[LAST_OFFSET_DELTA] + 1, bytes(data)) for data, fields in log.backwards()][
+        ::-1
+    ]
     watermark = whole[-3][1]
     for before in (whole[0][1], whole[20][0] + 1, whole[50][0], watermark):
         found = [bytes(data) for data in log.read_backwards(before, size, watermark)]

@@ -75,7 +75,7 @@ def records(log: Log) -> int:
 
 def with_two_logs(fs: SimFileSystem) -> LogManager:
     logs, report = started(fs)
-    assert report.absent == [ORDERS, OTHER] and not report.logs
+    assert report.not_created == [ORDERS, OTHER] and not report.logs
     for log in logs.create_many([(identity("orders", 5), CONFIG), (identity("other", 6), CONFIG)]):
         fill(log, 3)
     return logs
@@ -94,7 +94,13 @@ def test_logs_come_back_after_a_clean_stop() -> None:
     logs, report = started(fs)
     assert logs.incarnation_tracker.was_clean and logs.incarnation_tracker.incarnation == 2
     assert set(report.logs) == {ORDERS, OTHER} == set(logs.logs)
-    assert (report.damaged, report.missing, report.absent, report.unwanted, report.set_aside) == ({}, [], [], [], [])
+    assert (report.damaged, report.missing, report.not_created, report.unassigned, report.set_aside) == (
+        {},
+        [],
+        [],
+        [],
+        [],
+    )
     assert report.notes == []
     log = report.logs[ORDERS]
     assert (log.log_end_offset, log.high_watermark, records(log)) == (3, 2, 3)
@@ -203,7 +209,7 @@ def test_a_created_log_is_owned_before_anything_is_in_it() -> None:
     fs.crash("lose")
     logs, report = started(fs)
     assert logs.owned == (ORDERS,)
-    assert set(report.logs) == {ORDERS} and report.absent == [OTHER]
+    assert set(report.logs) == {ORDERS} and report.not_created == [OTHER]
 
 
 def test_a_partition_is_created_once() -> None:
@@ -238,7 +244,7 @@ def test_a_crash_at_any_step_of_creating_leaves_a_log_or_none() -> None:
             logs, report = started(fs)
             assert not report.missing and not report.damaged and not report.set_aside
             outcomes.add(ORDERS in report.logs)
-            if ORDERS in report.absent:
+            if ORDERS in report.not_created:
                 logs.create(identity("orders", 5), CONFIG)
             fill(logs.logs[ORDERS], 1)
             fs.crash()
@@ -268,7 +274,7 @@ def test_a_crash_at_any_step_of_removing_leaves_all_or_nothing_that_is_wanted() 
             logs.lock()
             report = logs.open_logs({OTHER: WANTED[OTHER]}, threads=1)
             assert set(report.logs) == {OTHER} and not report.missing and not report.damaged
-            for leftover in report.unwanted:
+            for leftover in report.unassigned:
                 assert leftover == identity("orders", 5)
                 logs.remove(leftover.partition_id)
             assert [name for name in fs.list_dir("/data") if name.startswith("orders")] == []
@@ -296,8 +302,8 @@ def test_a_recreated_topic_gets_an_empty_log_despite_the_old_directory() -> None
     logs = manager(fs)
     logs.lock()
     report = logs.open_logs({PartitionId(9, 0): ("orders", CONFIG)}, threads=1)
-    assert report.absent == [PartitionId(9, 0)]
-    assert {i.partition_id for i in report.unwanted} == {ORDERS, OTHER}
+    assert report.not_created == [PartitionId(9, 0)]
+    assert {i.partition_id for i in report.unassigned} == {ORDERS, OTHER}
     log = logs.create(identity("orders", 9), CONFIG)
     assert log.log_end_offset == 0
     assert fs.list_dir("/data/set-aside") == ["orders-0.1"]  # its records are kept
@@ -354,7 +360,7 @@ def test_an_owned_partition_without_its_directory_is_missing_never_new() -> None
     fs.crash("keep")
     fs.remove_tree("/data/orders-0")
     logs, report = started(fs)
-    assert report.missing == [ORDERS] and report.absent == []
+    assert report.missing == [ORDERS] and report.not_created == []
     assert set(report.logs) == {OTHER}
     with pytest.raises(PartitionOffline):
         logs.create(identity("orders", 5), CONFIG)
@@ -607,7 +613,7 @@ THOUSAND = {PartitionId(5, n): ("orders", CONFIG) for n in range(1000)}
 def make_a_thousand(logs: LogManager) -> None:
     """Closed cleanly, with records in some of them."""
     logs.lock()
-    assert len(logs.open_logs(THOUSAND).absent) == 1000
+    assert len(logs.open_logs(THOUSAND).not_created) == 1000
     logs.create_many([(identity("orders", 5, n), CONFIG) for n in range(1000)])
     for log in list(logs.logs.values())[:20]:
         fill(log, 1)

@@ -46,7 +46,7 @@ def test_a_cell_is_the_same_for_the_same_labels() -> None:
 
 
 def test_label_sets_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_CHILDREN", 3)
+    monkeypatch.setattr(module, "MAX_LABEL_SETS", 3)
     family = Metrics().counter("a_total", "A", ("x",))
     histogram = Metrics().histogram("b", "B", ("x",))
     for n in range(100):

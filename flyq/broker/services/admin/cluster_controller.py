@@ -38,7 +38,7 @@ from flyq.model.errors import (
 )
 from flyq.model.feature_levels import DATA_LOSS_LEVEL, RECORD_SETTINGS_LEVEL
 from flyq.model.ids import PartitionId
-from flyq.model.kafka_topic_config import RECORD_SETTINGS, needed_level
+from flyq.model.kafka_topic_config import RECORD_SETTINGS, required_feature_level
 from flyq.model.messages.cluster import (
     AcknowledgeLossRequest,
     AlterConfigsRequest,
@@ -170,7 +170,10 @@ class ClusterController:
         check_strategies(configs)
         if not request.set_configs and not request.remove_configs:
             raise InvalidConfig("no cluster-wide configuration change was given")
-        active_level, required_level = self._context.image().feature_level, needed_level(configs, for_topic=False)
+        active_level, required_level = (
+            self._context.image().feature_level,
+            required_feature_level(configs, for_topic=False),
+        )
         level = SetFeatureLevel(required_level) if active_level < required_level else None
         unsupported_keys = RECORD_SETTINGS if active_level < RECORD_SETTINGS_LEVEL else ()
         removed = [key for key in request.remove_configs if key not in unsupported_keys]

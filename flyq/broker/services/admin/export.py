@@ -53,7 +53,7 @@ def _metadata_without_groups(context: ClusterContext, image: MetadataImage) -> b
     security = image.security
     return b.ClusterMetadata(
         image.cluster_id,
-        brokers=len(image.assignable),
+        brokers=len(image.assignable_brokers),
         broker_configs=context.topic_defaults,
         configs=dict(image.configs),
         topics=[_topic(image.topics_by_name[name]) for name in image.topics],

@@ -126,7 +126,7 @@ def _member(image: MetadataImage, classic: Generation | None, member: MemberStat
         list(member.topics),
         sorted(member.assigned),
         # Set for a static member that has left temporarily.
-        member.away,
+        member.left_temporarily,
         member.kafka.subscription if member.kafka else None,
     )
     if classic is None or member.classic is None:

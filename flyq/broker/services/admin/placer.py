@@ -54,7 +54,7 @@ class Placer:
             # An explicit assignment needs a higher feature level, which prevents a downgrade. That is not justified if
             # every broker gets a replica anyway, so that the assignment would change only their order.
             supported = all(broker.level >= KAFKA_LEVEL for broker in image.brokers.values())
-            if not supported or factor == len(image.assignable):
+            if not supported or factor == len(image.assignable_brokers):
                 return []
         if count > MAX_PARTITIONS_PER_TOPIC:
             return []

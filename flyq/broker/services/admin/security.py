@@ -30,7 +30,7 @@ from flyq.metadata.commands.security_commands import (
     ScramSha512,
     SwitchSecurity,
 )
-from flyq.metadata.controller.security import password_level, super_users
+from flyq.metadata.controller.security import feature_level_for_password, super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
 from flyq.model.feature_levels import CLIENT_QUOTAS_LEVEL, KAFKA_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.messages import security as s
@@ -248,7 +248,7 @@ class SecurityController:
         if only_mechanism is ScramHash.SHA_512 or (sha512 and not scram):
             level = SCRAM_SHA_512_LEVEL
         elif sha512:
-            level = password_level(image)
+            level = feature_level_for_password(image)
         if max(level, image.feature_level) < SCRAM_SHA_512_LEVEL:
             sha512 = only_mechanism = None
         if change.change is s.Change.CREATE:

@@ -25,7 +25,7 @@ from flyq.metadata.commands.commands import (
     DeleteTopic,
     SetFeatureLevel,
 )
-from flyq.metadata.controller.topics import name_level
+from flyq.metadata.controller.topics import feature_level_for_name
 from flyq.metadata.image.image import TopicState
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import (
@@ -36,7 +36,7 @@ from flyq.model.errors import (
     UnknownTopicId,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL
-from flyq.model.kafka_topic_config import is_storable, needed_level, split_kafka_only
+from flyq.model.kafka_topic_config import is_storable, required_feature_level, split_kafka_only
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.core import (
     AlterTopicsRequest,
@@ -184,13 +184,14 @@ class TopicController:
         command = CreateTopic(
             name=spec.name,
             partitions=spec.partitions,
-            replication_factor=spec.replication_factor or min(DEFAULT_REPLICATION_FACTOR, len(image.assignable)),
+            replication_factor=spec.replication_factor
+            or min(DEFAULT_REPLICATION_FACTOR, len(image.assignable_brokers)),
             configs={**configs, **(markers or {})},
             time_ms=self._context.wall_ms(),
             replicas=replicas or UNSET,
         )
         with self._placer.placed(command) as placed:
-            level = self._feature_level_command(configs, placed.replicas or [], name_level(spec.name))
+            level = self._feature_level_command(configs, placed.replicas or [], feature_level_for_name(spec.name))
             if dry_run or level or replicas:
                 self._proposer.validate(placed, after=level)
             if dry_run:
@@ -256,7 +257,7 @@ class TopicController:
     def _feature_level_command(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
     ) -> SetFeatureLevel | None:
-        level = max(level, needed_level(configs), KAFKA_LEVEL if replicas else 1)
+        level = max(level, required_feature_level(configs), KAFKA_LEVEL if replicas else 1)
         return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
     async def _changeable_topic(self, name: str, deadline: float) -> TopicState:

@@ -188,7 +188,7 @@ async def apply_plans(
                     move.tp.partition,
                     move.after,
                     metadata=move.metadata,
-                    expected=move.entry,
+                    expected=move.commit_index,
                 )
                 for move in group_plan.moves
             ]

@@ -27,10 +27,10 @@ class ResetTarget(NamedTuple):
 
 
 class CurrentOffset(NamedTuple):
-    """A committed offset. `entry` is the commit's Raft index, used to detect a concurrent commit."""
+    """A committed offset. `commit_index` is the commit's Raft index, used to detect a concurrent commit."""
 
     offset: int
-    entry: int
+    commit_index: int
     metadata: bytes = b""
 
 
@@ -45,7 +45,7 @@ class Bounds(NamedTuple):
 class Move(NamedTuple):
     """One partition's offset change.
 
-    `after` is `requested` clamped to the log's range. `entry` is the Raft index of the current
+    `after` is `requested` clamped to the log's range. `commit_index` is the Raft index of the current
     commit, or 0 if there is none.
     """
 
@@ -54,7 +54,7 @@ class Move(NamedTuple):
     after: int
     requested: int
     end: int
-    entry: int
+    commit_index: int
     metadata: bytes = b""
 
     @property
@@ -99,7 +99,7 @@ def plan(
 
 
 def _commit_index(committed: CurrentOffset | None) -> int:
-    return 0 if committed is None else committed.entry
+    return 0 if committed is None else committed.commit_index
 
 
 def _requested_offset(

@@ -88,16 +88,16 @@ async def test_an_image_from_before_a_snapshot_is_not_taken_for_a_checkpoint():
     late.images.on_restored(late.index)
     late.apply(AllocateProducerIds(1, 10))
     assert await stopping(brokers) == []
-    assert not any(broker.check.differing() for broker in brokers.values())
+    assert not any(broker.check.differing_brokers() for broker in brokers.values())
 
 
 async def test_both_sides_report_a_difference_until_the_metadata_matches():
     brokers = cluster("ab-")
     await brokers[1].check.compare()
-    assert [broker.check.differing() for broker in brokers.values()] == [{2: 4}, {1: 4}]
+    assert [broker.check.differing_brokers() for broker in brokers.values()] == [{2: 4}, {1: 4}]
     brokers[2].machine.image = brokers[1].image
     await brokers[2].check.compare()
-    assert [broker.check.differing() for broker in brokers.values()] == [{}, {}]
+    assert [broker.check.differing_brokers() for broker in brokers.values()] == [{}, {}]
 
 
 async def test_the_reason_is_stored_before_the_broker_stops():
@@ -114,4 +114,4 @@ async def test_another_version_or_a_malformed_request_is_no_difference(body, err
     check = cluster("aaa")[1].check
     with pytest.raises(error):
         await check.respond(2, cbor.encode(body), memoryview(b""))
-    assert not check.differing()
+    assert not check.differing_brokers()

@@ -8,7 +8,7 @@ import pytest
 
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.model.errors import FlyqError, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
-from tests.support.raft_group import Companions, Group, Silent
+from tests.support.raft_group import Companions, CountingMachine, Group
 from tests.support.sim_filesystem import SimFileSystem
 
 
@@ -18,7 +18,7 @@ async def group() -> AsyncIterator[Group]:
     failures: list[FlyqError] = []
     fs = SimFileSystem(0)
     fs.make_dirs("/data")
-    group = Group(fs, "/data/raft", Silent(), failures.append, Companions())
+    group = Group(fs, "/data/raft", CountingMachine(), failures.append, Companions())
     await group.start()
     yield group
     await group.stop()

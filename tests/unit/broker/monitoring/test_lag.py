@@ -102,7 +102,7 @@ async def test_local_in_sync_replicas_give_the_lag_for_any_leader(
         ),
     )
     committed(world, a={(1, 0): 3, (1, 1): 3}, b={(1, 0): 9})
-    assert await lag.in_sync() == {(b"a", "orders", 0): 2, (b"b", "orders", 0): 0}
+    assert await lag.lags_of_in_sync_replicas() == {(b"a", "orders", 0): 2, (b"b", "orders", 0): 0}
     await lag.refresh()
     assert lag.rows == []
 

@@ -23,11 +23,11 @@ class Connection:
 class Registry:
     def __init__(self) -> None:
         self.connections: set[Any] = set()
-        self.held: set[Any] = set()
+        self.slow_readers: set[Any] = set()
 
     @property
     def unsent(self) -> int:
-        return sum(c.unsent for c in self.connections | self.held if not c.aborted)
+        return sum(c.unsent for c in self.connections | self.slow_readers if not c.aborted)
 
 
 def test_no_client_is_closed_while_memory_is_available() -> None:
@@ -43,7 +43,7 @@ def test_the_largest_stalled_clients_are_closed_until_half_is_free() -> None:
     registry = Registry()
     small, large, middle = (Connection(registry, size) for size in (10, 80, 30))
     registry.connections.remove(large)
-    registry.held.add(large)  # an answer over HTTP
+    registry.slow_readers.add(large)  # an answer over HTTP
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     assert pressure.evict_stalled(0.0) == 0
     assert pressure.evict_stalled(STALL_SECONDS - 0.1) == 0

@@ -424,7 +424,7 @@ def test_decisions_are_cached_per_principal_api_and_topic(monkeypatch: pytest.Mo
 
 
 def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.services.authorizer.MAX_GRANTED", 10)
+    monkeypatch.setattr("flyq.broker.services.authorizer.MAX_CACHED_GRANTS", 10)
     world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
     for number in range(50):
         world.ask(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))

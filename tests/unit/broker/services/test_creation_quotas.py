@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.services.operations import OPERATIONS
-from flyq.broker.services.quotas import limited
+from flyq.broker.services.quotas import with_creation_quotas
 from flyq.metadata.commands.commands import MAX_PRODUCER_EPOCH
 from flyq.metadata.image.image import ProducerIds
 from flyq.model.errors import NotAvailable, QuotaExceeded
@@ -39,9 +39,9 @@ class Rig:
 
     async def ask(self, api: apis.Api, message: m.Message) -> Any:
         request = ServiceRequest(PEER, message)
-        result = limited(OPERATIONS[api.request].quota, self.handle, self.quotas, lambda: self.image, lambda: 0.0)(
-            request
-        )
+        result = with_creation_quotas(
+            OPERATIONS[api.request].quota, self.handle, self.quotas, lambda: self.image, lambda: 0.0
+        )(request)
         assert isinstance(result, Awaitable)
         return await result
 

@@ -43,29 +43,29 @@ async def test_a_commit_and_its_tombstone() -> None:
     for _ in range(3):
         await found.fetch_topic_names(cast(Any, client), records)
     assert client.asked == 1  # a topic that is gone is not asked for again
-    shown = json.loads(found.write(records[0]))
+    shown = json.loads(found.format_record(records[0]))
     assert shown == {
         "group": "g\\x00", "topic": "orders", "topic_id": 4, "partition": 1, "offset": 42, "leader_epoch": 3,
         "metadata": "\\xff", "time_ms": 1000, "member": "0102", "seq": 9,
     }  # fmt: skip
-    gone = json.loads(found.write(records[1]))
+    gone = json.loads(found.format_record(records[1]))
     assert gone == {"group": "g", "topic": None, "topic_id": 8, "partition": 1, "offset": None}
 
 
 def test_json_has_the_decoded_commit_and_the_raw_bytes() -> None:
-    shown = json.loads(lines("json").write(record(encode_key(b"g", 4, 1), encode_value(ENTRY))))
+    shown = json.loads(lines("json").format_record(record(encode_key(b"g", 4, 1), encode_value(ENTRY))))
     assert shown["committed"]["offset"] == 42
     assert set(shown) == {"topic", "partition", "offset", "timestamp", "key", "value", "headers", "committed"}
 
 
 def test_formats_with_tokens_have_the_bytes() -> None:
     key = encode_key(b"g", 4, 1)
-    assert lines("%k").write(record(key, None)) == key
+    assert lines("%k").format_record(record(key, None)) == key
 
 
 @pytest.mark.parametrize("form", ["value", "json"])
 def test_records_of_a_newer_format_and_of_other_topics_stay_as_they_are(form: str) -> None:
-    newer = lines(form).write(record(b"\xff\xff", b"new"))
+    newer = lines(form).format_record(record(b"\xff\xff", b"new"))
     assert (newer == b"new\n") if form == "value" else (json.loads(newer)["committed"] is None)
     other = record(encode_key(b"g", 4, 1), b"v", "orders")
-    assert lines(form).write(other) == formatter(form)(other)
+    assert lines(form).format_record(other) == formatter(form)(other)

@@ -10,11 +10,11 @@ import pytest
 from flyq.cli.demo.__main__ import verify
 from flyq.cli.demo.files import ReceivedFiles, SourceFile, messages_of, source_files, split_lines
 from flyq.client.records import ConsumerRecord
-from tests.support.source_tree import AWKWARD, source_tree
+from tests.support.source_tree import EDGE_CASES, source_tree
 
 
 def test_lines_joined_are_the_file() -> None:
-    for data in AWKWARD.values():
+    for data in EDGE_CASES.values():
         assert b"".join(split_lines(data)) == data
     assert split_lines(b"a\n\nb") == [b"a\n", b"\n", b"b"]
 
@@ -27,7 +27,7 @@ def test_an_empty_file_is_one_record_with_a_null_value() -> None:
 def test_what_counts_as_the_standard_library(tmp_path: Path) -> None:
     source_tree(tmp_path, 10)
     names = {os.fsdecode(file.name) for file in source_files(str(tmp_path))}
-    assert names == set(AWKWARD) | {f"module_{n}.py" for n in range(3)}
+    assert names == set(EDGE_CASES) | {f"module_{n}.py" for n in range(3)}
 
 
 def records(file: SourceFile) -> list[ConsumerRecord]:
@@ -71,7 +71,7 @@ def test_every_difference_is_a_mismatch_and_counted(damage: str) -> None:
 
 
 def test_the_same_files_match() -> None:
-    files = [SourceFile(name.encode(), data) for name, data in AWKWARD.items()]
+    files = [SourceFile(name.encode(), data) for name, data in EDGE_CASES.items()]
     made = rebuilt([record for file in files for record in records(file)])
     assert made.mismatches(files) == []
     assert (made.missing(files), made.duplicates, made.out_of_order, made.unnumbered) == (0, 0, 0, 0)

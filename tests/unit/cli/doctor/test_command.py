@@ -196,7 +196,7 @@ def test_brokers_that_do_not_report() -> None:
         cluster=cluster(at(1, fenced=True), at(2)),
     )
     assert wrong(doctor_brokers.brokers(facts)) == [
-        (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (INFO, codes.NOT_TOLD),
+        (ERROR, codes.BROKER_FENCED), (ERROR, codes.BROKER_UNREACHABLE), (INFO, codes.DIAGNOSTICS_UNAVAILABLE),
     ]  # fmt: skip
 
 

@@ -60,7 +60,7 @@ class Cluster:
 
 async def test_other_brokers_are_polled_until_there_is_a_newer_leader() -> None:
     cluster = Cluster((1, 5), (0, 0), (None, 6), (2, 7))
-    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
     await cluster.ended()
     assert cluster.told.is_set() and len(cluster.asked) == 4
     assert all(asked == ({"t"}, {1}) for asked in cluster.asked)
@@ -69,10 +69,10 @@ async def test_other_brokers_are_polled_until_there_is_a_newer_leader() -> None:
 
 async def test_polling_stops_when_the_leader_recovers() -> None:
     cluster = Cluster((1, 5))
-    cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell, after=10.0)
     await asyncio.sleep(0.01)
     assert cluster.asked == []
-    cluster.watch.found(TP)
+    cluster.watch.stop_watching(TP)
     cluster.watch._schedule_changed.set()
     await cluster.ended()
     assert cluster.asked == [] and not cluster.told.is_set()
@@ -80,25 +80,25 @@ async def test_polling_stops_when_the_leader_recovers() -> None:
 
 async def test_a_suspected_leader_can_be_marked_lost_at_once() -> None:
     cluster = Cluster((2, 6))
-    cluster.watch.lost(TP, 1, 5, cluster.tell, after=10.0)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell, after=10.0)
     await asyncio.sleep(0.01)
-    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
     await cluster.ended()
     assert cluster.told.is_set()
 
 
 async def test_a_cancelled_waiter_does_not_cancel_the_others() -> None:
     cluster, other = Cluster((1, 5), (1, 5), (2, 6)), asyncio.Event()
-    cluster.watch.lost(TP, 1, 5, cluster.tell)
-    cluster.watch.lost(TP, 1, 5, other.set)
-    cluster.watch.found(TP, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, other.set)
+    cluster.watch.stop_watching(TP, cluster.tell)
     await cluster.ended()
     assert other.is_set() and not cluster.told.is_set()
 
 
 async def test_a_deleted_topic_is_not_watched() -> None:
     cluster = Cluster(None)
-    cluster.watch.lost(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
     await cluster.ended()
     assert not cluster.told.is_set() and not cluster.watch.lost_leaders
 

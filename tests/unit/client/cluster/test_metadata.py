@@ -62,17 +62,17 @@ def test_another_cluster_is_dropped() -> None:
 def test_a_hint_is_taken_only_forwards() -> None:
     cache = MetadataCache()
     cache.apply(response(7, [(1, 3)]))
-    assert not cache.hint("t", 0, 2, 3), "the same epoch"
-    assert not cache.hint("t", 0, 9, 8), "a broker without an address"
-    assert not cache.hint("t", 1, 2, 8) and not cache.hint("u", 0, 2, 8)
-    assert cache.hint("t", 0, 2, 4)
+    assert not cache.update_leader("t", 0, 2, 3), "the same epoch"
+    assert not cache.update_leader("t", 0, 9, 8), "a broker without an address"
+    assert not cache.update_leader("t", 1, 2, 8) and not cache.update_leader("u", 0, 2, 8)
+    assert cache.update_leader("t", 0, 2, 4)
     assert cache.leader("t", 0) == (2, 4)
 
 
 def test_metadata_behind_a_hint_does_not_undo_it() -> None:
     cache = MetadataCache()
     cache.apply(response(7, [(1, 3)]))
-    cache.hint("t", 0, 2, 4)
+    cache.update_leader("t", 0, 2, 4)
     assert cache.apply(response(8, [(1, 3)]))
     assert cache.leader("t", 0) == (2, 4)
     cache.apply(response(9, [(1, 5)]))
@@ -113,7 +113,7 @@ def test_neither_index_nor_epoch_ever_fall(history: list[tuple[str, int, int, in
         if kind == "apply":
             cache.apply(response(a, [(b, c)]))
         else:
-            cache.hint("t", 0, a, b)
+            cache.update_leader("t", 0, a, b)
         leader = cache.leader("t", 0)
         assert cache.index >= index and (leader is None or leader.leader_epoch >= epoch)
         index = cache.index

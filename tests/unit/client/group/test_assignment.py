@@ -27,29 +27,31 @@ def mark_delivered(assignments: AssignmentState, owned: AssignedPartition, first
 
 def test_records_count_as_processed_at_the_next_call() -> None:
     assignments, owned = placed(10)
-    assert assignments.due() == {}
+    assert assignments.offsets_to_commit() == {}
     mark_delivered(assignments, owned, 10, 12)
-    assert assignments.due() == {}
+    assert assignments.offsets_to_commit() == {}
     assert not owned.is_drained
     assert assignments.finish()
     assert not assignments.finish()
-    assert assignments.due() == {owned: OffsetAndMetadata(12, "", 3)}
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(12, "", 3)}
     assert owned.is_drained
     owned.committed = owned.done
-    assert assignments.due() == {}
+    assert assignments.offsets_to_commit() == {}
 
 
 def test_the_start_position_is_committed_if_there_was_no_commit() -> None:
     assignments, owned = placed(None, 40)
-    assert assignments.due() == {owned: OffsetAndMetadata(40)}
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(40)}
     assignments, owned = placed(None, 40)
     assert owned.state is not None
     owned.state.position = 47
-    assert assignments.due() == {owned: OffsetAndMetadata(40)}, "a call has taken records and not handed them out"
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(40)}, (
+        "a call has taken records and not handed them out"
+    )
     assignments, owned = placed(None)
-    assert assignments.due() == {}, "the position is still looked up"
+    assert assignments.offsets_to_commit() == {}, "the position is still looked up"
     mark_delivered(assignments, owned, 40, 45)
-    assert assignments.due() == {owned: OffsetAndMetadata(40)}, "handed out before anybody looked"
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(40)}, "handed out before anybody looked"
 
 
 def test_a_seek_overrides_records_in_progress() -> None:
@@ -57,7 +59,7 @@ def test_a_seek_overrides_records_in_progress() -> None:
     mark_delivered(assignments, owned, 10, 12)
     owned.record_seek(5)
     assignments.finish()
-    assert assignments.due() == {owned: OffsetAndMetadata(5)}
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(5)}
 
 
 def test_the_handlers_of_run_are_tracked() -> None:
@@ -67,12 +69,12 @@ def test_the_handlers_of_run_are_tracked() -> None:
         owned.tracker.added(offset)
     owned.running_count, owned.highest_started = 1, 11
     owned.tracker.finished(11, 4)
-    assert assignments.due() == {}
+    assert assignments.offsets_to_commit() == {}
     owned.running_count = 0
     assert not owned.is_drained, "10 comes before 11, which is done"
     owned.tracker.finished(10, 4)
     assert owned.is_drained
-    assert assignments.due() == {owned: OffsetAndMetadata(12, "", 4)}
+    assert assignments.offsets_to_commit() == {owned: OffsetAndMetadata(12, "", 4)}
 
 
 def test_a_partition_is_lost_with_records_in_progress() -> None:
@@ -83,7 +85,7 @@ def test_a_partition_is_lost_with_records_in_progress() -> None:
     assignments.remove([owned], lost=True)
     assert owned.is_removed
     assert list(assignments.lost_uncommitted) == [T0]
-    assert assignments.due() == {}
+    assert assignments.offsets_to_commit() == {}
     assert not assignments.processing
     again = AssignedPartition((7, 0), 2)
     assignments.add(again)

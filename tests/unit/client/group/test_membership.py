@@ -75,7 +75,7 @@ def test_partitions_are_assigned_revoked_and_released() -> None:
     assert bench.answer(bench.sent(), 6, B) == [PartitionsRevoked({A: 1})]
     assert not m.may_deliver(A, 1)
     assert m.may_finish(A, 1)
-    assert m.commit_identity({A: 1}).held == {A}, "what is done may be committed until the release"
+    assert m.commit_identity({A: 1}).still_owned == {A}, "what is done may be committed until the release"
     m.released({A: 7})
     assert m.may_finish(A, 1), "another adoption was meant"
     m.released({A: 1})

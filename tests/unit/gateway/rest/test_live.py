@@ -146,7 +146,7 @@ async def test_a_client_that_never_reads_is_dropped(door: Any, monkeypatch: pyte
     most = 0
     async with asyncio.timeout(60):
         while door.gateway.live.streams:
-            most = max(most, *(stream.waiting for stream in door.gateway.live.streams))
+            most = max(most, *(stream.queued_bytes for stream in door.gateway.live.streams))
             await asyncio.sleep(0.02)
     reader.writer.close()
     assert most <= 2 * 8 * (size + 200), "the newest answer of each path waits, and no other"

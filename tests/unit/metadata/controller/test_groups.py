@@ -261,7 +261,7 @@ def test_o4_a_static_instance_is_taken_over_after_it_left() -> None:
     told = cluster.refused(join(b"m2", instance=b"i"), UnreleasedInstance)
     assert told.startswith("instance id i is in use by member ")
     epoch = cluster.epoch()
-    cluster.ok(RemoveMember(1, G, b"m1", 5, away=True))
+    cluster.ok(RemoveMember(1, G, b"m1", 5, left_temporarily=True))
     assert cluster.commit(1, seq=1, epoch=epoch, p=2) is UnknownMember
     cluster.refused(SetMember(1, G, b"m1", epoch, []), UnknownMember)
     taken = cluster.ok(join(b"m2", instance=b"i"))["epoch"]
@@ -271,7 +271,7 @@ def test_o4_a_static_instance_is_taken_over_after_it_left() -> None:
     assert cluster.group().owners[(TOPIC, 2)] == b"m2"
     assert cluster.group().instances[b"i"] == b"m2"
     cluster.ok(join(b"m3"))
-    cluster.refused(RemoveMember(1, G, b"m3", 5, away=True), InvalidRequest)
+    cluster.refused(RemoveMember(1, G, b"m3", 5, left_temporarily=True), InvalidRequest)
 
 
 def test_configurations_are_checked_and_compared() -> None:

@@ -35,7 +35,7 @@ def test_frames_round_trip_however_they_are_split(frames: list[tuple[int, bytes]
         while (frame := reader.next()) is not None:
             found.append(frame)
     assert found == frames
-    assert reader.held == 0
+    assert reader.buffered_bytes == 0
 
 
 @given(st.binary(max_size=60))
@@ -125,7 +125,7 @@ def test_frames_received_in_place_are_the_same(sizes: list[tuple[int, int]], cut
         while (frame := reader.next()) is not None:
             found.append(frame)
     assert found == frames
-    assert reader.held == 0
+    assert reader.buffered_bytes == 0
 
 
 def test_a_large_body_is_received_in_place() -> None:
@@ -143,7 +143,7 @@ def test_a_large_body_is_received_in_place() -> None:
     assert isinstance(frame.body, memoryview)
     assert frame.body.obj is buffer.obj
     assert frame.body == b"a" * 1000 + b"b" * 99_000
-    assert reader.held == 0
+    assert reader.buffered_bytes == 0
 
 
 def test_nothing_is_allocated_for_a_refused_frame() -> None:

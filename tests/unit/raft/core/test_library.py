@@ -25,14 +25,14 @@ from flyq.raft.messages import Append, VoteReply
 from tests.sim.raft.mutants import EDITS, LIBRARY_EDITS, OLD_REPLIES_COUNT, RECEIVE
 from tests.sim.raft.run import run_seed
 from tests.support.mutation import Edit
-from tests.support.raft_bench import LONG, Bench, ask, follower, log, quiet
+from tests.support.raft_bench import LONG, Bench, follower, log, vote_request, without_leader_contact
 from tests.unit.raft.core import test_machine_appends as appends
 from tests.unit.raft.core import test_machine_elections as elections
 
 
 def test_a_sole_voter_leads_and_commits_only_what_is_durable() -> None:
     bench = Bench(1, LoadedState(term=3, vote=0, entries=log(3, 3)))
-    bench.give(Stalled(300_000), Tick())
+    bench.feed(Stalled(300_000), Tick())
     assert (bench.machine.role, bench.commit) == (Role.CANDIDATE, 0)
     bench.write(1)
     assert (bench.machine.has_lease(bench.now), bench.commit) == (True, 0)
@@ -65,10 +65,10 @@ def test_five_voters_commit_the_third_highest_index() -> None:
 
 def test_a_rejected_proposal_does_not_shift_the_indexes_of_its_batch() -> None:
     bench = Bench(1, max_command_bytes=1)
-    bench.give(Tick())
+    bench.feed(Tick())
     bench.write()
     bench.machine.propose([Propose(0, b"a", LONG), Propose(1, b"too large", LONG), Propose(2, b"b", LONG)])
-    bench.give()
+    bench.feed()
     bench.write()
     assert {each.ticket: each.index for each in bench.outcomes if each.result is Result.COMMITTED} == {0: 2, 2: 3}
     assert [entry.command for entry in bench.machine.entries(2, 3)] == [b"a", b"b"]
@@ -113,14 +113,21 @@ def test_a_peer_that_lost_its_disk_no_longer_counts() -> None:
     bench = Bench()
     bench.lead()
     bench.accept(1, 1)
-    bench.give(PeerUp(1, 2, b"new life", True))
+    bench.feed(PeerUp(1, 2, b"new life", True))
     bench.write()
     assert bench.commit == 0
 
 
 def test_a_prevote_compares_logs_and_changes_nothing() -> None:
-    bench = quiet(Bench(boot=LoadedState(term=2, vote=1, entries=log(1, 2))))
-    bench.receive(2, ask(2, pre=True), ask(7, pre=True), ask(2, (9, 1), pre=True), ask(1, pre=True), ask(2))
+    bench = without_leader_contact(Bench(boot=LoadedState(term=2, vote=1, entries=log(1, 2))))
+    bench.receive(
+        2,
+        vote_request(2, pre_vote=True),
+        vote_request(7, pre_vote=True),
+        vote_request(2, (9, 1), pre_vote=True),
+        vote_request(1, pre_vote=True),
+        vote_request(2),
+    )
     assert [response.granted for response in bench.take(VoteReply)] == [True, True, False, False, False]
     assert (bench.machine.term, bench.machine.vote, bench.steps) == (2, 1, [])
 
@@ -179,7 +186,7 @@ GUARDS = {
     ),
     "backlog-scan": (Edit(Library, "advance_commit", "index - 1", "state.commit"), test_a_long_backlog_is_not_scanned),
     "stale-response": (OLD_REPLIES_COUNT, appends.test_a_late_reply_of_an_older_term_changes_nothing),
-    "match-never-lowered": (EDITS["NewLifeKeepsMatch"], test_a_peer_that_lost_its_disk_no_longer_counts),
+    "match-never-lowered": (EDITS["RestartedPeerKeepsMatch"], test_a_peer_that_lost_its_disk_no_longer_counts),
     "no-flow-control": (
         Edit(
             Library,
@@ -193,8 +200,8 @@ GUARDS = {
     "duplicate-vote": (EDITS["VotesCounted"], elections.test_one_nodes_vote_given_twice_does_not_elect),
     "vote-not-repeated": (Edit(Library, "grants_vote", "return True", "pass"), RULES["VoteGivenTwice"]),
     "disruptive-vote": (
-        EDITS["NoStickiness"],
-        partial(elections.test_a_node_with_a_live_leader_votes_only_in_a_transfer, pre=False),
+        EDITS["DisruptiveVotesGranted"],
+        partial(elections.test_a_node_with_a_live_leader_votes_only_in_a_transfer, pre_vote=False),
     ),
     "no-prevote": (
         Edit(Election, "_count_pre_vote", "self._peers.majority", "1"),

@@ -16,7 +16,7 @@ from flyq.raft.messages import (
     Append,
     AppendReply,
 )
-from tests.support.raft_bench import Bench, follower, life, log
+from tests.support.raft_bench import Bench, follower, log, process_id
 
 # -- appends (RF7) ----------------------------------------------------------------------------------------------
 
@@ -152,7 +152,7 @@ def test_a_reply_from_a_former_process_changes_nothing() -> None:
     bench = Bench()
     bench.lead()
     bench.write()
-    bench.give(PeerDown(1), PeerUp(1, 2, b"another life", False))
+    bench.feed(PeerDown(1), PeerUp(1, 2, b"another life", False))
     bench.accept(1, 1)
     assert bench.commit == 0
 
@@ -198,7 +198,7 @@ def test_a_new_process_is_probed_afresh_and_a_reconnected_one_from_its_match_ind
     bench = Bench(boot=LoadedState(term=1, entries=log(1, 1, 1)))
     bench.lead()
     bench.accept(1, 4)
-    bench.give(PeerDown(1), PeerUp(1, 1, life(1), False))
+    bench.feed(PeerDown(1), PeerUp(1, 1, process_id(1), False))
     assert bench.machine.status().matched[1] == 4
-    bench.give(PeerDown(1), PeerUp(1, 2, b"a new life", True))
+    bench.feed(PeerDown(1), PeerUp(1, 2, b"a new life", True))
     assert bench.machine.status().matched[1] == 0

@@ -22,7 +22,7 @@ from flyq.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from tests.support.raft_bench import Bench, ask, follower, life, log, quiet
+from tests.support.raft_bench import Bench, follower, log, process_id, vote_request, without_leader_contact
 
 # -- terms and votes (RF4, RF6, RF8, RF16) ---------------------------------------------------------------------------
 
@@ -41,18 +41,18 @@ def test_one_nodes_vote_given_twice_does_not_elect() -> None:
 
 
 def test_the_same_candidate_gets_the_same_response_again_and_another_one_does_not() -> None:
-    bench = quiet(Bench())
-    bench.receive(1, ask(1))
+    bench = without_leader_contact(Bench())
+    bench.receive(1, vote_request(1))
     bench.write()
-    bench.receive(1, ask(1))
+    bench.receive(1, vote_request(1))
     assert [reply.granted for reply in bench.take(VoteReply, 1)] == [True, True]
-    bench.receive(2, ask(1))
+    bench.receive(2, vote_request(1))
     assert [reply.granted for reply in bench.take(VoteReply, 2)] == [False]
 
 
 def test_a_vote_is_durable_before_it_is_shown() -> None:
-    bench = quiet(Bench())
-    bench.receive(1, ask(3))
+    bench = without_leader_contact(Bench())
+    bench.receive(1, vote_request(3))
     assert bench.take(VoteReply) == []
     assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(3, 1)]
     bench.write()
@@ -60,8 +60,8 @@ def test_a_vote_is_durable_before_it_is_shown() -> None:
 
 
 def test_a_vote_whose_term_is_past_when_it_is_durable_is_not_sent() -> None:
-    bench = quiet(Bench())
-    bench.receive(1, ask(3))
+    bench = without_leader_contact(Bench())
+    bench.receive(1, vote_request(3))
     bench.append(2, 4, (0, 0))
     bench.write()
     assert bench.take(VoteReply) == []
@@ -77,33 +77,33 @@ def test_a_higher_term_is_stored_before_anything_shows_it() -> None:
 
 
 def test_a_candidate_with_an_older_log_gets_no_vote() -> None:
-    bench = quiet(Bench(boot=LoadedState(term=3, entries=log(1, 3))))
+    bench = without_leader_contact(Bench(boot=LoadedState(term=3, entries=log(1, 3))))
     for term, last in ((4, (5, 2)), (5, (1, 3))):
-        bench.receive(1, ask(term, last))
+        bench.receive(1, vote_request(term, last))
         bench.write()
     assert [reply.granted for reply in bench.take(VoteReply)] == [False, False]
 
 
-@pytest.mark.parametrize("pre", [True, False])
-def test_a_node_with_a_live_leader_votes_only_in_a_transfer(pre: bool) -> None:
+@pytest.mark.parametrize("pre_vote", [True, False])
+def test_a_node_with_a_live_leader_votes_only_in_a_transfer(pre_vote: bool) -> None:
     bench = follower(1)
     bench.sleep(900)
-    bench.receive(2, ask(9, pre=pre))
+    bench.receive(2, vote_request(9, pre_vote=pre_vote))
     bench.write()
     assert not bench.take(VoteReply)[-1].granted
     assert bench.machine.term == 1
-    bench.receive(2, ask(9, transfer=True))
+    bench.receive(2, vote_request(9, transfer=True))
     bench.write()
     assert bench.take(VoteReply)[-1].granted
 
 
 def test_prevote_changes_no_term_and_precedes_every_election() -> None:
     bench = Bench(boot=LoadedState(term=5))
-    bench.receive(1, ask(8, pre=True))
+    bench.receive(1, vote_request(8, pre_vote=True))
     assert (bench.machine.term, bench.steps) == (5, [])
     bench.wait(60_000)
     requests = bench.take(VoteRequest)
-    assert len(requests) > 50 and all(request.pre for request in requests)
+    assert len(requests) > 50 and all(request.pre_vote for request in requests)
     assert bench.machine.term == 5, "a node that is cut off does not raise its term"
 
 
@@ -112,7 +112,7 @@ def test_a_refusal_shows_the_higher_term_and_it_is_adopted() -> None:
     long, short = Bench(boot=LoadedState(term=3, entries=log(1, 2, 3))), Bench(boot=LoadedState(term=7, entries=log(1)))
     long.wait(1000)
     request = long.take(VoteRequest, 1)[0]
-    quiet(short).receive(1, request)
+    without_leader_contact(short).receive(1, request)
     refusal = short.take(VoteReply)[0]
     assert (refusal.granted, refusal.term) == (False, 7)
     long.receive(1, refusal)
@@ -145,7 +145,7 @@ def test_a_candidate_requests_votes_once_its_own_is_durable() -> None:
     bench.wait(1900)
     assert bench.take(VoteRequest) == []
     bench.write()
-    assert [(r.term, r.pre) for r in bench.take(VoteRequest)] == [(1, False)] * 2
+    assert [(r.term, r.pre_vote) for r in bench.take(VoteRequest)] == [(1, False)] * 2
 
 
 def test_grants_of_another_round_do_not_count() -> None:
@@ -175,7 +175,7 @@ def test_a_stalled_leader_that_wakes_with_a_full_socket_does_not_say_that_it_lea
     sent_at = bench.now
     bench.accept(1, 0)
     bench.sleep(5000)
-    bench.give(Stalled(5_000_000))
+    bench.feed(Stalled(5_000_000))
     for _ in range(100):
         bench.accept(1, 0, sent_at=sent_at)
         assert not bench.machine.is_leader(bench.now)
@@ -186,8 +186,8 @@ def test_a_stalled_leader_that_wakes_with_a_full_socket_does_not_say_that_it_lea
 def test_a_stalled_follower_reads_pending_messages_before_timing_out() -> None:
     bench = follower(1)
     bench.sleep(5000)
-    bench.give(Stalled(5_000_000))
-    bench.give(Tick())
+    bench.feed(Stalled(5_000_000))
+    bench.feed(Tick())
     assert bench.take(VoteRequest) == []
     bench.append(1, 1, (1, 1))
     bench.wait(500)
@@ -199,7 +199,7 @@ def test_a_stalled_leader_steps_down_unless_acknowledged() -> None:
         bench = Bench()
         term = bench.lead()
         bench.sleep(5000)
-        bench.give(Stalled(5_000_000), Tick())
+        bench.feed(Stalled(5_000_000), Tick())
         assert bench.machine.role is Role.LEADER
         if answered:
             bench.accept(2, 0)
@@ -249,14 +249,14 @@ def test_a_transfer_suspends_lease_and_proposals_and_waits_for_the_successor() -
     bench.accept(2, 1)
     bench.propose(1)
     assert bench.machine.is_leader(bench.now)
-    bench.give(TransferRequest(2))
+    bench.feed(TransferRequest(2))
     assert not bench.machine.is_leader(bench.now)
     bench.propose(2)
     assert [(o.ticket, o.result) for o in bench.outcomes] == [(2, Result.NOT_LEADER)]
     assert bench.take(TimeoutNow) == []
     bench.accept(2, 2)
     assert [m.term for m in bench.take(TimeoutNow, 2)] == [term]
-    bench.receive(2, ask(term + 1, (2, term), transfer=True))
+    bench.receive(2, vote_request(term + 1, (2, term), transfer=True))
     bench.write()
     assert bench.take(VoteReply, 2)[0].granted
 
@@ -266,7 +266,7 @@ def test_a_leader_that_is_not_deposed_steps_down_all_the_same() -> None:
     bench.lead()
     bench.write()
     bench.accept(1, 1)
-    bench.give(TransferRequest())
+    bench.feed(TransferRequest())
     bench.wait(999)
     assert bench.machine.role is Role.LEADER
     bench.wait(2)
@@ -280,32 +280,32 @@ def test_a_lost_successor_is_not_waited_for() -> None:
     bench.write()
     bench.accept(1, 1)
     bench.accept(2, 1)
-    bench.give(TransferRequest())
+    bench.feed(TransferRequest())
     [first] = [peer for peer in (1, 2) if bench.take(TimeoutNow, peer)]
-    bench.give(PeerDown(first))
+    bench.feed(PeerDown(first))
     assert [m.term for m in bench.take(TimeoutNow, 3 - first)] == [term]
     assert not bench.machine.is_leader(bench.now)
-    bench.give(PeerDown(3 - first))
+    bench.feed(PeerDown(3 - first))
     assert bench.machine.role is not Role.LEADER
 
 
 def test_changing_successors_do_not_lengthen_a_transfer() -> None:
     bench = Bench()
     bench.lead()
-    bench.give(TransferRequest())
+    bench.feed(TransferRequest())
     for gone in (1, 2, 1, 2, 1, 2):
         bench.wait(200)
-        bench.give(PeerDown(gone), PeerUp(gone, 1, life(gone), False))
+        bench.feed(PeerDown(gone), PeerUp(gone, 1, process_id(gone), False))
     assert bench.machine.role is not Role.LEADER
 
 
 def test_a_second_request_does_not_lengthen_a_transfer() -> None:
     bench = Bench()
     bench.lead()
-    bench.give(TransferRequest())
+    bench.feed(TransferRequest())
     for _ in range(6):
         bench.wait(200)
-        bench.give(TransferRequest())
+        bench.feed(TransferRequest())
     assert bench.machine.role is not Role.LEADER
 
 
@@ -325,7 +325,7 @@ def test_timeout_now_from_the_leader_starts_a_flagged_election_at_once() -> None
     assert bench.steps == [], "only the leader may ask"
     bench.receive(1, TimeoutNow(1))
     bench.write()
-    assert [(r.term, r.pre, r.transfer) for r in bench.take(VoteRequest)] == [(2, False, True)] * 2
+    assert [(r.term, r.pre_vote, r.transfer) for r in bench.take(VoteRequest)] == [(2, False, True)] * 2
 
 
 def test_a_follower_that_cannot_respond_gets_each_entry_once() -> None:

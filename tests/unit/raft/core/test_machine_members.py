@@ -26,7 +26,7 @@ from flyq.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from tests.support.raft_bench import Bench, ask, chunk, follower, life, log, quiet
+from tests.support.raft_bench import Bench, chunk, follower, log, process_id, vote_request, without_leader_contact
 
 # -- proposals (RF13) -----------------------------------------------------------------------------------------------
 
@@ -117,7 +117,7 @@ def test_a_deposed_leader_reports_an_unknown_outcome_once() -> None:
 
 
 def wiped(voters: int = 3) -> Bench:
-    return Bench(voters, LoadedState(full=False))
+    return Bench(voters, LoadedState(full_member=False))
 
 
 def tell(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
@@ -126,9 +126,9 @@ def tell(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
 
 
 def test_a_wiped_node_gives_no_vote_and_no_acknowledgement_that_counts() -> None:
-    bench = quiet(wiped())
-    bench.receive(1, ask(4))
-    bench.receive(1, ask(4, pre=True))
+    bench = without_leader_contact(wiped())
+    bench.receive(1, vote_request(4))
+    bench.receive(1, vote_request(4, pre_vote=True))
     bench.append(2, 4, (0, 0), 4)
     bench.write()
     assert [r.granted for r in bench.take(VoteReply)] == [False, False] or not bench.take(VoteReply)
@@ -143,7 +143,7 @@ def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
     tell(bench, 1, 6)
     bench.append(1, 6, (0, 0), 6, last=3)
     bench.write()
-    assert bench.machine.status().full is False
+    assert bench.machine.status().full_member is False
     tell(bench, 2, 4)
     assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(6, 0)]
     bench.append(1, 6, (1, 6), 6, last=3)
@@ -153,11 +153,11 @@ def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
     bench.append(1, 6, (2, 6), 6, last=5)
     steps = [bench.write(1)[0] for _ in range(1)]
     assert isinstance(steps[0], AppendGroup)
-    assert [s.full for s in bench.steps if isinstance(s, SetMarker)] == [True]
+    assert [s.full_member for s in bench.steps if isinstance(s, SetMarker)] == [True]
     assert bench.take(AppendReply)[-1].rejoin
     bench.write()
     assert not bench.last_reply().rejoin
-    assert bench.machine.full
+    assert bench.machine.full_member
 
 
 def test_a_wiped_node_waits_for_all_peers() -> None:
@@ -166,7 +166,7 @@ def test_a_wiped_node_waits_for_all_peers() -> None:
     for peer in (1, 2, 3):
         tell(bench, peer, 2)
     assert bench.steps == []
-    bench.give(PeerDown(3), PeerUp(3, 2, b"another life of 3", False))
+    bench.feed(PeerDown(3), PeerUp(3, 2, b"another life of 3", False))
     tell(bench, 4, 2)
     assert bench.steps == [], "what 3 said in its former life is void"
 
@@ -203,24 +203,24 @@ def test_a_leader_does_not_count_a_rejoining_node() -> None:
 
 def test_a_lower_or_duplicate_incarnation_must_rejoin() -> None:
     bench = Bench()
-    bench.give(PeerDown(1), PeerUp(1, 3, b"life three", False))
-    bench.give(PeerDown(1), PeerUp(1, 2, b"life two..", False))
+    bench.feed(PeerDown(1), PeerUp(1, 3, b"life three", False))
+    bench.feed(PeerDown(1), PeerUp(1, 2, b"life two..", False))
     assert [m.incarnation for m in bench.take(RejoinDemand, 1)] == [2]
-    bench.give(PeerDown(1), PeerUp(1, 3, b"not life three", False))
+    bench.feed(PeerDown(1), PeerUp(1, 3, b"not life three", False))
     assert [m.incarnation for m in bench.take(RejoinDemand, 1)] == [3]
-    bench.give(PeerDown(1), PeerUp(1, 4, b"life four", False))
+    bench.feed(PeerDown(1), PeerUp(1, 4, b"life four", False))
     assert bench.take(RejoinDemand) == []
 
 
 def test_a_rejoined_process_does_not_rejoin_again() -> None:
     bench = Bench()
-    bench.give(PeerDown(1), PeerUp(1, 3, b"life three", False))
-    bench.give(PeerDown(1), PeerUp(1, 2, life(1), False))
+    bench.feed(PeerDown(1), PeerUp(1, 3, b"life three", False))
+    bench.feed(PeerDown(1), PeerUp(1, 2, process_id(1), False))
     assert len(bench.take(RejoinDemand, 1)) == 1
-    bench.give(PeerDown(1), PeerUp(1, 2, life(1), False))
+    bench.feed(PeerDown(1), PeerUp(1, 2, process_id(1), False))
     assert len(bench.take(RejoinDemand, 1)) == 1, "the demand may have been lost"
     bench.receive(1, TermQuery(0, 5))
-    bench.give(PeerDown(1), PeerUp(1, 2, life(1), False))
+    bench.feed(PeerDown(1), PeerUp(1, 2, process_id(1), False))
     assert bench.take(RejoinDemand, 1) == []
 
 
@@ -229,40 +229,44 @@ def test_a_demand_to_rejoin_takes_the_marker_away() -> None:
     bench.lead()
     bench.write()
     bench.receive(1, RejoinDemand(0, 1))
-    assert (bench.machine.role, bench.machine.full) == (Role.FOLLOWER, False)
-    assert [s.full for s in bench.write() if isinstance(s, SetMarker)] == [False]
+    assert (bench.machine.role, bench.machine.full_member) == (Role.FOLLOWER, False)
+    assert [s.full_member for s in bench.write() if isinstance(s, SetMarker)] == [False]
 
 
 def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     """RF19: not before that one had time to answer, and with a vote spent beyond all terms it may have voted in."""
-    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.write()
-    assert not bench.machine.full
+    assert not bench.machine.full_member
     bench.wait(1000)
     bench.write()
-    assert (bench.machine.full, bench.machine.term, bench.machine.vote) == (True, 6 + FORCED_REJOIN_SKIPPED_TERMS, 0)
+    assert (bench.machine.full_member, bench.machine.term, bench.machine.vote) == (
+        True,
+        6 + FORCED_REJOIN_SKIPPED_TERMS,
+        0,
+    )
 
 
 def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
     """With nobody, or only with others that lost theirs, a new cluster would begin in the place of the old one."""
-    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(FORCED_REJOIN_DELAY_MS + 1000)
     tell(bench, 1, 6, rejoin=True)
     bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
-    assert not bench.machine.full
+    assert not bench.machine.full_member
     tell(bench, 2, 6)
-    bench.give(PeerDown(2))  # it had one, and is gone again
+    bench.feed(PeerDown(2))  # it had one, and is gone again
     bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
-    assert not bench.machine.full
+    assert not bench.machine.full_member
 
 
 def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
-    bench = Bench(5, LoadedState(full=False, loss_accepted=True))
+    bench = Bench(5, LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
     for peer in (1, 2, 3):
         tell(bench, peer, 6)
@@ -272,24 +276,24 @@ def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
     bench.write()
     bench.append(1, 6, (0, 0), 6, last=2)
     bench.write()
-    assert (bench.machine.full, bench.machine.term) == (False, 6)
+    assert (bench.machine.full_member, bench.machine.term) == (False, 6)
     bench.append(1, 6, (1, 6), 6)
     bench.write()
-    assert (bench.machine.full, bench.machine.term) == (True, 6)
+    assert (bench.machine.full_member, bench.machine.term) == (True, 6)
 
 
 def test_a_rejoin_without_all_does_not_wait_for_a_leader_that_fell_silent() -> None:
-    bench = Bench(boot=LoadedState(full=False, loss_accepted=True))
+    bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
     bench.write()
-    assert not bench.machine.full
+    assert not bench.machine.full_member
     bench.wait(2000)
     bench.write()
-    assert bench.machine.full
+    assert bench.machine.full_member
 
 
 # -- one node, and configuration -----------------------------------------------------------------------------------

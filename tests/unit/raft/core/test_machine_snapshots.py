@@ -19,7 +19,7 @@ from flyq.raft.messages import (
     SnapshotChunk,
     SnapshotReply,
 )
-from tests.support.raft_bench import Bench, chunk, follower, life, log
+from tests.support.raft_bench import Bench, chunk, follower, log, process_id
 
 
 def test_a_snapshot_moves_the_commit_index_only_when_it_is_installed() -> None:
@@ -113,7 +113,7 @@ def test_a_transfer_resumes_at_the_peers_offset() -> None:
     answer(bench, 200)
     piece = [m for _, m in bench.sent if isinstance(m, SnapshotChunk)]
     assert [(m.offset, len(m.data)) for m in piece] == [(200, 100)]
-    bench.give(PeerDown(1), PeerUp(1, 1, life(1), False))
+    bench.feed(PeerDown(1), PeerUp(1, 1, process_id(1), False))
     again = bench.take(SnapshotChunk, 1)[-1]
     assert (again.offset, len(again.data)) == (200, 100)
 
@@ -136,7 +136,7 @@ def test_a_newer_snapshot_does_not_start_a_transfer_over() -> None:
     bench.propose(1)
     bench.write()
     bench.accept(2, 10)
-    bench.give(SnapshotTaken(10, b"newer"))
+    bench.feed(SnapshotTaken(10, b"newer"))
     bench.write()
     assert bench.machine.snapshot is not None and bench.machine.snapshot.index == 10
     bench.wait(600)
@@ -150,7 +150,7 @@ def test_an_own_snapshot_is_sent_only_when_it_is_durable() -> None:
     bench.lead()
     bench.write()
     bench.accept(2, 1)
-    bench.give(SnapshotTaken(1, b"state"))
+    bench.feed(SnapshotTaken(1, b"state"))
     assert [type(s) for s in bench.steps if not isinstance(s, NoteCommit)] == [SaveSnapshot]
     assert bench.machine.snapshot is None
     bench.write()
@@ -162,7 +162,7 @@ def test_a_snapshot_without_room_on_the_disk_changes_nothing() -> None:
     bench.lead()
     bench.write()
     bench.accept(2, 1)
-    bench.give(SnapshotTaken(1, b"state"))
+    bench.feed(SnapshotTaken(1, b"state"))
     step = bench.steps[-1]
-    bench.give(StepDone(step.seq, step.generation, refused=True))
+    bench.feed(StepDone(step.seq, step.generation, refused=True))
     assert (bench.machine.snapshot, bench.machine.log.base_index) == (None, 0)

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.raft.machine_types import PeerDown, PeerUp, Role, Stalled, TransferRequest
 from flyq.raft.messages import AppendReply, TimeoutNow, VoteReply, VoteRequest
-from tests.support.raft_bench import Bench, ask, follower, life
+from tests.support.raft_bench import Bench, follower, process_id, vote_request
 
 
 def transferring(target: int | None = None) -> Bench:
@@ -16,7 +16,7 @@ def transferring(target: int | None = None) -> Bench:
     bench.write()
     bench.accept(1, 1)
     bench.accept(2, 1)
-    bench.give(TransferRequest(target))
+    bench.feed(TransferRequest(target))
     assert bench.take(TimeoutNow, 1)
     return bench
 
@@ -26,7 +26,7 @@ def test_a_transfer_finishes_only_on_contact_from_the_successor() -> None:
     assert not bench.machine.transfer_finished()
     bench.receive(2, AppendReply(2, False, 1, 0, 0, 0, bench.now, False))  # the new term, before the vote request
     assert not bench.machine.transfer_finished()
-    bench.receive(1, ask(2, transfer=True))
+    bench.receive(1, vote_request(2, transfer=True))
     bench.write()
     assert bench.take(VoteReply, 1)[0].granted
     assert not bench.machine.transfer_finished()
@@ -36,14 +36,14 @@ def test_a_transfer_finishes_only_on_contact_from_the_successor() -> None:
 
 def test_a_candidate_that_disconnects_is_not_waited_for() -> None:
     bench = transferring()
-    bench.receive(1, ask(2, transfer=True))
-    bench.give(PeerDown(1))
+    bench.receive(1, vote_request(2, transfer=True))
+    bench.feed(PeerDown(1))
     assert bench.machine.transfer_finished()
 
 
 def test_a_transfer_without_followers_is_finished() -> None:
     bench = transferring()
-    bench.give(PeerDown(1), PeerDown(2))
+    bench.feed(PeerDown(1), PeerDown(2))
     assert bench.machine.transfer_finished()
 
 
@@ -62,23 +62,23 @@ def test_the_follower_that_responded_last_is_preferred() -> None:
     bench.accept(1, 1)
     bench.wait(300)
     bench.accept(2, 1)
-    bench.give(TransferRequest())
+    bench.feed(TransferRequest())
     assert bench.take(TimeoutNow, 2)
     assert not bench.take(TimeoutNow, 1)
 
 
 def test_a_peer_that_connects_during_the_election_gets_a_vote_request() -> None:
     bench = follower(1)
-    bench.give(PeerDown(2))
+    bench.feed(PeerDown(2))
     bench.receive(1, TimeoutNow(1))
     bench.write()
-    bench.give(PeerUp(2, 1, life(2), False))
+    bench.feed(PeerUp(2, 1, process_id(2), False))
     assert [(request.term, request.transfer) for request in bench.take(VoteRequest, 2)] == [(2, True)]
 
 
 def test_a_follower_takes_over_right_after_a_stall() -> None:
     bench = follower(1)
-    bench.give(Stalled(300_000))
+    bench.feed(Stalled(300_000))
     bench.receive(1, TimeoutNow(1))
     assert bench.machine.role is Role.CANDIDATE
 

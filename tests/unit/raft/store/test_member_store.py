@@ -84,7 +84,7 @@ def image(boot: LoadedState) -> tuple[object, ...]:
 
 
 def test_a_new_member_is_full_and_empty() -> None:
-    assert opened(initialised())[1] == LoadedState(new=True)
+    assert opened(initialised())[1] == LoadedState(is_new_node=True)
 
 
 def test_cluster_init_is_done_once() -> None:
@@ -105,7 +105,7 @@ def test_cluster_init_can_be_repeated_after_a_kill_at_any_step() -> None:
         fs.crash_at(None)
         if not fs.exists(f"{DIRECTORY}/marker"):
             new(fs).initialise()
-        assert opened(fs)[1] == LoadedState(new=True)
+        assert opened(fs)[1] == LoadedState(is_new_node=True)
 
 
 @pytest.mark.parametrize("power", [True, False])
@@ -130,7 +130,7 @@ def test_every_step_is_durable_when_it_returns(steps: int, power: bool) -> None:
         fs.kill()
     _, boot = opened(fs)
     assert image(boot) == expected.get(steps, expected[max(k for k in expected if k <= steps)])
-    assert boot.full
+    assert boot.full_member
 
 
 @pytest.mark.parametrize("power", [True, False])
@@ -309,8 +309,8 @@ def test_a_bad_snapshot_beside_a_good_one_replaces_nothing() -> None:
 def test_an_empty_directory_is_a_node_that_must_rejoin() -> None:
     fs = SimFileSystem()
     fs.make_dirs("/data")
-    assert opened(fs)[1] == LoadedState(full=False)
-    assert opened(fs)[1] == LoadedState(full=False), "until the marker is written"
+    assert opened(fs)[1] == LoadedState(full_member=False)
+    assert opened(fs)[1] == LoadedState(full_member=False), "until the marker is written"
 
 
 @pytest.mark.parametrize("also", [[], ["journal"], ["journal", "term"], ["journal", "term", "snapshot", "hints"]])
@@ -319,13 +319,13 @@ def test_without_a_marker_a_node_rejoins_with_its_existing_log(also: list[str]) 
     for name in ["marker", *also]:
         fs.unlink(f"{DIRECTORY}/{name}")
     store, boot = opened(fs)
-    assert not boot.full
+    assert not boot.full_member
     assert boot.commit == 0
     assert boot.entries == (() if "journal" in also else entries(4, 7, 2))
     assert boot.term == (0 if "term" in also else 2)
     store.execute(SetMarker(0, 0, True))
     fs.crash("lose")
-    assert opened(fs)[1].full
+    assert opened(fs)[1].full_member
 
 
 def test_an_operators_acceptance_of_loss_counts_for_one_start_and_only_in_a_rejoin() -> None:
@@ -344,7 +344,7 @@ def test_a_marker_that_was_taken_away_stays_away() -> None:
     store, _ = opened(fs)
     store.execute(SetMarker(0, 0, False))
     fs.crash("lose")
-    assert not opened(fs)[1].full
+    assert not opened(fs)[1].full_member
 
 
 # -- failures -------------------------------------------------------------------------------------------------------

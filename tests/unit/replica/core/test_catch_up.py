@@ -30,7 +30,7 @@ RECORDS = 96  # 6 MiB: more than goes at once
 def lagging(rate: int) -> Bench:
     """Broker 1 leads, 2 is in sync, 3 is not and has nothing."""
     bench = Bench(1, "os", catch_up=rate)
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(2, 0)
     for number in range(RECORDS):
         bench.produce(f"{number:0{RECORD}}")
@@ -61,7 +61,7 @@ def test_a_lagging_follower_is_limited_to_the_throttle_rate() -> None:
     sent = take_in(bench)
     began = bench.now.seconds
     while sent < RECORDS * RECORD:
-        bench.later(0.25)
+        bench.advance(0.25)
         sent += take_in(bench)
         seconds = bench.now.seconds - began
         assert sent <= BURST + RATE * seconds + 2 * RECORD
@@ -86,7 +86,7 @@ def test_an_in_sync_follower_is_never_throttled() -> None:
 def test_a_nearly_in_sync_follower_is_not_throttled() -> None:
     """Acknowledgements wait for it from the proposal on (L5)."""
     bench = Bench(1, "os", catch_up=1)
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(2, 0)
     bench.produce("a")
     bench.run()
@@ -107,7 +107,7 @@ def test_a_nearly_in_sync_follower_is_not_throttled() -> None:
 def test_bytes_for_a_follower_count_before_they_are_read() -> None:
     """Else all partitions of a broker that comes back would be read at once."""
     bench = Bench(1, "os", catch_up=RATE)
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(2, 0)
     for number in range(2):
         bench.produce(str(number))
@@ -138,7 +138,7 @@ def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
     sent = sum(len(push.data) for push in coming)
     while have < RECORDS:
         for _ in range(10):  # so long for one push with records
-            bench.later(0.1)
+            bench.advance(0.1)
             bench.run()
             for push in bench.pushes(3):
                 coming.append(push)
@@ -165,10 +165,10 @@ def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> No
     bench.pushes(3)
     [frame] = link.frames([], [], bench.now.seconds)
     for _ in range(100):
-        bench.later(0.1)
+        bench.advance(0.1)
     assert bench.pushes(3) == []
     assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.later(0.1)
+    bench.advance(0.1)
     bench.run()
     assert [push.prev_offset for push in bench.pushes(3)] == [-1]
 
@@ -184,7 +184,7 @@ def test_a_peer_with_a_large_backlog_is_sent_no_more() -> None:
     bench.run()
     assert not any(push.data for push in bench.pushes(3))
     assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.later(BACKLOG_RETRY_SECONDS)
+    bench.advance(BACKLOG_RETRY_SECONDS)
     bench.run()
     assert any(push.data for push in bench.pushes(3))
 
@@ -203,7 +203,7 @@ def test_awaited_pushes_do_not_use_the_catch_up_budget(monkeypatch: pytest.Monke
     assert MIB <= take_in(bench) <= MIB + 2 * RECORD and not link.has_room()
     [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(2 * MIB))], [], bench.now.seconds)
     assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
-    bench.later(BACKLOG_RETRY_SECONDS)
+    bench.advance(BACKLOG_RETRY_SECONDS)
     assert take_in(bench) >= MIB
 
 
@@ -240,7 +240,7 @@ def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
     for _ in range(3):
         bench = Bench(1, "os", catch_up=1024 * MIB)
         bench.shared.links[3] = link
-        bench.show(isr=(1, 2), partition_epoch=9)
+        bench.apply_state(isr=(1, 2), partition_epoch=9)
         bench.produce("a")
         bench.run()
         spend(bench, BURST + MIB)
@@ -252,7 +252,7 @@ def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
 def test_data_that_a_worker_is_deleting_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """L10, F6: whoever is behind the new start begins anew there, and is told of the producers before it."""
     bench = Bench(1, "os")
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(2, 0)
     for number in range(20):
         bench.produce(f"{number:0900}", producer=(7, 0, number))

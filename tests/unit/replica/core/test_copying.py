@@ -15,7 +15,7 @@ RECORDS = 100
 def leader(policy="group"):
     """Broker 1 as the sole replica."""
     bench = Bench(1, policy, min_insync=1)
-    bench.show(replicas=(1,), isr=(1,), leader_epoch=2)
+    bench.apply_state(replicas=(1,), isr=(1,), leader_epoch=2)
     for _ in range(RECORDS):
         bench.produce("x" * 1000)
         bench.run()
@@ -23,7 +23,7 @@ def leader(policy="group"):
 
 
 def add_replica(bench, throttle=0):
-    bench.show(replicas=(1, 2), reassignment=Reassignment((1,), (1, 2), throttle))
+    bench.apply_state(replicas=(1, 2), reassignment=Reassignment((1,), (1, 2), throttle))
     bench.ack(2, -1, code=GAP, hint=0)
     bench.run()
     return bench.replica.leader.pusher.followers[2]
@@ -32,7 +32,7 @@ def add_replica(bench, throttle=0):
 def copied_bytes(bench, progress, seconds):
     for _ in range(seconds * 40):
         bench.ack(2, progress.next, round=progress.round)
-        bench.later(0.025)
+        bench.advance(0.025)
         bench.run()
     return sum(len(push.data) for push in bench.pushes(2))
 
@@ -42,7 +42,7 @@ def test_the_throttle_sets_the_rate_and_changes_at_once():
     progress = add_replica(bench, throttle=1)
     assert copied_bytes(bench, progress, 2) <= 4096 and progress.new_replica.problem(bench.now.seconds) == ""
     assert "throttle" in progress.new_replica.problem(bench.now.seconds + STALLED_SECONDS)
-    bench.show(reassignment=Reassignment((1,), (1, 2), 10_000))
+    bench.apply_state(reassignment=Reassignment((1,), (1, 2), 10_000))
     assert copied_bytes(bench, progress, 5) == pytest.approx(50_000, abs=5_000)
 
 
@@ -81,5 +81,5 @@ def test_a_replica_that_always_trails_joins_with_every_acknowledged_record():
 
 def test_writes_resume_if_that_replica_goes_silent():
     bench = nearly_in_sync()
-    bench.later(HOLD_SECONDS)
+    bench.advance(HOLD_SECONDS)
     assert "during" in bench.outcomes() and bench.log.high_watermark == RECORDS + 2 and not bench.out.isr_proposals

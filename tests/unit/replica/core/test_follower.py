@@ -66,7 +66,7 @@ def test_without_group_flush_the_ack_is_immediate_and_the_flush_is_reported() ->
 
 
 def test_f1_other_epochs_and_senders_are_refused(bench: Bench) -> None:
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(batch(0, 1), epoch=1)
     bench.push(batch(0, 1), epoch=3)
     bench.push(batch(0, 1), epoch=2, sender=3)
@@ -77,7 +77,7 @@ def test_f1_other_epochs_and_senders_are_refused(bench: Bench) -> None:
 
 def test_f2_records_beyond_leso_are_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1, 3))
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(prev=(0, 1), epoch=2, epoch_start=1)
     assert isinstance(bench.run()[0], Truncate)
     assert bench.log.log_end_offset == 1 and bench.acks()[-1].matched == 1
@@ -92,7 +92,7 @@ def test_f3_a_gap_is_reported(bench: Bench) -> None:
 
 def test_f3_divergence_is_reported_with_the_run_and_its_epoch(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
-    bench.show(leader_epoch=3)
+    bench.apply_state(leader_epoch=3)
     bench.push(batch(3, 3), prev=(2, 2), epoch=3, epoch_start=3)
     [ack] = bench.acks()
     assert (ack.code, ack.hint, ack.epoch) == (DIVERGED, 0, 1)
@@ -101,7 +101,7 @@ def test_f3_divergence_is_reported_with_the_run_and_its_epoch(bench: Bench) -> N
 
 def test_f4_existing_batches_are_skipped_and_other_epochs_truncated(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1))
-    bench.show(leader_epoch=3)
+    bench.apply_state(leader_epoch=3)
     bench.push(batch(0, 1), batch(1, 2), batch(2, 3), epoch=3, epoch_start=2)
     bench.run()
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1), (3, 2)]
@@ -116,7 +116,7 @@ def test_f4_nothing_is_truncated_because_a_push_is_short(bench: Bench) -> None:
 
 
 def test_f4_several_epochs_in_one_push(bench: Bench) -> None:
-    bench.show(leader_epoch=5)
+    bench.apply_state(leader_epoch=5)
     bench.push(batch(0, 1), batch(1, 3), batch(2, 3), batch(3, 5), epoch=5, epoch_start=3)
     bench.run()
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (3, 1), (5, 3)]
@@ -125,7 +125,7 @@ def test_f4_several_epochs_in_one_push(bench: Bench) -> None:
 def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
     filled(bench, batch(0, 1))
     bench.log.begin_epoch(4)
-    bench.show(leader_epoch=5)
+    bench.apply_state(leader_epoch=5)
     bench.push(batch(1, 2), prev=(0, 1), epoch=5, epoch_start=2)
     assert isinstance(bench.run()[0], ForgetEpochs)
     assert [tuple(entry) for entry in bench.log.leader_epochs.entries] == [(1, 0), (2, 1)]
@@ -133,7 +133,7 @@ def test_an_empty_epoch_is_replaced(bench: Bench) -> None:
 
 def test_f5_truncation_below_the_high_watermark_ends_the_process(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(prev=(0, 1), epoch=2, epoch_start=1)
     assert bench.out.steps == [] and bench.out.fatal is not None
     assert bench.log.log_end_offset == 2
@@ -143,7 +143,7 @@ def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), batch(2, 1), watermark=2)
     at = len(batch(0, 1)) + 24  # last_offset_delta of the second batch: it seems to reach beyond the cut
     bench.fs.overwrite(f"{bench.log.directory}/{0:020d}.log", at, b"\x01")
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(batch(2, 2), prev=(1, 1), epoch=2, epoch_start=2)
     assert isinstance(bench.step(), Truncate)
     assert bench.out.fatal is None and bench.replica.damage is not None
@@ -152,7 +152,7 @@ def test_f5_a_damaged_header_is_not_fatal(bench: Bench) -> None:
 
 def test_f5_after_an_unclean_recovery_the_replica_is_quarantined(bench: Bench) -> None:
     filled(bench, batch(0, 1), batch(1, 1), watermark=2)
-    bench.show(leader_epoch=2, recovery_epoch=2)
+    bench.apply_state(leader_epoch=2, recovery_epoch=2)
     bench.push(batch(0, 2), epoch=2)
     assert isinstance(bench.run()[0], SetAside)
     assert bench.log.log_end_offset == 1 and bench.log.leader_epochs.latest == 2
@@ -232,10 +232,10 @@ def test_f3_a_hole_is_clipped_to_the_missing_range(bench: Bench) -> None:
 def test_f3_a_hole_is_matched_offset_by_offset(bench: Bench) -> None:
     """Within what the leader's hole covers the log here parts from it: what is not the leader's goes first."""
     filled(bench, batch(0, 1), batch(1, 1))
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(batch(2, 2), epoch=2, epoch_start=2, prev=(1, 1))
     bench.run()
-    bench.show(leader_epoch=3)
+    bench.apply_state(leader_epoch=3)
     bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 3), epoch=3, epoch_start=6, high_watermark=6)
     steps = bench.run()
     assert [step.offset for step in steps if isinstance(step, Truncate)] == [2]
@@ -253,7 +253,7 @@ def test_l10_the_log_start_follows_the_matched_offset(bench: Bench) -> None:
 def test_i10_held_pushes_are_dropped_in_the_next_epoch(bench: Bench) -> None:
     bench.push(batch(0, 1))  # waits for its epoch to be durable
     assert len(bench.out.steps) == 1
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.run()
     assert bench.log.log_end_offset == 0
     assert isinstance(bench.replica.role, Follower) and bench.replica.role.leader_epoch == 2
@@ -274,7 +274,7 @@ def test_a_flush_from_before_a_truncation_is_ignored() -> None:
     assert isinstance(sync, Sync)
     bench.out.steps.clear()
     end = bench.log.sync()  # done, but not told yet
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, epoch_start=1)
     while not isinstance(bench.step(), BeginEpoch):
         pass
@@ -295,7 +295,7 @@ def test_a_flush_reported_during_a_truncation_is_ignored(full: bool) -> None:
     [(_, sync)] = bench.out.steps
     bench.out.steps.clear()
     end = bench.log.sync()
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, epoch_start=1)
     assert [step for _, step in bench.out.steps] == [Truncate(1)]
     bench.replica.step_done(sync, end, bench.now)
@@ -303,7 +303,7 @@ def test_a_flush_reported_during_a_truncation_is_ignored(full: bool) -> None:
     if full:
         bench.fs.fail("create", path="log.state", error=errno.ENOSPC)
         bench.step()
-        bench.later(0.1)
+        bench.advance(0.1)
         assert [type(step) for step in bench.run()] == [Sync]
     bench.run()
     assert bench.log.flushed_offset == bench.log.log_end_offset == 3
@@ -314,11 +314,11 @@ def test_a_truncation_interrupted_by_a_full_disk_is_resumed(lacking: tuple[str, 
     """It ended the process. The records of epoch 1 stay, those of epoch 3 go."""
     bench = Bench(2)
     filled(bench, batch(0, 1), batch(1, 1))
-    bench.show(leader_epoch=3)
+    bench.apply_state(leader_epoch=3)
     bench.push(batch(2, 3, 2), prev=(1, 1), epoch=3, epoch_start=2)
     bench.run()
     assert bench.acks()[-1].matched == 4
-    bench.show(leader_epoch=4)
+    bench.apply_state(leader_epoch=4)
     bench.push(batch(2, 4), prev=(1, 1), epoch=4, epoch_start=2)
     for path in lacking:  # the decision is the first to be written there
         bench.fs.fail("create", nth=1 + (path == "log.state"), path=path, error=errno.ENOSPC)

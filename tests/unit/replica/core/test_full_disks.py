@@ -61,7 +61,7 @@ def test_l7_an_impaired_follower_leaves_at_once_and_returns_when_it_recovers(ful
     bench = leader()
     report(bench, 3, full=full, stalled=not full)
     assert proposed(bench) == [[1, 2]]
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(3, 3)
     assert proposed(bench) == []
     report(bench, 3, full=False)
@@ -70,12 +70,12 @@ def test_l7_an_impaired_follower_leaves_at_once_and_returns_when_it_recovers(ful
 
 def test_l7_an_impaired_follower_returns_when_m_needs_it():
     bench = leader()
-    bench.show(isr=(1,), elr=(2,), partition_epoch=9)
+    bench.apply_state(isr=(1,), elr=(2,), partition_epoch=9)
     bench.commit(FenceBroker(2, 1))
     bench.shared.set_image(bench.machine.image)
     report(bench, 3, full=False, stalled=True)
     proposed(bench)
-    bench.show(partition_epoch=10)
+    bench.apply_state(partition_epoch=10)
     assert proposed(bench) == [[1, 3]]
 
 
@@ -95,7 +95,7 @@ def test_l2_stalled_disks_are_not_reported_as_full():
     bench = leader()
     report(bench, 2, 3, full=False, stalled=True)
     bench.produce("slow")
-    bench.show(isr=(1,), elr=(2, 3), partition_epoch=9)
+    bench.apply_state(isr=(1,), elr=(2, 3), partition_epoch=9)
     with pytest.raises(NotEnoughReplicas):
         bench.produce("refused")
 
@@ -109,8 +109,8 @@ def test_l10_delete_records_waits_for_every_member_of_the_elr():
     bench = leader()
     report(bench, 2, 3)
     bench.produce("only on the leader", acks=0)
-    bench.later(6)
-    bench.show(isr=(1,), elr=(2, 3), partition_epoch=9)
+    bench.advance(6)
+    bench.apply_state(isr=(1,), elr=(2, 3), partition_epoch=9)
     bench.outcomes()
     delete(bench, 2)
     assert bench.log.log_start_offset == 2
@@ -123,8 +123,8 @@ def test_l10_delete_records_waits_for_every_member_of_the_elr():
 def test_l10_delete_records_needs_m_replicas_in_the_isr_and_elr():
     bench = leader(min_insync=3)
     bench.produce("only on the leader", acks=0)
-    bench.later(6)
-    bench.show(isr=(1,), elr=(2,), partition_epoch=9)
+    bench.advance(6)
+    bench.apply_state(isr=(1,), elr=(2,), partition_epoch=9)
     bench.outcomes()
     delete(bench, 2)
     for peer in (2, 3):
@@ -156,7 +156,7 @@ def test_s7_a_follower_that_refuses_records_does_not_match_a_divergent_tail():
     bench = Bench(2)
     bench.push(batch(0, 1), batch(1, 1))
     bench.run()
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.shared.admit = lambda size: False
     bench.push(batch(1, 2), batch(2, 2), prev=(0, 1), epoch=2, epoch_start=1, high_watermark=3)
     bench.run()
@@ -166,7 +166,7 @@ def test_s7_a_follower_that_refuses_records_does_not_match_a_divergent_tail():
 def exchange(first, second):
     """Deliver pushes and acknowledgements between brokers 1 and 2 for three seconds."""
     for _ in range(30):
-        first.later(0.1)
+        first.advance(0.1)
         for _ in range(50):
             if first.out.steps:
                 first.step()
@@ -181,15 +181,15 @@ def exchange(first, second):
 @pytest.mark.parametrize("has", [0, 2], ids=["new replica", "lagging replica"])
 def test_i19_a_follower_of_an_emptied_log_converges_without_a_write(has):
     first, second = Bench(1), Bench(2)
-    first.show(isr=(1, 3), partition_epoch=9)
+    first.apply_state(isr=(1, 3), partition_epoch=9)
     for sequence in range(5):
         first.produce("a", producer=(7, 0, sequence))
         first.run()
         if sequence < has:
             exchange(first, second)
-            first.show(partition_epoch=10 + 2 * sequence)
-    first.later(6)
-    first.show(partition_epoch=20)
+            first.apply_state(partition_epoch=10 + 2 * sequence)
+    first.advance(6)
+    first.apply_state(partition_epoch=20)
     first.ack(3, 5)
     first.pushes(2)
     delete(first, -1)
@@ -209,10 +209,10 @@ def test_s8_a_follower_is_catching_up_while_it_is_live_and_advances_outside_the_
         bench.produce(name)
     bench.run()
     bench.ack(2, 6)
-    bench.later(6)
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.advance(6)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     assert pusher.is_catching_up(bench.now.seconds)
-    bench.later(STALLED_SECONDS)
+    bench.advance(STALLED_SECONDS)
     bench.ack(3, 3)
     assert not pusher.is_catching_up(bench.now.seconds), "a stuck follower must not keep tombstones for ever"
     bench.ack(3, 4)

@@ -60,11 +60,11 @@ def test_the_lowest_rate_limits_pushes_unless_the_reassignment_has_its_own(leade
 
     def set_rates(leader, follower):
         cluster.do(c.AlterBrokerConfigs(ALL_BROKERS, {LEADER_RATE: str(leader), FOLLOWER_RATE: str(follower)}))
-        assert bench.shared.copying.update(cluster.image, 1)
+        assert bench.shared.new_replica_tracker.update(cluster.image, 1)
 
     set_rates(0, 0)
     progress = add_replica(bench)
     assert copied_bytes(bench, progress, 1) == 0
     set_rates(leader_rate, follower_rate)
-    bench.show(reassignment=Reassignment((1,), (1, 2), own_rate))
+    bench.apply_state(reassignment=Reassignment((1,), (1, 2), own_rate))
     assert copied_bytes(bench, progress, 5) == pytest.approx(50_000, abs=5_000)

@@ -76,7 +76,7 @@ def test_p3_a_repeated_batch_gets_the_original_response(bench: Bench) -> None:
 def test_p3_a_new_leader_acknowledges_a_duplicate_only_once_committed(bench: Bench) -> None:
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     bench.out.outcomes.clear()
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
@@ -98,7 +98,7 @@ def test_acks_zero_is_settled_when_the_bytes_are_free(bench: Bench) -> None:
 
 
 def test_l2_acks_all_needs_m_in_sync(bench: Bench) -> None:
-    bench.show(isr=(1,), elr=(2,), partition_epoch=9)
+    bench.apply_state(isr=(1,), elr=(2,), partition_epoch=9)
     with pytest.raises(NotEnoughReplicas):
         bench.produce("a")
     assert bench.log.log_end_offset == 0
@@ -115,7 +115,7 @@ def test_l2_a_full_disk_refuses_and_resigns(bench: Bench) -> None:
     with pytest.raises(StorageFull):
         bench.produce("c")
     bench.fs.limit_space(None)
-    bench.later(6.0)
+    bench.advance(6.0)
     bench.produce("d")
     bench.run()
     assert bench.log.log_end_offset == 2
@@ -124,7 +124,7 @@ def test_l2_a_full_disk_refuses_and_resigns(bench: Bench) -> None:
 def test_l1_waiters_get_an_unknown_outcome(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
-    bench.show(leader_epoch=2, leader=2)
+    bench.apply_state(leader_epoch=2, leader=2)
     [answer] = bench.out.outcomes
     assert isinstance(answer.error, NotLeader) and answer.error.details == {"outcome": "unknown"}
     with pytest.raises(NotLeader):
@@ -132,7 +132,7 @@ def test_l1_waiters_get_an_unknown_outcome(bench: Bench) -> None:
 
 
 def test_l1_at_a_recovery_epoch_the_log_is_flushed_first(bench: Bench) -> None:
-    bench.show(leader_epoch=2, recovery_epoch=2)
+    bench.apply_state(leader_epoch=2, recovery_epoch=2)
     with pytest.raises(NotReady):
         bench.produce("a")
     assert isinstance(bench.step(), FlushAll)
@@ -148,13 +148,13 @@ def test_l3_a_settled_partition_is_silent(bench: Bench) -> None:
         assert bench.pushes(peer)[-1].high_watermark == 1  # a moved high watermark is told at once
         bench.ack(peer, 1, high_watermark=1)
     for _ in range(100):
-        bench.later(0.1)
+        bench.advance(0.1)
     assert bench.pushes(2) == bench.pushes(3) == []
     assert bench.replica.next_due() == float("inf")
 
 
 def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_one_follows(bench: Bench) -> None:
-    bench.later(WATERMARK_SECONDS)
+    bench.advance(WATERMARK_SECONDS)
     for end, name in enumerate("abc", 1):
         bench.produce(name)
         bench.run()
@@ -164,19 +164,19 @@ def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_
     told = [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)]
     assert told == [(0, True), (1, False), (1, True), (2, True)]
     assert bench.replica.next_due() == bench.now.seconds + WATERMARK_SECONDS
-    bench.later(WATERMARK_SECONDS)
+    bench.advance(WATERMARK_SECONDS)
     assert [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)] == [(3, False)]
 
 
 def test_l3_a_steady_stream_needs_no_pushes_for_the_high_watermark(bench: Bench) -> None:
-    bench.later(WATERMARK_SECONDS)
+    bench.advance(WATERMARK_SECONDS)
     for end in range(1, 11):
         bench.produce(str(end))
         bench.run()
         for peer in (2, 3):
             bench.ack(peer, end)
-        bench.later(WATERMARK_SECONDS * 0.6)
-    bench.later(WATERMARK_SECONDS * 0.6)
+        bench.advance(WATERMARK_SECONDS * 0.6)
+    bench.advance(WATERMARK_SECONDS * 0.6)
     assert [push.high_watermark for push in bench.pushes(2) if not push.data] == [1, 10]
 
 
@@ -209,7 +209,7 @@ def test_l3_an_unacknowledged_push_is_retried(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     assert [len(push.data) > 0 for push in bench.pushes(2)] == [True]
-    bench.later(0.6)
+    bench.advance(0.6)
     [question] = bench.pushes(2)
     assert (question.prev_offset, len(question.data)) == (0, 0)  # shows a gap, sends nothing twice
     bench.ack(2, -1, -1, code=GAP, hint=0, rejected_offset=0)
@@ -220,7 +220,7 @@ def test_f3_the_leader_resumes_where_the_epochs_diverge(bench: Bench) -> None:
     for value in "ab":
         bench.produce(value)
     bench.run()
-    bench.show(leader_epoch=5)
+    bench.apply_state(leader_epoch=5)
     bench.produce("c")
     bench.run()
     bench.pushes(2)
@@ -262,16 +262,16 @@ def test_l4_match_is_the_flushed_offset(bench: Bench) -> None:
 
 
 def test_l5_an_unresolved_proposal_counts(bench: Bench) -> None:
-    bench.show(isr=(1, 2), partition_epoch=9)
+    bench.apply_state(isr=(1, 2), partition_epoch=9)
     [proposal] = bench.out.isr_proposals  # 3 has all that there is
     assert isinstance(proposal, IsrProposal) and (proposal.isr, proposal.partition_epoch) == ([1, 2, 3], 9)
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
     assert bench.log.high_watermark == 0  # 3 may be in the ISR already
-    bench.later(1.1)
+    bench.advance(1.1)
     assert bench.out.isr_proposals == [proposal, proposal]  # the same one again
-    bench.show(isr=(1, 2), partition_epoch=10)  # refused
+    bench.apply_state(isr=(1, 2), partition_epoch=10)  # refused
     assert bench.log.high_watermark == 1 and bench.outcomes() == {"a": (0, 1)}
 
 
@@ -279,9 +279,9 @@ def test_l7_a_follower_lagging_five_seconds_leaves_the_isr(bench: Bench) -> None
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
-    bench.later(4.9)
+    bench.advance(4.9)
     assert bench.out.isr_proposals == []
-    bench.later(0.2)
+    bench.advance(0.2)
     assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]]
 
 
@@ -290,14 +290,14 @@ def test_l7_a_lagging_follower_does_not_join_despite_the_high_watermark(bench: B
     bench.run()
     bench.ack(2, 1)
     bench.ack(3, 0)
-    bench.later(5.1)
+    bench.advance(5.1)
     assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]]
     bench.out.isr_proposals.clear()
-    bench.show(isr=(1,), partition_epoch=9)  # M = 2: the high watermark cannot move without another one
+    bench.apply_state(isr=(1,), partition_epoch=9)  # M = 2: the high watermark cannot move without another one
     assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]]
     bench.out.isr_proposals.clear()
-    bench.show(isr=(1,), partition_epoch=10)
-    bench.later(0.1)
+    bench.apply_state(isr=(1,), partition_epoch=10)
+    bench.advance(0.1)
     assert all(3 not in proposal.isr for proposal in bench.out.isr_proposals)
 
 
@@ -324,7 +324,7 @@ def test_l6_after_a_change_to_group_flushes_are_requested() -> None:
 def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
     """I9: M was raised after the record was committed; its copy was admitted before."""
     bench = Bench(1, "os")
-    bench.show(isr=(1, 2), partition_epoch=5)
+    bench.apply_state(isr=(1, 2), partition_epoch=5)
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
     bench.ack(2, 1)
@@ -335,7 +335,7 @@ def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
     bench.run()
     assert bench.outcomes() == {}
     bench.ack(3, 1)
-    bench.show(isr=(1, 2, 3), partition_epoch=6)
+    bench.apply_state(isr=(1, 2, 3), partition_epoch=6)
     assert bench.outcomes() == {"a": (0, 1)}
 
 
@@ -365,14 +365,14 @@ def test_f6_every_push_from_the_log_start_carries_producer_state(bench: Bench) -
     """P5: also to a follower of which nothing is asked anew, with and without records."""
     bench.commit(FenceBroker(2, 1))  # so that it does not join
     bench.shared.image = bench.machine.image
-    bench.show(isr=(1, 3), partition_epoch=5)
+    bench.apply_state(isr=(1, 3), partition_epoch=5)
     bench.produce("a", producer=(7, 0, 0))
     bench.run()
     bench.ack(3, 1)
     bench.replica.leader.move_start(1, bench.now)
     bench.run()
     bench.pushes(2)  # lost
-    bench.later(0.6)
+    bench.advance(0.6)
     [push] = bench.pushes(2)
     assert (push.prev_offset, len(push.data)) == (0, 0)
     assert [row[0] for row in decode_snapshot(bytes(push.producers), "push", 1)] == [7]
@@ -420,7 +420,7 @@ def test_c1_c3_fetches_are_checked(bench: Bench) -> None:
 def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
-    bench.show(leader_epoch=2)
+    bench.apply_state(leader_epoch=2)
     beat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
     assert beat is not None
     bench.shared.lease.acknowledged(beat.number)
@@ -431,7 +431,7 @@ def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
     for peer in (2, 3):
         bench.ack(peer, 1)
     assert leader.latest_offset(2, bench.now) == 1
-    bench.later(1.0)
+    bench.advance(1.0)
     with pytest.raises(LeaseExpired):
         leader.latest_offset(2, bench.now)
 
@@ -446,10 +446,10 @@ def test_s5_corruption_stops_the_leader_until_no_replica_depends_on_it(bench: Be
         bench.produce("b")
     assert isinstance(bench.step(), MarkDamaged)
     assert len(bench.out.drops) == 1 and bench.out.steps == []
-    bench.show(leader_epoch=2, leader=2)
+    bench.apply_state(leader_epoch=2, leader=2)
     assert bench.out.steps == []  # still in the ISR: another proposal, nothing emptied
     assert [drop.leader_epoch for drop in bench.out.drops] == [1, 2]
-    bench.show(leader_epoch=3, isr=(2, 3))
+    bench.apply_state(leader_epoch=3, isr=(2, 3))
     assert isinstance(bench.step(), SetAside)
     assert bench.log.log_end_offset == 0
 

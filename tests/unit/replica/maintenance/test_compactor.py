@@ -374,7 +374,7 @@ async def test_bandwidth_use_is_reported(broker: Broker) -> None:
         assert manager.compactor.bandwidth_is_used_up()
         [outlook] = await manager.compactor.backlogs([partition])
         assert not isinstance(outlook, Exception)
-        assert outlook.may_run
+        assert outlook.has_work
 
 
 @pytest.mark.parametrize("on_demand", [False, True], ids=["scheduled", "on demand"])

@@ -165,7 +165,7 @@ async def test_a_disconnect_ends_calls_as_unknown_and_a_late_response_is_dropped
         await call
     assert await one.next() == ("lost", 2, None)
     assert await two.next() == ("lost", 1, None)
-    wires.peers.mend(1, 2)
+    wires.peers.heal(1, 2)
     assert await one.next() == ("connected", 2, None)
     answers: list[object] = []
     one.network._calls.complete = lambda *answer: answers.append(answer)  # type: ignore[method-assign]

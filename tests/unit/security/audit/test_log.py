@@ -188,7 +188,7 @@ def test_a_flood_of_other_names_does_not_fill_the_log() -> None:
     rig.note(Event(LOGIN, "eve", "10.0.0.9:7", outcome="refused"))
     counted, eve = rig.lines()[-2:]
     assert (counted.times, eve.who) == (2_000 - MAX_DISTINCT_REFUSALS - 1, "eve")
-    assert not rig.log._repeats._refused.keys() - {("10.0.0.9", "")}
+    assert not rig.log._repeats._refusals_by_source.keys() - {("10.0.0.9", "")}
 
 
 def test_a_repeatedly_refused_user_hides_no_other_user() -> None:

@@ -181,14 +181,14 @@ def test_failures_delay_logins_from_their_source(cluster: Cluster) -> None:
     for _ in range(BURST):
         logins.failed(HERE, "anna")
     with pytest.raises(BrokerBusy, match="too many failed logins"):
-        logins.check_pause("10.0.0.1:6000", "anna")
-    logins.check_pause("10.0.0.2:5000", "anna")
-    logins.check_pause(HERE, "bob")
+        logins.check_login_backoff("10.0.0.1:6000", "anna")
+    logins.check_login_backoff("10.0.0.2:5000", "anna")
+    logins.check_login_backoff(HERE, "bob")
     cluster.now += INTERVAL
-    logins.check_pause(HERE, "anna")
+    logins.check_login_backoff(HERE, "anna")
     cluster.enter()
     logins.failed(HERE, "anna")
-    logins.check_pause(HERE, "anna")
+    logins.check_login_backoff(HERE, "anna")
     assert cluster.told[0] == ("refused", "anna") and ("paused", "anna") in cluster.told
 
 
@@ -198,7 +198,7 @@ def test_an_invalid_token_locks_out_no_user(cluster: Cluster) -> None:
         with pytest.raises(AuthenticationFailed):
             cluster.logins.by_token(HERE, token_text("ab" * 8, b"x" * 32))
     assert cluster.logins.by_token(HERE, TOKEN)
-    cluster.logins.check_pause(HERE, "anna")
+    cluster.logins.check_login_backoff(HERE, "anna")
 
 
 def test_pauses_grow_to_a_bound_and_are_forgotten() -> None:
@@ -263,7 +263,7 @@ def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
     for _ in range(BURST):
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
     with pytest.raises(BrokerBusy):
-        cluster.logins.check_pause(HERE, "\U0001f600" * 4_000)
+        cluster.logins.check_login_backoff(HERE, "\U0001f600" * 4_000)
     names = [name for _, name in (*cluster.logins._attempts._failures, *cluster.told) if name]
     assert max(map(len, names)) == MAX_USER_NAME + 1
 

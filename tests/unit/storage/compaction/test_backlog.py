@@ -47,9 +47,9 @@ def look(
 def test_the_active_segment_is_held_back() -> None:
     found = look(100, 50, 7)
     assert (found.size, found.clean, found.dirty, found.cleanable) == (157, 0, 157, 150)
-    assert (found.reach, found.segments, found.ratio) == (150, 2, 1.0)
+    assert (found.pass_bytes, found.segments, found.ratio) == (150, 2, 1.0)
     assert found.held == (HeldBack(ACTIVE, 7, 1),)
-    assert found.due and found.may_run
+    assert found.due and found.has_work
     assert compaction_status(found, config())[0] == DUE
 
 
@@ -59,9 +59,9 @@ def test_compacted_segments_are_clean() -> None:
     state, reason = compaction_status(found, config())
     assert state == BELOW_DIRTY_RATIO
     assert "0.25" in reason and "0.5" in reason
-    assert found.may_run  # on demand it is done all the same
+    assert found.has_work  # on demand it is done all the same
     done = look(300, 100, 0, clean=20)
-    assert (done.dirty, done.cleanable, done.held, done.may_run) == (0, 0, (), False)
+    assert (done.dirty, done.cleanable, done.held, done.has_work) == (0, 0, (), False)
     assert compaction_status(done, config())[0] == CLEAN
 
 
@@ -71,7 +71,7 @@ def test_above_the_high_watermark() -> None:
     assert found.held == (HeldBack(ABOVE_HIGH_WATERMARK, 200, 2), HeldBack(ACTIVE, 5, 1))
     nothing = look(100, 5, high=5)
     assert compaction_status(nothing, config())[0] == ABOVE_HIGH_WATERMARK
-    assert not nothing.may_run
+    assert not nothing.has_work
 
 
 def test_a_young_segment_blocks_later_ones() -> None:
@@ -80,12 +80,12 @@ def test_a_young_segment_blocks_later_ones() -> None:
     # the first two are old enough: at NOW - 10,001 and NOW - 10,000
     assert found.cleanable == 200
     assert found.held == (HeldBack(WITHIN_MIN_LAG, 100, 1), HeldBack(ACTIVE, 5, 1))
-    assert found.free_in_ms == 1
+    assert found.next_eligible_in_ms == 1
     young = look(100, 5, settings=settings, newest=NOW)
     state, reason = compaction_status(young, settings)
     assert state == WITHIN_MIN_LAG
     assert "10 s" in reason
-    assert not young.may_run
+    assert not young.has_work
 
 
 def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
@@ -99,14 +99,14 @@ def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
 
 def test_tombstones_alone_are_a_reason() -> None:
     found = look(100, 0, clean=10, due=True)
-    assert (found.cleanable, found.may_run, found.due) == (0, True, True)
+    assert (found.cleanable, found.has_work, found.due) == (0, True, True)
     assert "tombstones" in compaction_status(found, config())[1]
 
 
 def test_a_topic_that_is_not_compacted() -> None:
     settings = config(cleanup_policy="delete")
     found = look(100, 100, 5, settings=settings, due=True)
-    assert (found.cleanable, found.segments, found.due, found.may_run) == (0, 0, False, False)
+    assert (found.cleanable, found.segments, found.due, found.has_work) == (0, 0, False, False)
     assert found.held == (HeldBack(NOT_COMPACTED, 205, 3),)
     assert compaction_status(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
 

@@ -15,7 +15,7 @@ NOBODY: frozenset[PartitionId] = frozenset()
 
 
 def begin(fs: SimFileSystem) -> IncarnationTracker:
-    return IncarnationTracker(fs, "/d", owned=(A, B))
+    return IncarnationTracker(fs, "/d", all_partitions=(A, B))
 
 
 def directory(seed: int = 0) -> SimFileSystem:

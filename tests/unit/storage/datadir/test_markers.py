@@ -13,7 +13,7 @@ A, B, C = PartitionId(5, 0), PartitionId(5, 1), PartitionId(9, 0)
 
 
 def load(fs: SimFileSystem) -> Marker:
-    return Marker(fs, "/d", UNFLUSHED_FILE, owned=(A, B, C))
+    return Marker(fs, "/d", UNFLUSHED_FILE, all_partitions=(A, B, C))
 
 
 @pytest.fixture

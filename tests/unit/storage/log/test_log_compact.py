@@ -97,7 +97,7 @@ def test_a_compaction_pass(log: Log) -> None:
     done = compact(log)
     assert offsets(log) == [96, 97, 98, 99]
     assert len(log.segments) == 2 < before
-    assert log.compacted_to == 100 == done.below
+    assert log.compacted_to == 100 == done.end_offset
     assert (done.report.records_before, done.report.records_after, done.report.keys) == (100, 4, 4)
     assert done.report.size_after < done.report.size_before / 10
     assert not log.compaction_view(NOW).dirty_bytes
@@ -189,7 +189,7 @@ def test_the_high_watermark_covers_the_compacted_part_at_start(log: Log, fs: Sim
     """S4: no checkpoint has told of it."""
     fill(log)
     compact(log)
-    fs.crash(fate="lose")
+    fs.crash(unsynced="lose")
     assert opened(fs).high_watermark == 100
 
 

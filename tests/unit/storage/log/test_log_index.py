@@ -113,7 +113,7 @@ def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
     assert {gap.reason for gap in state.gaps} == {"built with sparse-bytes:256, but the topic uses per-batch"}
     assert state.since_ms == NOW and state.built_ms == -1
     assert log.verify_indexes(0, ALL) == ([], -1), "an old index says the truth"
-    log.renew_active()
+    log.apply_index_strategy_to_active_segment()
     log.reindex_step(100)
     assert log.index_state().gaps == () and log.index_state().built_ms == NOW
 
@@ -128,12 +128,12 @@ def told(log: Log) -> tuple[int, int, int]:
 def test_another_strategy_holds_for_the_newest_segment_too(tmp_path: Path) -> None:
     log = new_log(tmp_path, config(segment_bytes=1 << 20))
     log.apply_config(config(segment_bytes=1 << 20, index_strategy="sparse-time"))
-    log.renew_active()
+    log.apply_index_strategy_to_active_segment()
     fill(log, 20)
     assert [segment.index_tag for segment in log.describe().segments] == ["sparse-time:1000"], "it was empty"
     log.apply_config(config(segment_bytes=1 << 20, index_strategy="per-batch"))
     assert told(log) == (1, 1, 1)
-    log.renew_active()
+    log.apply_index_strategy_to_active_segment()
     fill(log, 20)
     log.reindex_step()
     assert told(log) == (0, 0, 0)
@@ -150,7 +150,7 @@ def test_without_room_for_a_new_segment_the_newest_one_is_stale(log: Log, monkey
     with monkeypatch.context() as patch:
         patch.setattr(log, "_roll", full)
         log.apply_config(config(index_strategy="per-batch"))
-        log.renew_active()
+        log.apply_index_strategy_to_active_segment()
     log.reindex_step(100)
     assert told(log) == (1, 1, 1)
     assert log.index_state().gaps[0].next_offset == log.log_end_offset

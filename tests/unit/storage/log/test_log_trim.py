@@ -196,7 +196,7 @@ def test_a_crash_at_any_file_operation_loses_nothing(power):
 def retained_from(log, *, disk_low=False, **settings):
     log.apply_config(TopicConfig(**{"retention_ms": -1} | settings))
     limits = limits_within_segment(log, NOW, disk_low=disk_low)
-    return 0 if limits is None else log.locate_retained(limits)
+    return 0 if limits is None else log.retention_start_offset(limits)
 
 
 def test_retention_bytes_keeps_its_size_and_at_most_one_batch_more():
@@ -217,7 +217,7 @@ def test_limits_from_before_a_trim_delete_nothing():
     log.advance_log_start(retained_from(log, retention_bytes=2 * MIB))
     limits = limits_within_segment(log, NOW, disk_low=False)
     assert trim(log)
-    assert log.locate_retained(limits) <= log.log_start_offset
+    assert log.retention_start_offset(limits) <= log.log_start_offset
 
 
 @pytest.mark.parametrize("young", [0, 7, 30])

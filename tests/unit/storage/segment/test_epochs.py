@@ -25,7 +25,7 @@ def cache(tmp_path: Any) -> LeaderEpochCache:
 def test_epoch_lookups(cache: LeaderEpochCache) -> None:
     assert [cache.epoch_at(offset) for offset in (0, 9, 10, 19, 20, 999)] == [1, 1, 4, 4, 5, 5]
     assert cache.span(9) == (1, 10) and cache.span(25) == (5, NO_END)
-    assert [cache.run_start(offset) for offset in (5, 10, 30)] == [0, 10, 20]
+    assert [cache.epoch_start_at(offset) for offset in (5, 10, 30)] == [0, 10, 20]
     assert [cache.end_of(epoch, 33) for epoch in (0, 1, 3, 4, 5, 9)] == [
         (-1, 0), (1, 10), (1, 10), (4, 20), (5, 33), (5, 33),
     ]  # fmt: skip

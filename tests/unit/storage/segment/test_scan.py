@@ -12,7 +12,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.storage.segment.batch_select import Selection, select
 from flyq.storage.segment.epochs import EpochEntry, LeaderEpochCache
-from flyq.storage.segment.scan import BASE, Damage, scan
+from flyq.storage.segment.scan import BASE_OFFSET, Damage, scan
 from tests.support.sim_filesystem import SimFileSystem
 
 FS = OsFileSystem()
@@ -42,7 +42,7 @@ def walk(tmp_path: Any, data: bytes, **options: Any) -> list[tuple[int, int]]:
     try:
         for position, fields, batch in scan(file, 0, len(data), 0, **options):
             assert bytes(batch) == data[position : position + len(batch)]
-            found.append((position, fields[BASE]))
+            found.append((position, fields[BASE_OFFSET]))
     finally:
         file.close()
     return found
@@ -124,7 +124,7 @@ def test_a_flipped_bit_is_never_sent(at: int, bit: int, offset: int) -> None:
         except Damage as damage:
             assert damage.position == max(start for start in STARTS if start <= at)
             return
-        if found.need:  # a changed length: more bytes are asked for than the file has
+        if found.needed_bytes:  # a changed length: more bytes are asked for than the file has
             return
         sent = GOOD[position + found.start : position + found.stop]
         assert bytes(data[position + found.start : position + found.stop]) == sent
@@ -137,6 +137,6 @@ def test_scan_reads_what_the_simulated_disk_has() -> None:
     fs = SimFileSystem()
     file = fs.open_append("/log")
     file.append([GOOD])
-    assert [fields[BASE] for _, fields, _ in scan(file, 0, len(GOOD), 0, chunk=200)] == [0, 2, 6, 7, 107]
+    assert [fields[BASE_OFFSET] for _, fields, _ in scan(file, 0, len(GOOD), 0, chunk=200)] == [0, 2, 6, 7, 107]
     with pytest.raises(Damage, match="unexpected end of file"):
         list(scan(file, 0, len(GOOD) + 100, 0))

@@ -31,13 +31,13 @@ def test_target_offsets(goal: ResetTarget, bounds: Bounds, before: int | None, a
     current = {} if before is None else {TP: CurrentOffset(before, 77)}
     [move] = plan(goal, {TP: bounds}, current)
     assert (move.tp, move.before, move.after, move.requested) == (TP, before, after, asked)
-    assert move.entry == (0 if before is None else 77)
+    assert move.commit_index == (0 if before is None else 77)
     assert move.lag == bounds.end - after
 
 
 def test_a_file_gives_the_target_offsets() -> None:
     [move] = plan(ResetTarget(ResetKind.FILE), {TP: Bounds(0, 10)}, {}, {TP: (4, b"note")})
-    assert (move.after, move.metadata, move.entry) == (4, b"note", 0)
+    assert (move.after, move.metadata, move.commit_index) == (4, b"note", 0)
 
 
 def test_a_shift_needs_a_committed_offset() -> None:

@@ -1,4 +1,4 @@
-"""A single broker in its own process: `python -m tests.support.lone_broker DIRECTORY LOOP`.
+"""A single broker in its own process: `python -m tests.support.broker_process DIRECTORY LOOP`.
 
 LOOP is `uvloop` or `asyncio`. The broker prints its port, and stops cleanly on SIGTERM.
 """

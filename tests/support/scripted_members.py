@@ -22,10 +22,10 @@ from flyq.records.header import parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
 
-BEAT = 0.01
+POLL_SECONDS = 0.01
 
 
-class PlayedMember:
+class ScriptedMember:
     """A group member driven by the test. `owned` is its latest assignment, so it releases partitions immediately."""
 
     def __init__(
@@ -74,9 +74,9 @@ class PlayedMember:
                 )
                 if not found.error:
                     return found.host, found.port
-                await asyncio.sleep(BEAT)
+                await asyncio.sleep(POLL_SECONDS)
 
-    async def beat(self) -> g.GroupHeartbeatResponse:
+    async def heartbeat(self) -> g.GroupHeartbeatResponse:
         """Send one heartbeat and adopt the returned epoch and assignment."""
         found = self.last = await self.send(self.epoch)
         if not found.error:
@@ -98,7 +98,7 @@ class PlayedMember:
         return found.partitions
 
 
-async def settle(members: list[PlayedMember], partitions: int, timeout: float = 20.0) -> None:
+async def settle(members: list[ScriptedMember], partitions: int, timeout: float = 20.0) -> None:
     """Send heartbeats until every partition has one owner and the rebalance is over.
 
     The coordinator requests a short heartbeat interval for as long as it expects changes.
@@ -106,7 +106,7 @@ async def settle(members: list[PlayedMember], partitions: int, timeout: float = 
     stable_rounds = 0
     async with asyncio.timeout(timeout):
         while True:
-            found = await asyncio.gather(*(m.beat() for m in members))
+            found = await asyncio.gather(*(m.heartbeat() for m in members))
             for response in found:
                 assert not response.error, response
             owned = [key for m in members for key in m.owned]
@@ -115,7 +115,7 @@ async def settle(members: list[PlayedMember], partitions: int, timeout: float = 
             stable_rounds = 0 if rebalancing or len(owned) != partitions else stable_rounds + 1
             if stable_rounds == 2:
                 return
-            await asyncio.sleep(BEAT)
+            await asyncio.sleep(POLL_SECONDS)
 
 
 async def fetch_offsets(connection: ClientConnection, group: bytes) -> dict[tuple[int, int], int]:
@@ -128,7 +128,7 @@ Key = tuple[bytes, int, int]
 """(group, topic id, partition)"""
 
 
-def state_of(image: MetadataImage) -> dict[Key, OffsetEntry]:
+def committed_offsets(image: MetadataImage) -> dict[Key, OffsetEntry]:
     """Return every committed offset in the metadata."""
     groups = image.groups
     return {
@@ -164,7 +164,7 @@ def last_offset(payload: Buffer) -> int:
     return last
 
 
-async def fold_of(connection: ClientConnection, topic_id: int, partitions: int = 16) -> dict[Key, OffsetEntry]:
+async def replay_offsets(connection: ClientConnection, topic_id: int, partitions: int = 16) -> dict[Key, OffsetEntry]:
     """Replay the offsets logs into the newest entry per key, dropping tombstones. Waits while a log is rebuilt."""
     replayed: dict[Key, OffsetEntry] = {}
     for number in range(partitions):
@@ -174,7 +174,7 @@ async def fold_of(connection: ClientConnection, topic_id: int, partitions: int =
                     records = await read_log(connection, topic_id, number)
                     break
                 except NotReady:
-                    await asyncio.sleep(BEAT)
+                    await asyncio.sleep(POLL_SECONDS)
         for record in records:
             read = decode_offset_record(record.key, record.value, record.offset)
             key = (read.group, read.topic_id, read.partition)
@@ -185,14 +185,19 @@ async def fold_of(connection: ClientConnection, topic_id: int, partitions: int =
     return replayed
 
 
-async def logs_follow(connection: ClientConnection, image: Callable[[], MetadataImage], timeout: float = 20.0) -> None:
+async def wait_for_offset_logs(
+    connection: ClientConnection, image: Callable[[], MetadataImage], timeout: float = 20.0
+) -> None:
     """Wait until replaying this broker's offsets logs gives the offsets in its metadata, which they trail (O5)."""
     deadline = asyncio.get_running_loop().time() + timeout
     while True:
         groups = image().groups
         assert groups is not None
-        replayed, state = await fold_of(connection, groups.topic_id, len(groups.partitions)), state_of(image())
+        replayed, state = (
+            await replay_offsets(connection, groups.topic_id, len(groups.partitions)),
+            committed_offsets(image()),
+        )
         if replayed == state:
             return
         assert asyncio.get_running_loop().time() < deadline, f"{len(replayed)} folded, {len(state)} in metadata"
-        await asyncio.sleep(BEAT)
+        await asyncio.sleep(POLL_SECONDS)

@@ -58,7 +58,7 @@ class MemberProcess:
         self.process.send_signal(signal.SIGCONT)
 
 
-class GroupAtWork:
+class GroupWorkload:
     """An async context manager that creates a topic and produces to it. `start` adds group members."""
 
     def __init__(
@@ -78,7 +78,7 @@ class GroupAtWork:
         self._tasks: list[asyncio.Task[None]] = []
         self._stopping = False
 
-    async def __aenter__(self) -> GroupAtWork:
+    async def __aenter__(self) -> GroupWorkload:
         await self._client.start()
         await self._client.admin.create_topics(
             {"work": {"num_partitions": self.partitions, "replication_factor": len(self.cluster.nodes)}}
@@ -155,7 +155,7 @@ class GroupAtWork:
         target = len(self.handled()) + records
         await self.cluster.until(lambda: len(self.handled()) >= target, f"{records} more records are handled", timeout)
 
-    async def at_work(self, members: Sequence[MemberProcess] = ()) -> None:
+    async def wait_until_consuming(self, members: Sequence[MemberProcess] = ()) -> None:
         """Wait until each of `members` (default: all running) processes another record, proving it has partitions."""
         chosen = [*members] or [member for member in self.members if member.process.returncode is None]
         before = [len(member.handled()) for member in chosen]
@@ -165,11 +165,11 @@ class GroupAtWork:
 
         await self.cluster.until(all_progressed, "every member handles records")
 
-    async def verify(self, harmed: Sequence[MemberProcess] = (), timeout: float = 90.0) -> dict[str, int]:
+    async def verify(self, faulted: Sequence[MemberProcess] = (), timeout: float = 90.0) -> dict[str, int]:
         """Stop producing, wait for the group to catch up, check the outcome and return statistics.
 
         No record may be skipped and no committed offset may decrease. A record may be processed again only if a
-        `harmed` (killed or paused) member processed it.
+        `faulted` (killed or paused) member processed it.
         """
         self._stopping = True
         await self._tasks[0]
@@ -188,7 +188,7 @@ class GroupAtWork:
         assert not self.offset_decreases, self.offset_decreases
         assert self.offset_polls > 5
         by_others = Counter(
-            position for member in self.members if member not in harmed for position in member.handled()
+            position for member in self.members if member not in faulted for position in member.handled()
         )
         duplicates = [position for position, count in by_others.items() if count > 1]
         assert not duplicates, (

@@ -10,7 +10,7 @@ from flyq.net.listen import close_port
 _CHUNK = 1 << 16
 
 
-class CuttingProxy:
+class DroppingProxy:
     """Forwards traffic in both directions and aborts connections at random.
 
     After the first `quiet` chunks from the broker on a connection, each chunk is dropped with probability `chance`,
@@ -32,7 +32,7 @@ class CuttingProxy:
         assert self._server is not None
         return f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
-    async def __aenter__(self) -> CuttingProxy:
+    async def __aenter__(self) -> DroppingProxy:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         return self
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import NotEnoughReplicas
 from flyq.model.ids import TopicPartition
-from tests.chaos.ground import ChaosEnvironment
+from tests.chaos.environment import ChaosEnvironment
 from tests.support.cluster import PAUSE, Node, ProcessCluster
 from tests.support.netns import Network
 
@@ -101,7 +101,7 @@ class FaultContext:
             node.resume()
             if node.running:
                 continue
-            if node.wanted:
+            if node.expect_running:
                 self.violation(f"{node!r} exited unexpectedly: {log_tail(node)}")
             await node.launch()
 
