@@ -130,7 +130,7 @@ def test_an_unreferenced_client_is_closed(address: str) -> None:
     for _ in range(1000):
         if end not in current.open:
             break
-        current.do(lambda: None)
+        current.run_function(lambda: None)
         time.sleep(0.01)
     assert end not in current.open
 

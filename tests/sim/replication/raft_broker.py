@@ -159,8 +159,8 @@ class RaftBroker(Node):
 
     def _snapshot(self) -> None:
         raft = self.raft
-        if self.applied - raft.snapshot_asked >= self.world.settings.snapshot_every and not raft.is_saving():
-            raft.snapshot_asked = self.applied
+        if self.applied - raft.snapshot_requested >= self.world.settings.snapshot_every and not raft.is_saving():
+            raft.snapshot_requested = self.applied
             self.world.counts["raft snapshot"] += 1
             self.raft_event(SnapshotTaken(self.applied, self.metadata.snapshot()))
 

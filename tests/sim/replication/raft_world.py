@@ -180,7 +180,7 @@ class RaftWorld(World):
 
     def outcome(self, outcome: Outcome) -> None:
         """Check that a proposal has exactly one outcome, and a correct one (RF13)."""
-        self.history.answered(outcome)
+        self.history.check_outcome(outcome)
         _, proposal = self.proposals.pop(outcome.ticket)
         if outcome.result is Result.COMMITTED:
             self.counts["raft acknowledged"] += 1

@@ -157,7 +157,7 @@ def test_a_copied_log_is_new_until_its_broker_votes(tmp_path: Path, standalone: 
         record_first_start(FS, f"{tmp_path}/{broker}/data", "c", broker)
         write_directory_meta(FS, f"{tmp_path}/{broker}/data", "c", broker)
         store = MemberStore(FS, f"{tmp_path}/{broker}/data/raft", "c", broker)
-        new = store.load_member().new
+        new = store.load_member().is_new_node
         if then is not None:
             store.execute(then)
         store.close()

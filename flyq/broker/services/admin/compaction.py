@@ -135,7 +135,6 @@ def _fill_info(info: CompactionInfo, partition: Partition, backlog: CompactionBa
     info.state, info.reason = _state(partition, backlog, compactor, history)
     info.policy, info.strategy = config.cleanup_policy, config.compaction_strategy
     info.size, info.clean_bytes, info.dirty_bytes = backlog.size, backlog.clean, backlog.dirty
-    # `pass_bytes` is the total size of the segments that a pass would read.
     info.cleanable_bytes, info.pass_bytes, info.pass_segments = backlog.cleanable, backlog.pass_bytes, backlog.segments
     info.dirty_ratio, info.min_dirty_ratio = round(backlog.ratio, 4), config.min_cleanable_dirty_ratio
     info.compacted_to, info.tombstones_due = backlog.compacted_to, backlog.tombstones_due
@@ -225,7 +224,6 @@ def _queue_pass(
     if not config.compacts:
         raise InvalidConfig(f"topic {partition.topic} is not compacted: its cleanup.policy is {config.cleanup_policy}")
     result.state, result.reason = _state(partition, backlog, compactor, compactor.history.of(partition.id))
-    # `pass_bytes` is the total size of the segments that a pass would read.
     result.cleanable_bytes, result.pass_bytes, result.pass_segments = (
         backlog.cleanable,
         backlog.pass_bytes,
