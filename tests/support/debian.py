@@ -5,16 +5,28 @@ Where possible, packages are unpacked rather than installed, so that no service 
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import os
 import shutil
 import subprocess
-import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
-_UPDATE_LOCK = threading.Lock()
+_SOURCES = "/etc/apt"
+
+
+@contextlib.contextmanager
+def _exclusive() -> Iterator[None]:
+    """Serialize the threads and test workers that change apt's state, because apt fails instead of waiting."""
+    descriptor = os.open(_SOURCES, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def require_packages(program: str) -> None:
@@ -27,7 +39,8 @@ def install(package: str) -> None:
     """Install a package system-wide if possible, ignoring failure. Only for privileged tests."""
     if os.geteuid() == 0 and shutil.which("apt-get") is not None:
         for command in (["update"], ["install", "-y", "--no-install-recommends", package]):
-            subprocess.run(["apt-get", "-q", *command], capture_output=True, check=False, timeout=300)
+            with _exclusive():
+                subprocess.run(["apt-get", "-q", *command], capture_output=True, check=False, timeout=300)
 
 
 def fetch(directory: Path, *arguments: str) -> None:
@@ -35,9 +48,9 @@ def fetch(directory: Path, *arguments: str) -> None:
     command = ["apt-get", *arguments]
     if not _run(command, directory):
         return
-    with _UPDATE_LOCK:
+    with _exclusive():
         if not _run(command, directory):
-            return  # Another thread has updated the lists.
+            return  # Another thread or worker has updated the lists.
         _run(["apt-get", "update"], directory)
         if error := _run(command, directory):
             pytest.skip(f"cannot download Debian's packages (apt-get {arguments[-1]}): {error[-300:]}")
