@@ -46,5 +46,7 @@ def test_every_command_has_a_row() -> None:
 
 @pytest.mark.parametrize("name", list(COMMANDS))
 def test_a_row_has_every_field(name: str) -> None:
-    told, command = documented()[name], COMMANDS[name]
-    assert {field.encode_name for field in msgspec.structs.fields(command)} <= told <= set(fields_within(command))
+    documentation, command = documented()[name], COMMANDS[name]
+    assert (
+        {field.encode_name for field in msgspec.structs.fields(command)} <= documentation <= set(fields_within(command))
+    )

@@ -45,12 +45,12 @@ def test_names_and_labels_are_known(where: str, expression: str) -> None:
 
 
 def test_dashboards_are_up_to_date() -> None:
-    there = {path: path.read_text() for path in DIRECTORY.glob("*.json")}
-    assert there == files(), "run python tools/write_dashboards.py"
+    on_disk = {path: path.read_text() for path in DIRECTORY.glob("*.json")}
+    assert on_disk == files(), "run python tools/write_dashboards.py"
 
 
 def test_nothing_is_counted_twice() -> None:
-    """What brokers and the exporter both tell is taken from the brokers."""
+    """Metrics that both the brokers and the exporter report are taken from the brokers."""
     [pattern] = re.findall(r"regex: (.+)", (PROMETHEUS / "prometheus.yml").read_text())
     own = {metric.name for metrics in exporter_names.SECTIONS.values() for metric in metrics}
     source = (ROOT / "flyq" / "cli" / "exporter" / "metrics.py").read_text()

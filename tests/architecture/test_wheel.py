@@ -34,7 +34,7 @@ def dist(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def installed(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Folder of a virtual environment with the wheel and nothing else; what it depends on is lent by this one's."""
+    """Directory of a virtual environment with only the wheel; its dependencies come from this environment."""
     venv = tmp_path_factory.mktemp("clean") / "venv"
     run(sys.executable, "-m", "venv", "--without-pip", venv)
     [wheel] = dist.glob("*.whl")
@@ -59,9 +59,9 @@ def test_the_wheel_holds_the_package_and_nothing_else(dist: Path) -> None:
     [wheel] = dist.glob("*.whl")
     assert wheel.name.startswith(f"flyq-{__version__}-")
     names = set(zipfile.ZipFile(wheel).namelist())
-    there = {str(p.relative_to(ROOT)) for p in (ROOT / "flyq").rglob("*") if p.suffix in (".py", ".typed")}
-    there |= {str(p.relative_to(ROOT)) for p in (ROOT / "flyq/gateway/ui").rglob("*") if p.is_file()}
-    assert {name for name in names if name.startswith("flyq/")} >= there
+    in_source = {str(p.relative_to(ROOT)) for p in (ROOT / "flyq").rglob("*") if p.suffix in (".py", ".typed")}
+    in_source |= {str(p.relative_to(ROOT)) for p in (ROOT / "flyq/gateway/ui").rglob("*") if p.is_file()}
+    assert {name for name in names if name.startswith("flyq/")} >= in_source
     assert "flyq/py.typed" in names
     assert any(name.endswith("licenses/LICENSE") for name in names)
     assert {name.split("/")[0] for name in names} == {"flyq", f"flyq-{__version__}.dist-info"}

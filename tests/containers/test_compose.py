@@ -168,7 +168,7 @@ async def test_the_testcontainers_class(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 async def test_graceful_shutdown_with_one_broker_missing(deployed: Deployed) -> None:
-    """The name of a stopped container is asked for in vain: that held up the stop of the others until they were
+    """DNS lookups of a stopped container's name fail: that delayed the stop of the others until they were
     killed."""
     async with deployed.cluster() as cluster:
         await asyncio.to_thread(cluster.container(3).stop)

@@ -72,11 +72,11 @@ def files(path: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in path.iterdir()}
 
 
-async def compact(client, *gone: int) -> None:
+async def compact(client, *removed: int) -> None:
     """Compact until these offsets are removed."""
     await client.admin.alter_configs("orders", {"min.compaction.lag.ms": 0})
     async with asyncio.timeout(60):
-        while {record.offset for record in (await contents(client))[2]} & set(gone):
+        while {record.offset for record in (await contents(client))[2]} & set(removed):
             await client.admin.run_compaction(["orders"], wait=True)
     await client.admin.alter_configs("orders", {"min.compaction.lag.ms": "1d"})
 

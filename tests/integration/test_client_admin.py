@@ -18,7 +18,7 @@ from tests.support.fake_broker import HANG, FakeBroker
 
 @pytest.fixture
 async def pair() -> AsyncIterator[tuple[FakeBroker, FakeBroker]]:
-    """Two brokers; topic `t` has three partitions, 2 leads the second, nobody the third."""
+    """Two brokers; topic `t` has three partitions, 2 leads the second, the third has no leader."""
     async with FakeBroker() as first, FakeBroker(2, same_cluster_as=first) as second:
         first.add_topic("t", 3)
         first.topics["t"].logs[1].leader = 2
@@ -57,7 +57,7 @@ async def test_a_leader_that_does_not_respond(pair: tuple[FakeBroker, FakeBroker
 async def test_an_outdated_leader_response_has_lower_priority(
     pair: tuple[FakeBroker, FakeBroker], client: Client
 ) -> None:
-    """A leader that has been followed by another has not heard of it yet."""
+    """A leader has been replaced but does not know it yet."""
     first, second = pair
 
     def stale(message: c.DescribePartitionsRequest, payload: memoryview) -> Any:
@@ -119,12 +119,12 @@ async def test_configurations_of_the_cluster(pair: tuple[FakeBroker, FakeBroker]
 
 async def test_raft_state_is_requested_from_every_broker(pair: tuple[FakeBroker, FakeBroker]) -> None:
     first, second = pair
-    answer = c.DescribeRaftResponse(1, "leader", 3, 1, 10, 10)
-    first.always[apis.DESCRIBE_RAFT.name] = lambda *_: (answer, ())
+    response = c.DescribeRaftResponse(1, "leader", 3, 1, 10, 10)
+    first.always[apis.DESCRIBE_RAFT.name] = lambda *_: (response, ())
     second.script(apis.DESCRIBE_RAFT, HANG)
     async with flyq.connect(first.address, request_timeout_ms=200) as client:
         found = await client.admin.describe_raft()
-    assert found[1] == answer
+    assert found[1] == response
     assert isinstance(found[2], e.RequestTimedOut)
 
 

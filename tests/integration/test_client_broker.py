@@ -193,13 +193,13 @@ async def test_an_oversized_item_is_refused_individually_and_by_name(client: Cli
     assert [type(error) for error in errors] == [e.InvalidName, e.InvalidName, type(None)]
     assert errors[0] is not None and "at most 249 characters, not 256" in errors[0].message
     for length in (1_001, 5_000):
-        told = f"validators has a value of {length:,} characters, at most 1,000"
+        expected_message = f"validators has a value of {length:,} characters, at most 1,000"
         for call in (
             admin.create_topics({"t": {"configs": {"validators": long[:length]}}}),
             admin.alter_configs("fine", {"validators": long[:length]}),
             admin.alter_cluster_configs({"validators": long[:length]}),
         ):
-            with pytest.raises(e.InvalidConfig, match=told):
+            with pytest.raises(e.InvalidConfig, match=expected_message):
                 await call
     with pytest.raises(e.InvalidName, match="at most 249"):
         await admin.alter_configs(long, {"retention.ms": "7d"})

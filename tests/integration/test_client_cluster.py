@@ -31,8 +31,8 @@ async def client(broker: FakeBroker) -> AsyncIterator[Client]:
 
 
 @pytest.fixture
-def nobody() -> str:
-    """An address of loopback where nobody listens."""
+def unused_address() -> str:
+    """A loopback address with no listener."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{reserved.getsockname()[1]}"
@@ -41,22 +41,26 @@ def nobody() -> str:
 # -- reaching a cluster -----------------------------------------------------------------------------------
 
 
-async def test_one_reachable_address_is_enough(broker: FakeBroker, nobody: str) -> None:
-    for bootstrap in (f"{nobody},{broker.address}", [nobody, broker.address], [broker.address, nobody]):
+async def test_one_reachable_address_is_enough(broker: FakeBroker, unused_address: str) -> None:
+    for bootstrap in (
+        f"{unused_address},{broker.address}",
+        [unused_address, broker.address],
+        [broker.address, unused_address],
+    ):
         async with flyq.connect(bootstrap) as client:
             assert (await client.admin.describe_cluster()).cluster_id == "fake"
     assert len(broker.connections) <= 1, "a broker has one connection"
 
 
-async def test_unreachable_names_every_address_and_its_error(nobody: str) -> None:
+async def test_unreachable_names_every_address_and_its_error(unused_address: str) -> None:
     async with FakeBroker() as http, FakeBroker() as silent:
         http.handshake = b"HTTP/1.1 404 Not Found\r\n\r\n"
         silent.script(apis.API_VERSIONS, HANG)
         with pytest.raises(e.BrokerUnreachable) as caught:
-            async with flyq.connect([nobody, http.address, silent.address], connect_timeout_ms=100):
+            async with flyq.connect([unused_address, http.address, silent.address], connect_timeout_ms=100):
                 pass
     message = caught.value.message
-    assert nobody in message and "refused" in message.lower()
+    assert unused_address in message and "refused" in message.lower()
     assert http.address in message and "404" in message
     assert silent.address in message and "0.1 s" in message
     assert len(caught.value.details["tried"]) == 3
@@ -106,8 +110,8 @@ async def test_refreshing_is_single_flight_and_newer_than_the_request(broker: Fa
     cluster = client._require_open_cluster()
     before = len(broker.seen(apis.METADATA))
     await asyncio.gather(*(cluster.refresh([f"topic-{i}"]) for i in range(20)))
-    asked = broker.seen(apis.METADATA)[before:]
-    assert len(asked) <= 2 and {name for r in asked for name in r.topics} == {f"topic-{i}" for i in range(20)}
+    requests = broker.seen(apis.METADATA)[before:]
+    assert len(requests) <= 2 and {name for r in requests for name in r.topics} == {f"topic-{i}" for i in range(20)}
     before = len(broker.seen(apis.METADATA))
     first = cluster.refresh_soon(["a"])
     await broker.until(lambda: len(broker.seen(apis.METADATA)) > before)
@@ -118,7 +122,7 @@ async def test_refreshing_is_single_flight_and_newer_than_the_request(broker: Fa
 
 
 async def test_a_stale_broker_is_skipped(broker: FakeBroker, client: Client) -> None:
-    """C1: metadata never goes back; another broker is asked instead."""
+    """C1: metadata never goes back; another broker is queried instead."""
     async with FakeBroker(2, same_cluster_as=broker) as second:
         broker.index = second.index = 20
         cluster = client._require_open_cluster()

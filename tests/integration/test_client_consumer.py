@@ -801,9 +801,9 @@ async def test_an_offset_lookup_survives_topic_recreation(broker: FakeBroker, cl
 
     async with client.consumer("t", auto_offset_reset=policy, fetch_max_wait_ms=10) as consumer:
         broker.always[apis.LIST_OFFSETS.name] = not_the_old_one
-        asked = len(broker.seen(apis.LIST_OFFSETS))
+        request_count = len(broker.seen(apis.LIST_OFFSETS))
         seeking = asyncio.ensure_future(consumer.seek_to_beginning())
-        await broker.until(lambda: len(broker.seen(apis.LIST_OFFSETS)) > asked)
+        await broker.until(lambda: len(broker.seen(apis.LIST_OFFSETS)) > request_count)
         fill(broker.add_topic("t").logs[0], 3)
         await seeking
         assert [r.offset for r in await take(consumer, 3)] == [0, 1, 2]

@@ -47,7 +47,7 @@ async def client(cluster: FakeCluster) -> AsyncIterator[Client]:
 
 
 async def read_all(client: Client, counts: dict[int, int], seconds: float = 10.0) -> dict[int, list[bytes]]:
-    """The records of each partition of `t`, until there are as many as told."""
+    """The records of each partition of `t`, until there are as many as expected."""
     found: dict[int, list[bytes]] = {n: [] for n in counts}
     async with client.consumer("t", auto_offset_reset="earliest", fetch_max_wait_ms=50) as consumer:
         async with asyncio.timeout(seconds):
@@ -73,7 +73,7 @@ async def test_the_client_goes_to_leaders_itself(cluster: FakeCluster, client: C
 
 
 async def test_a_killed_leader(cluster: FakeCluster) -> None:
-    settings = {**SETTINGS, "request_timeout_ms": LONG_MS}  # nothing here is to wait for an answer that does not come
+    settings = {**SETTINGS, "request_timeout_ms": LONG_MS}  # nothing here should wait for a response that never comes
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer() as producer:
         await producer.send_and_wait("t", b"0", partition=0)
         await cluster.kill(1)
@@ -136,7 +136,7 @@ async def test_a_silent_leader_is_not_waited_for(cluster: FakeCluster, how: str)
 
 
 async def test_requests_queued_behind_one_without_a_response_are_released(cluster: FakeCluster) -> None:
-    """It waited for the request's timeout, though another broker led by then: also a topic that nobody asked about."""
+    """It waited for the request's timeout, though another broker led by then: also a topic never requested."""
     cluster.add_topic("behind", 3)
     settings = SETTINGS | {"request_timeout_ms": 60_000}
     async with flyq.connect(cluster.bootstrap, **settings) as client, client.producer(max_in_flight=1) as producer:
@@ -149,14 +149,14 @@ async def test_requests_queued_behind_one_without_a_response_are_released(cluste
         behind = await producer.send("behind", b"b", partition=0)
         connection = client._require_open_cluster().ready_connection(1)
         assert connection is not None
-        await connection.start_call(apis.METADATA, m.MetadataRequest([]))  # it is heard, so it is not left
+        await connection.start_call(apis.METADATA, m.MetadataRequest([]))  # it responds, so the client stays with it
         cluster.fail_over(1)
         async with asyncio.timeout(5):
             assert [(await first).offset, (await behind).offset] == [1, 1]
 
 
 async def test_a_connection_that_is_not_accepted_is_not_waited_for(cluster: FakeCluster) -> None:
-    """SIGSTOP before anything is connected: the kernel takes the connection, nobody greets."""
+    """SIGSTOP before anything is connected: the kernel accepts the connection, but no hello follows."""
     settings = SETTINGS | {"request_timeout_ms": 60_000, "connect_timeout_ms": 60_000}
     async with flyq.connect([cluster.brokers[2].address], **settings) as client, client.producer() as producer:
         client._require_open_cluster().watch.suspect_seconds = 0.1
@@ -185,7 +185,7 @@ async def test_a_consumer_leaves_a_silent_leader(cluster: FakeCluster) -> None:
 
 
 async def test_a_leader_without_lease_makes_the_consumer_query_other_brokers(cluster: FakeCluster) -> None:
-    """L9: a cut-off leader answers fetches with what it had, and says that it has no lease."""
+    """L9: an isolated leader serves fetches from its stale log, and reports that it has no lease."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client, client.producer() as producer:
         tp = TopicPartition("t", 0)
         async with client.consumer(partitions=[tp], auto_offset_reset="earliest", fetch_max_wait_ms=20) as consumer:
@@ -204,15 +204,15 @@ async def test_offsets_are_requested_from_the_next_leader(cluster: FakeCluster, 
     tps = {TopicPartition("t", n): "latest" for n in range(3)}
     assert len(await client.admin.list_offsets(tps)) == 3
     cluster.pause(1)
-    asked = asyncio.create_task(client.admin.list_offsets(tps))
+    lookup = asyncio.create_task(client.admin.list_offsets(tps))
     await asyncio.sleep(0.05)
     cluster.fail_over(1)
-    assert {result.offset for result in (await asyncio.wait_for(asked, 5)).values()} == {0}
+    assert {result.offset for result in (await asyncio.wait_for(lookup, 5)).values()} == {0}
 
 
 @pytest.mark.parametrize("how", ["kill", "pause"])
 async def test_metadata_requests_move_away_from_a_dead_broker(cluster: FakeCluster, how: str) -> None:
-    """Whichever it is that the client is connected to, it asks the others in turn."""
+    """Whichever it is that the client is connected to, it queries the others in turn."""
     async with flyq.connect(cluster.bootstrap, **SETTINGS) as client:
         inner = client._require_open_cluster()
         for broker_id in cluster.brokers:
@@ -253,7 +253,7 @@ async def test_a_change_goes_to_another_broker_when_the_controller_is_gone(clust
 async def test_a_change_goes_to_another_broker_when_the_controller_takes_no_requests(
     cluster: FakeCluster, error: type[FlyqError]
 ) -> None:
-    """It leads consensus, and starts or stops: it answers the hello with an error."""
+    """The Raft leader is starting or stopping: it responds to the hello with an error."""
     async with flyq.connect(cluster.brokers[2].address, **SETTINGS) as client:
         cluster.brokers[1].script(apis.API_VERSIONS, *[error("not now")] * 5)
         await client.admin.create_topics(["new"])
@@ -306,7 +306,7 @@ def _raise(error: FlyqError) -> Any:
 
 @pytest.mark.parametrize(("acks", "idempotent", "copies"), [("all", True, 1), ("all", False, 2), (1, False, 2)])
 async def test_a_response_lost_in_a_failover(cluster: FakeCluster, acks: Any, idempotent: bool, copies: int) -> None:
-    """P5: with numbers once, without perhaps twice; then it is told."""
+    """P5: written once with sequence numbers; without them perhaps twice, which is reported."""
     events = Events()
     async with (
         flyq.connect(cluster.bootstrap, **SETTINGS, on_state=events) as client,
@@ -338,8 +338,8 @@ async def test_a_send_abandoned_without_a_response_is_reported(cluster: FakeClus
         with pytest.raises(e.DeliveryTimeout) as caught:
             await asyncio.wait_for(sent, 5)
         assert is_unknown(caught.value)
-        (told,) = events.of("possible_duplicate")
-        assert (told.facts["topic"], told.facts["partition"], told.facts["records"]) == ("t", 0, 1)
+        (event,) = events.of("possible_duplicate")
+        assert (event.facts["topic"], event.facts["partition"], event.facts["records"]) == ("t", 0, 1)
         cluster.fail_over(1)
         await producer.send_and_wait("t", b"c", partition=0)
     assert cluster.values(0) == [b"a", b"b", b"c"]
@@ -357,7 +357,7 @@ async def test_acks_0_is_never_retried(cluster: FakeCluster) -> None:
         cluster.fail_over(1)
         leader = cluster.brokers[cluster.log(0).leader]
         for n in range(200):
-            with contextlib.suppress(FlyqError):  # told by the socket, if at all
+            with contextlib.suppress(FlyqError):  # reported by the socket, if at all
                 await producer.send_and_wait("t", b"%d" % n, partition=0)
             if leader.seen(apis.PRODUCE):
                 break
@@ -414,7 +414,7 @@ async def test_damage_found_by_a_broker_is_skipped(cluster: FakeCluster, client:
 
 
 async def test_without_acknowledgements_the_wrong_leader_is_noticed(cluster: FakeCluster, client: Client) -> None:
-    """acks=0 has no answer; a refusal says that the leader has moved, long before metadata is old."""
+    """acks=0 has no response; a rejection shows that the leader has moved, long before metadata is old."""
     async with client.producer(acks=0) as producer:
         await producer.send_and_wait("t", b"a", partition=0)
         await cluster.brokers[1].until(lambda: cluster.log(0).end == 1)
@@ -491,7 +491,7 @@ class Storm:
                     producing = asyncio.create_task(self.produce(producer))
                     for _ in range(rounds):
                         await self.trouble()
-                    await self.calm()
+                    await self.clear_faults()
                     self.stopping = True
                     await producing
                     await producer.flush(20_000)
@@ -512,7 +512,7 @@ class Storm:
             self.started.set()
             async for record in consumer:
                 got = self.read[record.partition]
-                assert record.offset == len(got), "contiguous, whoever leads (I14)"
+                assert record.offset == len(got), "contiguous across leaders (I14)"
                 got.append(record.value or b"")
 
     async def trouble(self) -> None:
@@ -521,21 +521,21 @@ class Storm:
         broker = rng.choice(list(cluster.brokers))
         state = cluster.brokers[broker]
         cluster.drop_produce_connections(rng.choice((0.0, 0.0, 0.2)))
-        what = rng.choice(("kill", "pause", "cut", "move", "nothing"))
+        fault = rng.choice(("kill", "pause", "cut", "move", "nothing"))
         if state.stale is not None or not state.is_up:
-            await self.mend(broker)
-        elif what == "move":
+            await self.repair(broker)
+        elif fault == "move":
             cluster.lead(rng.randrange(3), rng.choice([b for b, s in cluster.brokers.items() if s.is_up]))
-        elif what != "nothing" and sum(b.is_up and b.stale is None for b in cluster.brokers.values()) > 1:
-            if what == "kill":
+        elif fault != "nothing" and sum(b.is_up and b.stale is None for b in cluster.brokers.values()) > 1:
+            if fault == "kill":
                 await cluster.kill(broker)
             else:
-                getattr(cluster, what)(broker)
+                getattr(cluster, fault)(broker)
             await asyncio.sleep(rng.choice((0, 0.02, 0.1)))
             cluster.fail_over(broker)
         await asyncio.sleep(rng.choice((0, 0.02, 0.1, 0.25)))
 
-    async def mend(self, broker: int) -> None:
+    async def repair(self, broker: int) -> None:
         cluster = self.cluster
         if not cluster.brokers[broker].is_up:
             await cluster.restart(broker)
@@ -544,10 +544,10 @@ class Storm:
         else:
             cluster.heal(broker)
 
-    async def calm(self) -> None:
+    async def clear_faults(self) -> None:
         self.cluster.drop_produce_connections(0.0)
         for broker in self.cluster.brokers:
-            await self.mend(broker)
+            await self.repair(broker)
         for _, log in enumerate(self.cluster.topics["t"].logs):
             if log.leader == 0:
                 self.cluster.lead(_, 1)
@@ -570,7 +570,7 @@ class Storm:
                     assert written[delivery.result().offset] == value, "acknowledged, and there"
                     delivered += 1
                 elif not is_unknown(error):
-                    assert value not in written, f"{value!r} is there, and was told not to be: {error}"
+                    assert value not in written, f"{value!r} was written, but reported as not written: {error}"
         assert delivered > 20
 
 

@@ -201,14 +201,14 @@ async def test_without_dead_letters_the_run_ends(broker: FakeBroker, groups: Fak
 async def test_a_handler_that_ends_as_cancelled_has_failed(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
-    """Something that it waited for was cancelled, by nobody who ends the run."""
+    """Something that it waited for was cancelled, but not in order to end the run."""
     fill(broker.topics["t"].logs[0], 6)
 
     async def handler(record: ConsumerRecord) -> None:
         if record.offset == 3:
-            gone = asyncio.get_running_loop().create_future()
-            gone.cancel()
-            await gone
+            cancelled_future = asyncio.get_running_loop().create_future()
+            cancelled_future.cancel()
+            await cancelled_future
 
     async with member(client) as consumer:
         async with asyncio.timeout(10):
@@ -246,7 +246,7 @@ async def test_a_handler_that_nothing_can_retry_ends_the_run(
 
 
 async def test_sigterm_ends_a_run(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
-    """What is under way finishes and is committed; then the member is gone."""
+    """In-flight work finishes and is committed; then the member leaves."""
     fill(broker.topics["t"].logs[0], 50)
     began = asyncio.Event()
     finished: list[int] = []
@@ -407,7 +407,7 @@ async def test_a_run_whose_next_offset_is_out_of_range(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events, policy: str
 ) -> None:
     """The place where it goes on counts when what was read before is done, not earlier; the offset that is gone is
-    never committed: whoever came next would be sent elsewhere."""
+    never committed: the next owner would be sent elsewhere."""
     log = broker.topics["t"].logs[0]
     fill(log, 4)
     go, begun, behind = asyncio.Event(), asyncio.Event(), asyncio.Event()

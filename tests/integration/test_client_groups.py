@@ -72,25 +72,25 @@ async def until(watch: FakeGroups | Events | FakeBroker, condition: Callable[[],
     await watch.until(condition, seconds)
 
 
-def hold(broker: FakeBroker, api: apis.Api, *, answers: bool = False) -> asyncio.Event:
-    """Requests of this API, or only their answers, wait for the event."""
+def hold(broker: FakeBroker, api: apis.Api, *, responses: bool = False) -> asyncio.Event:
+    """Requests of this API, or only their responses, wait for the event."""
     go = asyncio.Event()
     plain = broker.handle
 
-    async def handle(asked: apis.Api, message: Any, payload: memoryview) -> Any:
-        if asked is api and not answers:
+    async def handle(requested: apis.Api, message: Any, payload: memoryview) -> Any:
+        if requested is api and not responses:
             await go.wait()
-        answer = await plain(asked, message, payload)
-        if asked is api:
+        response = await plain(requested, message, payload)
+        if requested is api:
             await go.wait()
-        return answer
+        return response
 
     broker.handle = handle  # type: ignore[method-assign]
     return go
 
 
 def fetched(broker: FakeBroker) -> dict[int, int]:
-    """The newest offset that was asked for, by partition."""
+    """The newest offset that was requested, by partition."""
     return {part.partition: part.offset for request in broker.seen(apis.FETCH) for part in request.partitions}
 
 
@@ -109,8 +109,8 @@ async def test_a_record_is_committed_after_its_body(broker: FakeBroker, groups: 
                 break
     assert groups.offsets()[0] == 3
     assert not groups.group().members
-    mine = [c.offset for _, c in groups.commits if c.partition == 0]
-    assert mine == sorted(mine)
+    committed_offsets = [c.offset for _, c in groups.commits if c.partition == 0]
+    assert committed_offsets == sorted(committed_offsets)
 
 
 async def test_an_exception_leaves_its_record_uncommitted(
@@ -232,9 +232,9 @@ async def test_a_commit_past_the_end_is_refused(broker: FakeBroker, groups: Fake
     async with member(client, enable_auto_commit=False) as consumer:
         for _ in range(3):
             await consumer.getone()
-        asked = len(broker.seen(apis.LIST_OFFSETS))
+        requested = len(broker.seen(apis.LIST_OFFSETS))
         await consumer.commit({PLACES[0]: 2})
-        assert len(broker.seen(apis.LIST_OFFSETS)) == asked, "what was read is below the end"
+        assert len(broker.seen(apis.LIST_OFFSETS)) == requested, "what was read is below the end"
         with pytest.raises(e.OffsetOutOfRange, match="t-0: offset 11 cannot be committed: the partition ends at 10"):
             await consumer.commit({PLACES[0]: 11})
         assert groups.offsets()[0] == 2
@@ -288,7 +288,7 @@ async def test_a_position_goes_out_of_range_while_records_are_in_progress(
 async def test_a_revoked_partition_is_released_at_its_reset_position(
     broker: FakeBroker, groups: FakeGroups, client: Client, events: Events
 ) -> None:
-    """It was asked back while records before the gap were in hand: its next owner goes on where this one was sent."""
+    """Revoked while records before the gap were being processed: the next owner resumes at the reset position."""
     logs = broker.topics["t"].logs
     for log in logs:
         fill(log, 4)
@@ -401,9 +401,9 @@ async def test_o1_lost_responses_and_retries_commit_once(
         await consumer.getone()
         broker.script(apis.OFFSET_COMMIT, DROP, DROP_AFTER, e.OutcomeUnknown(), e.BrokerBusy(), DROP_AFTER)
         await consumer.commit()
-        asked = broker.seen(apis.OFFSET_COMMIT)
-        assert len(asked) == 6
-        assert len({(r.member, r.epoch, r.seq) for r in asked}) == 1, "a retry keeps epoch and seq"
+        requested = broker.seen(apis.OFFSET_COMMIT)
+        assert len(requested) == 6
+        assert len({(r.member, r.epoch, r.seq) for r in requested}) == 1, "a retry keeps epoch and seq"
         broker.script(apis.OFFSET_COMMIT, e.NotAuthorized("no"))
         await consumer.getone()
         with pytest.raises(e.NotAuthorized):
@@ -428,28 +428,28 @@ async def test_commits_share_requests(broker: FakeBroker, groups: FakeGroups, cl
 # -- members ----------------------------------------------------------------------------------------------
 
 
-class Diary(flyq.RebalanceListener):
-    """A listener that writes down what it hears."""
+class RecordingListener(flyq.RebalanceListener):
+    """A listener that records its callbacks."""
 
     def __init__(self) -> None:
-        self.heard: list[tuple[str, list[int]]] = []
+        self.calls: list[tuple[str, list[int]]] = []
         self.on_revoke: Callable[[], Any] | None = None
 
     def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
-        self.heard.append(("assigned", [tp.partition for tp in partitions]))
+        self.calls.append(("assigned", [tp.partition for tp in partitions]))
 
     async def on_partitions_revoked(self, partitions: list[TopicPartition]) -> None:
-        self.heard.append(("revoked", [tp.partition for tp in partitions]))
+        self.calls.append(("revoked", [tp.partition for tp in partitions]))
         if self.on_revoke is not None:
             await self.on_revoke()
 
     def on_partitions_lost(self, partitions: list[TopicPartition]) -> None:
-        self.heard.append(("lost", [tp.partition for tp in partitions]))
+        self.calls.append(("lost", [tp.partition for tp in partitions]))
 
 
 async def test_two_members_share_and_one_takes_over(broker: FakeBroker, groups: FakeGroups, client: Client) -> None:
-    diary = Diary()
-    async with member(client, listener=diary) as first:
+    recorder = RecordingListener()
+    async with member(client, listener=recorder) as first:
         await until(groups, lambda: groups.assigned() == [[0, 1, 2, 3]])
         waiting = asyncio.ensure_future(first.getone())
         async with connect(broker) as other, member(other) as second:
@@ -460,9 +460,9 @@ async def test_two_members_share_and_one_takes_over(broker: FakeBroker, groups: 
         fill(broker.topics["t"].logs[3], 1)
         broker.changed()
         assert (await waiting).partition == 3
-    assert [what for what, _ in diary.heard] == ["assigned", "revoked", "assigned", "revoked"]
-    assert diary.heard[1][1] == diary.heard[2][1]
-    assert diary.heard[3] == ("revoked", [0, 1, 2, 3])
+    assert [kind for kind, _ in recorder.calls] == ["assigned", "revoked", "assigned", "revoked"]
+    assert recorder.calls[1][1] == recorder.calls[2][1]
+    assert recorder.calls[3] == ("revoked", [0, 1, 2, 3])
 
 
 async def test_a_listener_that_ends_as_cancelled_does_not_break_the_consumer(
@@ -484,9 +484,9 @@ async def test_a_partition_is_released_after_its_record_is_done(
 ) -> None:
     for number in range(PARTITIONS):
         fill(broker.topics["t"].logs[number], 2, per_batch=1)
-    diary = Diary()
-    async with member(client, listener=diary, enable_auto_commit=False) as first:
-        diary.on_revoke = first.commit  # the listener may finish and commit before the release
+    recorder = RecordingListener()
+    async with member(client, listener=recorder, enable_auto_commit=False) as first:
+        recorder.on_revoke = first.commit  # the listener may finish and commit before the release
         held = await first.getmany(timeout_ms=1000, max_records=8)
         while sum(map(len, held.values())) < 8:
             held = {tp: [*held.get(tp, []), *rs] for tp, rs in (await first.getmany(timeout_ms=1000)).items()} | held
@@ -496,7 +496,7 @@ async def test_a_partition_is_released_after_its_record_is_done(
             assert await taken == {}, "the first one has not finished"
             assert await first.getmany() == {}
             await until(groups, lambda: [len(a) for a in groups.assigned()] == [2, 2])
-            assert all(groups.offsets()[p] == 2 for p in diary.heard[-1][1])
+            assert all(groups.offsets()[p] == 2 for p in recorder.calls[-1][1])
             assert await second.getmany(timeout_ms=100) == {}, "nothing is handed out twice"
 
 
@@ -505,14 +505,14 @@ async def test_o3_the_client_expires_a_lost_session_before_the_coordinator_does(
 ) -> None:
     fill(broker.topics["t"].logs[0], 20)
     groups.session_ms = 1_000
-    diary = Diary()
-    async with member(client, listener=diary, enable_auto_commit=False) as consumer:
+    recorder = RecordingListener()
+    async with member(client, listener=recorder, enable_auto_commit=False) as consumer:
         assert (await consumer.getone()).offset == 0
         broker.always["group_heartbeat"] = lambda *_: HANG
         broker.script(apis.GROUP_HEARTBEAT, *[HANG] * 1000)
         await events.wait_for("partitions_lost")
         assert await consumer.getmany(timeout_ms=50) == {}
-        assert diary.heard[-1] == ("lost", [0, 1, 2, 3])
+        assert recorder.calls[-1] == ("lost", [0, 1, 2, 3])
         with pytest.raises(e.CommitFailed, match="max_poll_interval_ms"):
             await consumer.commit()
         assert groups.commits == []
@@ -542,13 +542,13 @@ async def test_a_record_held_too_long(broker: FakeBroker, groups: FakeGroups, cl
 async def test_a_partition_revoked_just_before_its_records_are_returned(
     broker: FakeBroker, groups: FakeGroups, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The thread of heartbeats may hear of it between any two steps of a call."""
+    """The heartbeat thread may learn of it between any two steps of a call."""
     fill(broker.topics["t"].logs[0], 2)
     async with member(client) as consumer:
         assert (await consumer.getone()).offset == 0
         session = consumer._group_session  # type: ignore[attr-defined]
-        answers, ask = iter([True, False]), session.may_deliver
-        monkeypatch.setattr(session, "may_deliver", lambda owned: next(answers, ask(owned)))
+        responses, may_deliver = iter([True, False]), session.may_deliver
+        monkeypatch.setattr(session, "may_deliver", lambda owned: next(responses, may_deliver(owned)))
         assert (await consumer.getone()).offset == 1
 
 
@@ -610,12 +610,14 @@ async def test_the_coordinator_moves_and_the_group_continues(broker: FakeBroker,
         for _ in range(3):
             members = list(pair.group().members)
             pair.move()
-            asked = len(pair.brokers[pair.coordinator or 0].seen(apis.GROUP_HEARTBEAT))
+            requested = len(pair.brokers[pair.coordinator or 0].seen(apis.GROUP_HEARTBEAT))
             await until(
                 pair.brokers[pair.coordinator or 0],
-                lambda asked=asked: len(pair.brokers[pair.coordinator or 0].seen(apis.GROUP_HEARTBEAT)) > asked + 1,
+                lambda requested=requested: (
+                    len(pair.brokers[pair.coordinator or 0].seen(apis.GROUP_HEARTBEAT)) > requested + 1
+                ),
             )
-            assert list(pair.group().members) == members, "nobody had to join again"
+            assert list(pair.group().members) == members, "no member had to rejoin"
             await consumer.getone()
         assert not events.of("partitions_lost")
     assert pair.offsets()[0] == 4
@@ -701,7 +703,7 @@ async def test_a_conflict_of_an_automatic_commit_is_raised_by_the_next_call(
 
 
 async def test_without_membership_a_lost_response_is_not_a_conflict(broker: FakeBroker, groups: FakeGroups) -> None:
-    """The entry that the next commit meets is the consumer's own. That of somebody else still is a conflict."""
+    """The entry that the next commit meets is the consumer's own. Another client's is still a conflict."""
     fill(broker.topics["t"].logs[0], 10)
     fill(broker.topics["t"].logs[1], 10)
     settings: dict[str, Any] = {"group_id": "s", "auto_offset_reset": "earliest", "enable_auto_commit": False}
@@ -710,8 +712,8 @@ async def test_without_membership_a_lost_response_is_not_a_conflict(broker: Fake
         client.consumer(partitions=PLACES[:2], **settings) as one,
     ):
         await one.commit({PLACES[0]: 1, PLACES[1]: 1})
-        go = hold(broker, apis.OFFSET_COMMIT, answers=True)
-        for offset in (2, 3):  # the second one is refused, and that answer is lost, too
+        go = hold(broker, apis.OFFSET_COMMIT, responses=True)
+        for offset in (2, 3):  # the second one is refused, and that response is lost, too
             with pytest.raises(e.RequestTimedOut):
                 await one.commit({PLACES[0]: offset, PLACES[1]: offset})
         assert groups.offsets(b"s") == {0: 2, 1: 2}

@@ -111,20 +111,20 @@ async def test_a_leader_that_is_silent_does_not_hide_the_others(
 
 
 async def test_a_response_may_leave_groups_out(pair: tuple[FakeBroker, FakeBroker], client: Client) -> None:
-    asked: list[list[bytes]] = []
+    requested: list[list[bytes]] = []
 
-    def answer(message: Any, payload: Any) -> Any:
-        asked.append(list(message.groups))
+    def respond(message: Any, payload: Any) -> Any:
+        requested.append(list(message.groups))
         return o.DescribeGroupsResponse([o.GroupInfo(group=group, state="empty") for group in message.groups[:2]]), ()
 
     for broker in pair:
-        broker.script(apis.DESCRIBE_GROUPS, *[answer] * 10)
+        broker.script(apis.DESCRIBE_GROUPS, *[respond] * 10)
     groups = [b"a", b"b", b"c", b"d", b"e"]
     assert list(await client.admin._groups.describe(groups)) == groups
-    assert asked == [groups, groups[2:], groups[4:]]
-    asked.clear()
+    assert requested == [groups, groups[2:], groups[4:]]
+    requested.clear()
     assert list(await client.admin._groups.describe(dict.fromkeys(groups, 1_500))) == groups
-    assert asked == [groups[:2], groups[2:4], groups[4:]]  # what is large is asked for in pieces
+    assert requested == [groups[:2], groups[2:4], groups[4:]]  # large results are requested in pieces
     assert await client.admin._groups.describe([]) == {}
 
 

@@ -49,7 +49,7 @@ async def client(broker: FakeBroker, events: Events) -> AsyncIterator[Client]:
 
 
 def refuse(error: e.FlyqError) -> Any:
-    """A produce answer with this error for every partition."""
+    """A produce response with this error for every partition."""
 
     def action(message: m.ProduceRequest, payload: memoryview) -> Any:
         return m.ProduceResponse([m.ProduceResult(**error_fields(error)) for _ in message.partitions]), ()
@@ -171,7 +171,7 @@ async def test_callbacks(broker: FakeBroker, client: Client) -> None:
 async def test_a_callback_that_raises_does_not_break_the_producer(
     broker: FakeBroker, client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The others of its batch and of the request were never told, and nothing more was sent to the partition."""
+    """The other records of its batch and request were never resolved, and nothing more was sent to the partition."""
     broker.add_topic("two", 2)
     async with client.producer() as producer:
         await producer.send_and_wait("two", b"v", partition=0)
@@ -275,8 +275,8 @@ async def test_order_holds_per_partition_through_refusals(broker: FakeBroker, cl
 async def test_lost_responses_cause_reported_duplicates_and_keep_order(
     broker: FakeBroker, client: Client, events: Events
 ) -> None:
-    """P5: each unknown outcome may add one copy. Nothing is lost, first copies are in order, and no record has more
-    copies than was told of its partition."""
+    """P5: each unknown outcome may add one duplicate. Nothing is lost, first writes are in order, and no record has
+    more duplicates than were reported for its partition."""
     broker.add_topic("six", 6)
     broker.script(apis.PRODUCE, *[DROP_AFTER, refuse(e.BrokerBusy()), "ok", DROP] * 5)
     async with client.producer(batch_size=1024, enable_idempotence=False) as producer:
@@ -284,10 +284,10 @@ async def test_lost_responses_cause_reported_duplicates_and_keep_order(
     assert len(seen) == 10 and all(list(dict.fromkeys(numbers)) == list(range(200)) for numbers in seen.values())
     repeated = 0
     for partition, log in enumerate(broker.topics["six"].logs):
-        told = [ev.facts for ev in events.of("possible_duplicate") if ev.facts["partition"] == partition]
+        reported = [ev.facts for ev in events.of("possible_duplicate") if ev.facts["partition"] == partition]
         copies = Counter(record.value for record in log.records())
-        assert sum(n > 1 for n in copies.values()) <= sum(facts["records"] for facts in told)
-        assert max(copies.values(), default=1) <= max((facts["copies"] for facts in told), default=1)
+        assert sum(n > 1 for n in copies.values()) <= sum(facts["records"] for facts in reported)
+        assert max(copies.values(), default=1) <= max((facts["copies"] for facts in reported), default=1)
         repeated += sum(n > 1 for n in copies.values())
     assert repeated, "the script makes some"
 
@@ -326,11 +326,11 @@ async def test_without_linger_records_gather_while_a_request_is_in_flight(broker
 
 
 async def test_back_pressure_by_bytes_first_come_first_served(broker: FakeBroker, client: Client) -> None:
-    answered = asyncio.Event()
+    responded = asyncio.Event()
 
     async def slow(api: apis.Api, message: Any, payload: memoryview) -> Any:
         if api is apis.PRODUCE:
-            await answered.wait()
+            await responded.wait()
         return await FakeBroker.handle(broker, api, message, payload)
 
     broker.handle = slow  # type: ignore[method-assign]
@@ -350,7 +350,7 @@ async def test_back_pressure_by_bytes_first_come_first_served(broker: FakeBroker
             for _ in range(20):
                 producer.send_nowait("t", bytes(900))
         tasks[30].cancel()
-        answered.set()
+        responded.set()
         await asyncio.gather(*tasks, return_exceptions=True)
         await producer.flush()
         assert producer.buffered_bytes == 0
@@ -384,12 +384,12 @@ async def test_records_sent_before_the_topic_is_known_keep_their_order(broker: F
 
 async def test_send_many_and_send_may_look_for_a_topic_at_the_same_time(broker: FakeBroker, client: Client) -> None:
     """There were two queues for a partition: both began at number 0, or the second of two calls was written first."""
-    answers = [asyncio.Event(), asyncio.Event()]
+    responses = [asyncio.Event(), asyncio.Event()]
     handle = broker.handle
 
     async def late(api: apis.Api, message: m.Message, payload: memoryview) -> Any:
         if api is apis.METADATA:
-            await answers[len(broker.seen(apis.METADATA)) - before].wait()
+            await responses[len(broker.seen(apis.METADATA)) - before].wait()
         return await handle(api, message, payload)
 
     async with client.producer() as producer:
@@ -398,10 +398,10 @@ async def test_send_many_and_send_may_look_for_a_topic_at_the_same_time(broker: 
         many = asyncio.ensure_future(producer.send_many("t", [b"many"]))
         await broker.until(lambda: len(broker.seen(apis.METADATA)) == before)
         first = await producer.send("t", b"1")
-        answers[0].set()
+        responses[0].set()
         await broker.until(lambda: len(broker.seen(apis.METADATA)) > before)
         second = await producer.send("t", b"2")
-        answers[1].set()
+        responses[1].set()
         assert (await first).offset < (await second).offset
         await many
     assert sorted(r.value for r in stored(broker)) == [b"1", b"2", b"many"]
@@ -516,17 +516,17 @@ async def test_permanent_errors_are_reported(broker: FakeBroker, client: Client,
 async def test_a_lost_response_is_reported_as_a_possible_duplicate(
     broker: FakeBroker, client: Client, events: Events
 ) -> None:
-    """P5: an unknown outcome may add one copy; that is told, not hidden."""
+    """P5: an unknown outcome may add one duplicate; that is reported, not hidden."""
     broker.script(apis.PRODUCE, DROP_AFTER)
     async with client.producer(enable_idempotence=False) as producer:
         assert (await producer.send_and_wait("t", b"v")).offset == 1
     assert [r.value for r in stored(broker)] == [b"v", b"v"]
-    (told,) = events.of("possible_duplicate")
-    assert told.facts == {"topic": "t", "partition": 0, "records": 1, "copies": 2}
+    (reported,) = events.of("possible_duplicate")
+    assert reported.facts == {"topic": "t", "partition": 0, "records": 1, "copies": 2}
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         refuse(e.StorageFailed("EIO", {"outcome": "unknown"})),
         refuse(e.FlyqError("a mistake of the broker's own")),
@@ -535,13 +535,13 @@ async def test_a_lost_response_is_reported_as_a_possible_duplicate(
     ids=["disk", "mistake", "unreadable"],
 )
 async def test_a_refused_batch_that_may_be_written_keeps_its_sequence_numbers(
-    broker: FakeBroker, client: Client, events: Events, answer: Any
+    broker: FakeBroker, client: Client, events: Events, response: Any
 ) -> None:
-    """They were given to the next record: the broker took that for a copy, acknowledged it, and it was lost."""
+    """They were given to the next record: the broker treated it as a duplicate, acknowledged it, and it was lost."""
 
     def after_all(message: m.ProduceRequest, payload: memoryview) -> Any:
         broker._produce(message, payload)
-        return answer(message, payload)
+        return response(message, payload)
 
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"a")
@@ -575,7 +575,7 @@ async def test_delivery_timeout_reports_the_known_outcome(broker: FakeBroker) ->
             await producer.send_and_wait("t", b"v")
         assert 0.09 < loop.time() - began < HANG_SECONDS
         assert caught.value.details["outcome"] == "not written"
-        broker.always[apis.PRODUCE.name] = lambda *_: None  # no answer
+        broker.always[apis.PRODUCE.name] = lambda *_: None  # no response
         with pytest.raises(e.DeliveryTimeout, match="unknown") as caught:
             await producer.send_and_wait("t", b"v")
         assert caught.value.details["outcome"] == "unknown"
@@ -710,12 +710,12 @@ async def test_closing_ends_in_the_stated_time(broker: FakeBroker) -> None:
 @pytest.mark.parametrize("again", ["another is made", "cancelled", ""])
 async def test_closing_the_client_waits_for_a_producer_that_is_closing(broker: FakeBroker, again: str) -> None:
     """It took the connections away from under it, and records failed that had time."""
-    answer = asyncio.Event()
+    response = asyncio.Event()
     handle = broker.handle
 
     async def late(api: apis.Api, message: m.Message, payload: memoryview) -> Any:
         if api is apis.PRODUCE:
-            await answer.wait()
+            await response.wait()
         return await handle(api, message, payload)
 
     async with asyncio.timeout(SECONDS), flyq.connect(broker.address, close_timeout_ms=60_000) as client:
@@ -730,7 +730,7 @@ async def test_closing_the_client_waits_for_a_producer_that_is_closing(broker: F
             client.producer()
         elif again == "cancelled":
             closing.cancel()
-        asyncio.get_running_loop().call_later(0.02, answer.set)
+        asyncio.get_running_loop().call_later(0.02, response.set)
     assert (first.result().offset, second.result().offset) == (0, 1) and producer._has_ended
 
 

@@ -25,8 +25,8 @@ EVERYTHING = Acl(ADMIN, Operation.ALL, ResourceKind.ALL, "*")
 NONCE = "a-nonce-that-is-long-enough"
 
 
-class Door:
-    """The broker's door: every new connection is `principal`."""
+class FakeListener:
+    """The broker's listener: every new connection is authenticated as `principal`."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
@@ -42,25 +42,25 @@ class Door:
 
 
 @pytest.fixture
-async def door(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Door]:
+async def listener(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FakeListener]:
     broker = Broker(BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path / "data")), listen=ListenSection(port=0)))
     await broker.start()
-    door = Door(broker)
+    listener = FakeListener(broker)
     real: Callable[[Any], Peer] = upgrade.peer_of
 
     def peer_of(request: Any) -> Peer:
         peer = real(request)
-        peer.principal = door.principal
+        peer.principal = listener.principal
         return peer
 
     monkeypatch.setattr(upgrade, "peer_of", peer_of)
     monkeypatch.setattr(dispatcher, "peer_of", peer_of)
-    yield door
+    yield listener
     await broker.stop()
 
 
-async def test_users_and_tokens(door: Door) -> None:
-    async with door.connect(ANONYMOUS) as client:
+async def test_users_and_tokens(listener: FakeListener) -> None:
+    async with listener.connect(ANONYMOUS) as client:
         admin = client.admin
         await admin.create_user("ann", "open sesame")
         await admin.create_user("ci")
@@ -71,16 +71,16 @@ async def test_users_and_tokens(door: Door) -> None:
         assert {name: (user.password, user.tokens) for name, user in users.items()} == {
             "ann": (True, 0), "ci": (False, 1),
         }  # fmt: skip
-        token = check_token(door.view, text, 0)
+        token = check_token(listener.view, text, 0)
         assert (token.principal, token.scopes, token.note) == ("User:ci", (Operation.READ,), "builds")
-        log_in(door.view, "ann", "open sesame")
+        log_in(listener.view, "ann", "open sesame")
         await admin.alter_user("ann", "swordfish")
         with pytest.raises(e.AuthenticationFailed):
-            log_in(door.view, "ann", "open sesame")
-        log_in(door.view, "ann", "swordfish")
+            log_in(listener.view, "ann", "open sesame")
+        log_in(listener.view, "ann", "swordfish")
         await admin.alter_token(token.token_id, expires_ms=5)
         with pytest.raises(e.AuthenticationFailed):
-            check_token(door.view, text, 6)
+            check_token(listener.view, text, 6)
         await admin.delete_token(token.token_id)
         with pytest.raises(e.UnknownToken):
             await admin.delete_token(token.token_id)
@@ -97,8 +97,8 @@ def log_in(view: SecurityView, name: str, password: str) -> None:
     client.check(server.final(client.final(server.first(client.first()))))
 
 
-async def test_acls_are_enforced_for_every_user(door: Door) -> None:
-    async with door.connect(ADMIN) as client:
+async def test_acls_are_enforced_for_every_user(listener: FakeListener) -> None:
+    async with listener.connect(ADMIN) as client:
         admin = client.admin
         await admin.create_topics(["orders", "secrets"])
         await admin.create_user("admin")
@@ -113,11 +113,11 @@ async def test_acls_are_enforced_for_every_user(door: Door) -> None:
                 Acl(SHOP, Operation.READ, ResourceKind.GROUP, "shop"),
             ]
         )
-        answer = await admin.check_access(SHOP, Operation.WRITE, ResourceKind.TOPIC, "orders")
-        assert (answer.allowed, answer.reason) == (True, "matched ACL: allow User:shop write on topic ord*")
+        response = await admin.check_access(SHOP, Operation.WRITE, ResourceKind.TOPIC, "orders")
+        assert (response.allowed, response.reason) == (True, "matched ACL: allow User:shop write on topic ord*")
         async with client.producer() as producer:
             await producer.send_and_wait("secrets", b"plan")
-        async with door.connect(SHOP) as shop:
+        async with listener.connect(SHOP) as shop:
             assert [topic.name for topic in await shop.admin.list_topics()] == ["orders"]
             async with shop.producer() as producer:
                 await producer.send_and_wait("orders", b"one")
@@ -138,27 +138,27 @@ async def test_acls_are_enforced_for_every_user(door: Door) -> None:
         await admin.enforce_acls(False)
 
 
-async def test_an_anonymous_client_is_denied_once_acls_are_enforced(door: Door) -> None:
-    async with door.connect(ADMIN) as client:
+async def test_an_anonymous_client_is_denied_once_acls_are_enforced(listener: FakeListener) -> None:
+    async with listener.connect(ADMIN) as client:
         await client.admin.create_topics(["orders"])
         await client.admin.create_user("admin")
         await client.admin.alter_acls([EVERYTHING])
         await client.admin.enforce_acls(True)
         with pytest.raises(e.NotAuthorized, match="authentication required"):
-            async with door.connect(ANONYMOUS) as stranger:
-                await stranger.admin.list_topics()
+            async with listener.connect(ANONYMOUS) as anonymous:
+                await anonymous.admin.list_topics()
 
 
-async def test_an_anonymous_client_cannot_enable_acl_enforcement(door: Door) -> None:
-    async with door.connect(ANONYMOUS) as client:
+async def test_an_anonymous_client_cannot_enable_acl_enforcement(listener: FakeListener) -> None:
+    async with listener.connect(ANONYMOUS) as client:
         await client.admin.alter_acls([EVERYTHING])
         with pytest.raises(e.NotAuthorized, match="authenticate as a user"):
             await client.admin.enforce_acls(True)
         await client.admin.create_topics(["orders"])
 
 
-async def test_quotas(door: Door) -> None:
-    async with door.connect(ANONYMOUS) as client:
+async def test_quotas(listener: FakeListener) -> None:
+    async with listener.connect(ANONYMOUS) as client:
         admin = client.admin
         assert await admin.alter_quota("User:*", {"connections": 9}) == {"connections": 9}
         await admin.alter_quota("address:2001:DB8::0/32", {"requests_per_second": 100})
@@ -173,23 +173,23 @@ async def test_quotas(door: Door) -> None:
         assert await admin.alter_quota("User:*", remove=["connections"]) == {}
 
 
-async def test_an_acl_with_an_inapplicable_operation_is_refused(door: Door) -> None:
-    async with door.connect(ANONYMOUS) as client:
+async def test_an_acl_with_an_inapplicable_operation_is_refused(listener: FakeListener) -> None:
+    async with listener.connect(ANONYMOUS) as client:
         with pytest.raises(e.InvalidRequest, match="read does not apply to cluster"):
             await client.admin.alter_acls([Acl(SHOP, Operation.READ, ResourceKind.CLUSTER, "cluster")])
 
 
-async def test_the_feature_level_rises_with_the_first_user_and_not_before(door: Door) -> None:
-    async with door.connect(ANONYMOUS) as client:
+async def test_the_feature_level_rises_with_the_first_user_and_not_before(listener: FakeListener) -> None:
+    async with listener.connect(ANONYMOUS) as client:
         await client.admin.create_topics(["orders"])
-        assert door.broker.core.image.feature_level == 1
+        assert listener.broker.core.image.feature_level == 1
         await client.admin.create_user("ann")
-        assert door.broker.core.image.feature_level == 2
+        assert listener.broker.core.image.feature_level == 2
 
 
 @pytest.mark.parametrize("group", [None, "shop"])
-async def test_a_pattern_matches_only_readable_topics(door: Door, group: str | None) -> None:
-    async with asyncio.timeout(60), door.connect(ADMIN) as client:
+async def test_a_pattern_matches_only_readable_topics(listener: FakeListener, group: str | None) -> None:
+    async with asyncio.timeout(60), listener.connect(ADMIN) as client:
         await client.admin.create_topics(["in.a", "out", "secrets"])
         await client.admin.create_user("admin")
         await client.admin.create_user("shop")
@@ -203,7 +203,7 @@ async def test_a_pattern_matches_only_readable_topics(door: Door, group: str | N
             ]
         )
         await client.admin.enforce_acls(True)
-        async with door.connect(SHOP) as shop, shop.consumer(pattern=".*", group_id=group) as consumer:
+        async with listener.connect(SHOP) as shop, shop.consumer(pattern=".*", group_id=group) as consumer:
             assert {tp.topic for tp in consumer.assignment} == {"in.a"}
             await client.admin.delete_topics(["in.a"])
             await client.admin.create_topics(["in.b"])

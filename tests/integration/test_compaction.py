@@ -154,7 +154,7 @@ async def test_keyless_records_from_before_the_policy_are_kept(broker: Broker, c
 
 
 async def test_compaction_progress_is_reported(tmp_path: Path) -> None:
-    """One pass at a time, as fast as it may; who waits for it hears its end."""
+    """One pass at a time, as fast as allowed; a waiting caller is notified when it ends."""
     slow = config(tmp_path)
     storage = StorageSection(housekeeping_interval_ms=3_600_000, compaction_bytes_per_second=8 * 1024 * 1024)
     slow = BrokerConfig(broker=slow.broker, listen=slow.listen, storage=storage)

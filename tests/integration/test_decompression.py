@@ -1,4 +1,4 @@
-"""A broker holds one large decompressed body at a time, whatever its clients ask for."""
+"""A broker holds one large decompressed body at a time, whatever its clients request."""
 
 import asyncio
 

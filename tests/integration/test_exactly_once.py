@@ -39,7 +39,7 @@ async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
 
 
 class WatchedSent(Watch, Sent):
-    """Tells when something was acknowledged."""
+    """Signals when something was acknowledged."""
 
     def __init__(self) -> None:
         Watch.__init__(self)
@@ -74,7 +74,7 @@ async def stored(client: Client) -> dict[int, list[bytes]]:
 
 
 def check(found: dict[int, list[bytes]], sent: Sent) -> None:
-    """Every acknowledged record once, where its answer says; those of a task in order, without gaps (I12)."""
+    """Every acknowledged record once, at its reported offset; those of a task in order, without gaps (I12)."""
     everything = [value for values in found.values() for value in values]
     assert len(set(everything)) == len(everything), "duplicates"
     for value, meta in sent.items():
@@ -90,7 +90,7 @@ def check(found: dict[int, list[bytes]], sent: Sent) -> None:
 
 @pytest.mark.parametrize("policy", ["group", "os"])
 async def test_lost_responses(broker: Broker, policy: str) -> None:
-    """The connection is cut after the append and before the answer, again and again."""
+    """The connection is closed after the append and before the response, again and again."""
     events = Events()
     async with (
         asyncio.timeout(60),
@@ -110,7 +110,7 @@ async def test_lost_responses(broker: Broker, policy: str) -> None:
 
 
 async def test_lost_responses_cause_duplicates_without_idempotence(broker: Broker) -> None:
-    """P5: what the other tests prove is owed to the numbers; and it is told."""
+    """P5: without sequence numbers duplicates do occur, and they are reported."""
     events = Events()
     async with (
         asyncio.timeout(60),
@@ -191,7 +191,7 @@ async def test_kill_9_of_the_broker_under_load(server: Server, policy: str) -> N
 
 
 async def test_an_expired_producer_continues(tmp_path: Path) -> None:
-    """UNKNOWN_PRODUCER: nothing is in doubt, so nothing but an event is seen of it (P5)."""
+    """UNKNOWN_PRODUCER: no outcome is unknown, so the application sees only an event (P5)."""
     clock, events = ManualClock(), Events()
     config = BrokerConfig(broker=BrokerSection(data_dir=str(tmp_path)), listen=ListenSection(port=0))
     async with Broker(config, clock=clock) as broker, flyq.connect(broker.address, on_state=events) as client:
@@ -263,12 +263,12 @@ async def test_an_abandoned_batch_is_reported_with_an_unknown_outcome(fake: Fake
         client.producer(delivery_timeout_ms=1500) as producer,
     ):
         await producer.send_and_wait("t", b"0", partition=0)
-        fake.always[apis.PRODUCE.name] = lambda *_: fake._produce(*_) and None  # written, never answered
+        fake.always[apis.PRODUCE.name] = lambda *_: fake._produce(*_) and None  # written, never acknowledged
         with pytest.raises(e.DeliveryTimeout, match="unknown") as caught:
             await producer.send_and_wait("t", b"1", partition=0)
         assert caught.value.details["outcome"] == "unknown"
-        (doubt,) = await events.wait_for("possible_duplicate")
-        assert (doubt.facts["records"], doubt.facts["partition"]) == (1, 0)
+        (duplicate_event,) = await events.wait_for("possible_duplicate")
+        assert (duplicate_event.facts["records"], duplicate_event.facts["partition"]) == (1, 0)
         del fake.always[apis.PRODUCE.name]
         assert (await producer.send_and_wait("t", b"2", partition=0)).offset == 2
         await events.wait_for("producer_epoch_raised")

@@ -282,8 +282,8 @@ async def test_http(broker: Broker, client: Client) -> None:
     base = f"http://{broker.address}/v1/topics/t/lookup"
 
     async def get(session: aiohttp.ClientSession, **query: Any) -> tuple[int, Any]:
-        async with session.get(base, params=query) as answer:
-            return answer.status, await answer.json()
+        async with session.get(base, params=query) as response:
+            return response.status, await response.json()
 
     async with aiohttp.ClientSession() as session:
         expected = [record for record in await scan(client) if user(record) == 7]
@@ -303,8 +303,8 @@ async def test_http(broker: Broker, client: Client) -> None:
                 assert offsets == sorted(offsets, reverse=order == "newest")
         assert json.loads(records[0]["value"])["user"]["id"] == 7
         await all_indexed(broker)
-        async with session.get(f"http://{broker.address}/v1/topics/t/indexes") as answer:
-            indexes = (await answer.json())["indexes"]
+        async with session.get(f"http://{broker.address}/v1/topics/t/indexes") as response:
+            indexes = (await response.json())["indexes"]
         assert [index["kind"] for index in indexes] == ["offset,time", *FIELDS.split(",")] * 3
         users = [index for index in indexes if index["kind"] == "json:user.id"]
         assert sum(index["entries"] for index in users) == 2000
@@ -323,8 +323,8 @@ async def test_http(broker: Broker, client: Client) -> None:
         ):
             status, page = await get(session, **query)
             assert (status, "error" in page) == (wanted, True), query
-        async with session.get(base.replace("/t/", "/none/"), params={"field": "key", "value": "1"}) as answer:
-            assert answer.status == 404
+        async with session.get(base.replace("/t/", "/none/"), params={"field": "key", "value": "1"}) as response:
+            assert response.status == 404
 
 
 async def test_the_decompression_limit_can_be_raised(broker: Broker, client: Client) -> None:

@@ -74,8 +74,8 @@ class Sent:
     def check(self, logs: list[list[bytes]]) -> None:
         """Against what is in the log of each partition."""
         counts = [Counter(log) for log in logs]
-        for (partition, value), told in self.outcomes.items():
-            outcome = (told.exception() or told.result()) if isinstance(told, Delivery) else told
+        for (partition, value), reported in self.outcomes.items():
+            outcome = (reported.exception() or reported.result()) if isinstance(reported, Delivery) else reported
             times = counts[partition][value]
             if isinstance(outcome, flyq.RecordMetadata):
                 assert times == 1 and outcome.offset in (-1, logs[partition].index(value)), f"{value!r}: {outcome}"
@@ -96,14 +96,14 @@ def misbehave(broker: FakeBroker, random: Random) -> None:
         FlyqError("a mistake"),
     ]
 
-    def in_doubt(message: m.ProduceRequest, payload: memoryview) -> Any:
+    def unknown_outcome(message: m.ProduceRequest, payload: memoryview) -> Any:
         response, buffers = broker._produce(message, payload)
         for at, result in enumerate(response.partitions):  # type: ignore[attr-defined]
             if not result.error and random.random() < 0.5:
                 response.partitions[at] = m.ProduceResult(**error_fields(random.choice(refusals)))  # type: ignore[attr-defined]
         return response, buffers
 
-    faults = [HANG, DROP, DROP_AFTER, e.NotEnoughReplicas(), e.PartitionOverloaded(), in_doubt, in_doubt]
+    faults = [HANG, DROP, DROP_AFTER, e.NotEnoughReplicas(), e.PartitionOverloaded(), unknown_outcome, unknown_outcome]
     plain = broker.action_for
     broker.action_for = lambda api: (  # type: ignore[method-assign]
         random.choice(faults) if api is apis.PRODUCE and random.random() < 0.25 else plain(api)
@@ -139,17 +139,17 @@ async def test_delivery_reports_match_the_log(seed: int) -> None:
     async with FakeBroker(1) as first, FakeBroker(2, same_cluster_as=first) as second:
         brokers = [first, second]
         logs = first.add_topic("t", PARTITIONS).logs
-        calm = [broker.action_for for broker in brokers]
+        normal_actions = [broker.action_for for broker in brokers]
         for broker in brokers:
             misbehave(broker, random)
         async with asyncio.timeout(LONG_SECONDS), flyq.connect([first.address, second.address], **settings) as client:
             producer = client.producer(delivery_timeout_ms=random.choice([200, 5000]), batch_size=1024)
             tasks = [sent.work(producer, name, random) for name in range(4)]
             await asyncio.gather(trouble(brokers, random), *tasks)
-            for broker, action_for in zip(brokers, calm, strict=True):
+            for broker, action_for in zip(brokers, normal_actions, strict=True):
                 broker.action_for = action_for  # type: ignore[method-assign]
                 broker.drop_connections()
             await producer.flush()
             assert producer.buffered_bytes == 0
         sent.check([[r.value for r in log.records()] for log in logs])
-    assert sum(isinstance(told, Delivery | flyq.RecordMetadata) for told in sent.outcomes.values()) > 50
+    assert sum(isinstance(reported, Delivery | flyq.RecordMetadata) for reported in sent.outcomes.values()) > 50

@@ -56,15 +56,15 @@ class Rig:
     def port(self) -> int:
         return self.broker.port
 
-    async def ask(self, api: apis.Api, message: m.Message, payload: Any = ()) -> tuple[Any, memoryview]:
+    async def call(self, api: apis.Api, message: m.Message, payload: Any = ()) -> tuple[Any, memoryview]:
         async with asyncio.timeout(20):
             return await self.connection.start_call(api, message, payload)
 
     async def create(self, name: str, partitions: int = 1, **configs: str) -> int:
         configs = {key.replace("_", "."): value for key, value in configs.items()}
         wanted = m.CreateTopicsRequest([m.NewTopic(name, partitions, configs=configs)])
-        answer, _ = await self.ask(apis.CREATE_TOPICS, wanted)
-        result = answer.topics[0]
+        response, _ = await self.call(apis.CREATE_TOPICS, wanted)
+        result = response.topics[0]
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
         self.topics[name] = result.topic_id
@@ -77,8 +77,8 @@ class Rig:
         self, topic: str, data: bytes | bytearray, *, acks: int = -1, partition: int = 0, **fields: Any
     ) -> m.ProduceResult:
         part = m.ProducePartition(self.topics[topic], partition, len(data), **fields)
-        answer, _ = await self.ask(apis.PRODUCE, m.ProduceRequest([part], acks), [data])
-        result: m.ProduceResult = answer.partitions[0]
+        response, _ = await self.call(apis.PRODUCE, m.ProduceRequest([part], acks), [data])
+        result: m.ProduceResult = response.partitions[0]
         return result
 
     async def fetch(
@@ -93,8 +93,8 @@ class Rig:
     ) -> tuple[m.FetchResult, list[StoredRecord]]:
         part = m.FetchPartition(self.topics[topic], partition, offset, **fields)
         request = m.FetchRequest([part], max_wait_ms=max_wait_ms, min_bytes=min_bytes)
-        answer, payload = await self.ask(apis.FETCH, request)
-        return answer.partitions[0], list(read_records(payload))
+        response, payload = await self.call(apis.FETCH, request)
+        return response.partitions[0], list(read_records(payload))
 
     async def values(self, topic: str, partition: int = 0) -> list[bytes | None]:
         """Everything below the high watermark."""

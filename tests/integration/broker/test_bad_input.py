@@ -24,7 +24,7 @@ HELLO = pack_frame(Kind.REQUEST, 0, 1, 1, encode_message(m.ApiVersionsRequest("s
 SECONDS = 15
 
 
-class Stranger:
+class RawClient:
     """A raw connection after the 101."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -54,16 +54,16 @@ class Stranger:
 
 
 @pytest.fixture
-async def stranger(rig: Any) -> AsyncIterator[Stranger]:
+async def raw_client(rig: Any) -> AsyncIterator[RawClient]:
     """Beside a well-behaved client, who notices nothing and whose records are all there at the end."""
     await rig.create("good")
     await rig.produce("good", b"before")
-    stranger = Stranger(*await rig.raw())
-    yield stranger
+    raw_client = RawClient(*await rig.raw())
+    yield raw_client
     assert (await rig.produce("good", b"after")).base_offset == 1
     assert await rig.values("good") == [b"before", b"after"]
     assert (await rig.http("/healthz"))[0] == 200
-    stranger.writer.close()
+    raw_client.writer.close()
 
 
 def header(
@@ -101,21 +101,21 @@ def header(
     ],
 )
 async def test_broken_frames_get_an_error_frame_and_a_disconnect(
-    stranger: Stranger, data: bytes, error: type[e.FlyqError]
+    raw_client: RawClient, data: bytes, error: type[e.FlyqError]
 ) -> None:
-    stranger.send(data)
-    assert type(await stranger.error()) is error
-    assert await stranger.ends()
+    raw_client.send(data)
+    assert type(await raw_client.error()) is error
+    assert await raw_client.ends()
 
 
-async def test_after_the_greeting_metadata_may_be_larger(stranger: Stranger) -> None:
-    stranger.send(HELLO)
-    assert (await stranger.frame())[0].kind == Kind.RESPONSE
+async def test_after_the_greeting_metadata_may_be_larger(raw_client: RawClient) -> None:
+    raw_client.send(HELLO)
+    assert (await raw_client.frame())[0].kind == Kind.RESPONSE
     names = ["t" * 200] * 900
-    stranger.send(pack_frame(Kind.REQUEST, 1, 1, 2, encode_message(m.MetadataRequest(names))))
-    assert (await stranger.frame())[0].kind == Kind.RESPONSE
-    stranger.send(header(metadata=MAX_METADATA + 1))
-    assert type(await stranger.error()) is e.FrameTooLarge
+    raw_client.send(pack_frame(Kind.REQUEST, 1, 1, 2, encode_message(m.MetadataRequest(names))))
+    assert (await raw_client.frame())[0].kind == Kind.RESPONSE
+    raw_client.send(header(metadata=MAX_METADATA + 1))
+    assert type(await raw_client.error()) is e.FrameTooLarge
 
 
 @pytest.mark.parametrize(
@@ -128,14 +128,14 @@ async def test_after_the_greeting_metadata_may_be_larger(stranger: Stranger) -> 
     ],
 )
 async def test_unknown_apis_and_versions_keep_the_connection(
-    stranger: Stranger, api: int, version: int, error: type[e.FlyqError]
+    raw_client: RawClient, api: int, version: int, error: type[e.FlyqError]
 ) -> None:
-    stranger.send(pack_frame(Kind.REQUEST, api, version, 5, b"\xa0"), HELLO)
-    found = await stranger.error()
+    raw_client.send(pack_frame(Kind.REQUEST, api, version, 5, b"\xa0"), HELLO)
+    found = await raw_client.error()
     assert type(found) is error
     if error is e.UnsupportedVersion:
         assert found.details["max_version"] == 1
-    head, body = await stranger.frame()
+    head, body = await raw_client.frame()
     assert head.kind == Kind.RESPONSE
     assert decode_message(m.ApiVersionsResponse, body).apis
 
@@ -172,12 +172,12 @@ CYCLE = bytes.fromhex("d81c81d81d00")  # tag 28 [tag 29 0]: a list that holds it
         b"\x80" + b"\xa0" * 60_000,
     ],
 )
-async def test_metadata_that_is_not_strict_cbor(stranger: Stranger, cbor: bytes) -> None:
-    stranger.send(pack_frame(Kind.REQUEST, 1, 1, 5, cbor), HELLO)
-    error = await stranger.error()
+async def test_metadata_that_is_not_strict_cbor(raw_client: RawClient, cbor: bytes) -> None:
+    raw_client.send(pack_frame(Kind.REQUEST, 1, 1, 5, cbor), HELLO)
+    error = await raw_client.error()
     assert type(error) is e.InvalidRequest
     assert error.message
-    assert (await stranger.frame())[0].kind == Kind.RESPONSE
+    assert (await raw_client.frame())[0].kind == Kind.RESPONSE
 
 
 @pytest.mark.parametrize(
@@ -199,11 +199,11 @@ async def test_metadata_that_is_not_strict_cbor(stranger: Stranger, cbor: bytes)
         (apis.DESCRIBE_LOGS, {"after": [1, "a"]}),
     ],
 )
-async def test_fields_out_of_their_range(stranger: Stranger, api: apis.Api, fields: dict[str, Any]) -> None:
-    stranger.send(HELLO)
-    await stranger.frame()
-    stranger.send(pack_frame(Kind.REQUEST, api.key, 1, 5, encode(fields)))
-    assert type(await stranger.error()) is e.InvalidRequest
+async def test_fields_out_of_their_range(raw_client: RawClient, api: apis.Api, fields: dict[str, Any]) -> None:
+    raw_client.send(HELLO)
+    await raw_client.frame()
+    raw_client.send(pack_frame(Kind.REQUEST, api.key, 1, 5, encode(fields)))
+    assert type(await raw_client.error()) is e.InvalidRequest
 
 
 # -- batches ----------------------------------------------------------------------------------------------
@@ -262,7 +262,7 @@ def changed(at: int, form: str, value: int, *, seal: bool = True) -> Callable[[]
     ],
 )
 async def test_wrong_batches_are_refused_and_nothing_is_appended(
-    rig: Any, stranger: Stranger, make: Callable[[], bytearray]
+    rig: Any, raw_client: RawClient, make: Callable[[], bytearray]
 ) -> None:
     for acks in (-1, 1):
         result = await rig.produce_batch("good", make(), acks=acks)
@@ -278,7 +278,7 @@ async def test_offsets_and_epochs_of_a_client_are_not_trusted(rig: Any) -> None:
     struct.pack_into(">q", data, 0, 10**12)
     struct.pack_into(">i", data, 12, 77)
     assert (await rig.produce_batch("good", data)).base_offset == 0
-    _, payload = await rig.ask(apis.FETCH, m.FetchRequest([m.FetchPartition(rig.topics["good"], 0)]))
+    _, payload = await rig.call(apis.FETCH, m.FetchRequest([m.FetchPartition(rig.topics["good"], 0)]))
     stored = parse_header(payload)
     assert (stored.base_offset, stored.leader_epoch) == (0, 1)
 
@@ -286,37 +286,37 @@ async def test_offsets_and_epochs_of_a_client_are_not_trusted(rig: Any) -> None:
 # -- slow, silent, many -----------------------------------------------------------------------------------
 
 
-async def test_bytes_one_at_a_time_are_served(stranger: Stranger) -> None:
+async def test_bytes_one_at_a_time_are_served(raw_client: RawClient) -> None:
     for byte in HELLO:
-        stranger.send(bytes([byte]))
-        await stranger.writer.drain()
-    assert (await stranger.frame())[0].kind == Kind.RESPONSE
+        raw_client.send(bytes([byte]))
+        await raw_client.writer.drain()
+    assert (await raw_client.frame())[0].kind == Kind.RESPONSE
 
 
-async def test_a_connection_closed_in_the_middle_of_a_produce_appends_nothing(rig: Any, stranger: Stranger) -> None:
+async def test_a_connection_closed_in_the_middle_of_a_produce_appends_nothing(rig: Any, raw_client: RawClient) -> None:
     data = good()
     part = m.ProducePartition(rig.topics["good"], 0, len(data))
     frame = pack_frame(Kind.REQUEST, apis.PRODUCE.key, 1, 3, encode_message(m.ProduceRequest([part])), len(data))
-    stranger.send(HELLO, frame, bytes(data[:-1]))
-    await stranger.frame()
-    stranger.writer.transport.abort()  # the fixture looks at what is in the log
+    raw_client.send(HELLO, frame, bytes(data[:-1]))
+    await raw_client.frame()
+    raw_client.writer.transport.abort()  # the fixture looks at what is in the log
 
 
-async def test_a_client_that_never_reads_does_not_block_others(rig: Any, stranger: Stranger) -> None:
-    """It asks for far more than the sockets take, and reads nothing."""
+async def test_a_client_that_never_reads_does_not_block_others(rig: Any, raw_client: RawClient) -> None:
+    """The client requests far more than the socket buffers hold, and reads nothing."""
     await rig.create("big")
     for _ in range(8):
         await rig.produce("big", b"x" * 500_000)
     fetch = m.FetchRequest([m.FetchPartition(rig.topics["big"], 0, 0, max_bytes=8 << 20)], max_wait_ms=0)
-    stranger.send(HELLO)
+    raw_client.send(HELLO)
     for n in range(200):
-        stranger.send(pack_frame(Kind.REQUEST, apis.FETCH.key, 1, n + 2, encode_message(fetch)))
+        raw_client.send(pack_frame(Kind.REQUEST, apis.FETCH.key, 1, n + 2, encode_message(fetch)))
     for n in range(20):
         assert (await rig.produce("big", b"y")).error == 0
         assert len((await rig.fetch("big", 8))[1]) == n + 1
 
 
-async def test_many_idle_connections(rig: Any, stranger: Stranger) -> None:
+async def test_many_idle_connections(rig: Any, raw_client: RawClient) -> None:
     silent = [await asyncio.open_connection("127.0.0.1", rig.port) for _ in range(200)]
     for _, writer in silent[::2]:
         writer.write(b"GET /v1/binary HTTP/1.1\r\nHos")

@@ -61,13 +61,13 @@ async def test_a_log_that_is_shorter_than_it_was_keeps_its_partition_offline(rig
     assert len(await rig.values("orders", 1)) == 10
     status, health = await rig.http("/healthz")
     assert status == 503 and "offline" in health["reasons"][0]
-    answer, _ = await rig.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
-    assert [p.error for p in answer.partitions] == [PartitionOffline.code, 0]
-    assert answer.partitions[0].health != "ok"
+    response, _ = await rig.call(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
+    assert [p.error for p in response.partitions] == [PartitionOffline.code, 0]
+    assert response.partitions[0].health != "ok"
     assert path.read_bytes() == data
     # the topic can be deleted all the same
-    answer, _ = await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["orders"]))
-    assert answer.topics[0].error == 0
+    response, _ = await rig.call(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["orders"]))
+    assert response.topics[0].error == 0
     assert (await rig.http("/healthz"))[0] == 200
 
 
@@ -107,7 +107,7 @@ async def test_damaged_metadata_refuses_to_start_and_leaves_the_directory_free(r
             path.write_bytes(data)
             changed += 1
     assert changed
-    for _ in range(2):  # the second time shows that the first one gave the folder's lock back
+    for _ in range(2):  # the second time shows that the first one released the directory lock
         with pytest.raises(CorruptState):
             await rig.start()
 

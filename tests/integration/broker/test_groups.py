@@ -49,7 +49,7 @@ def member(rig: Any, group: bytes = GROUP, *topics: str, **options: Any) -> Scri
 
 
 async def call(rig: Any, api: apis.Api, message: m.Message) -> Any:
-    return (await rig.ask(api, message))[0]
+    return (await rig.call(api, message))[0]
 
 
 async def short_sessions(rig: Any) -> None:
@@ -173,27 +173,27 @@ async def test_commit_errors(rig: Any) -> None:
     topic_id = await topic(rig, 2)
     one, other = member(rig), member(rig)
     await settle([one, other], 2)
-    mine, theirs = one.owned[0], other.owned[0]
+    own_partition, other_partition = one.owned[0], other.owned[0]
     for code, offset, epoch in (
-        (0, (*mine, 3), one.epoch),
-        (errors.NotOwner.code, (*theirs, 3), one.epoch),
-        (errors.StaleMemberEpoch.code, (*mine, 4), one.epoch + 1),
-        (errors.StaleMemberEpoch.code, (*mine, 4), 0),
+        (0, (*own_partition, 3), one.epoch),
+        (errors.NotOwner.code, (*other_partition, 3), one.epoch),
+        (errors.StaleMemberEpoch.code, (*own_partition, 4), one.epoch + 1),
+        (errors.StaleMemberEpoch.code, (*own_partition, 4), 0),
         (errors.UnknownTopicId.code, (topic_id + 10**6, 0, 1), one.epoch),
         (errors.UnknownPartition.code, (topic_id, 99, 1), one.epoch),
     ):
         assert (await one.commit(offset, epoch=epoch))[0].error == code, (offset, epoch)
-    stranger = member(rig)
-    stranger.epoch = one.epoch
-    assert (await stranger.commit((*mine, 9)))[0].error == errors.UnknownMember.code
-    assert (await fetch_offsets(rig.connection, GROUP)) == {mine: 3}
+    non_member = member(rig)
+    non_member.epoch = one.epoch
+    assert (await non_member.commit((*own_partition, 9)))[0].error == errors.UnknownMember.code
+    assert (await fetch_offsets(rig.connection, GROUP)) == {own_partition: 3}
     # a retry keeps epoch and seq and changes nothing, an older one neither
-    assert not (await one.commit((*mine, 100), seq=1))[0].error
-    assert (await fetch_offsets(rig.connection, GROUP)) == {mine: 3}
+    assert not (await one.commit((*own_partition, 100), seq=1))[0].error
+    assert (await fetch_offsets(rig.connection, GROUP)) == {own_partition: 3}
 
 
 async def test_a_commit_past_the_end_is_accepted(rig: Any) -> None:
-    """Which records there are is the leader's to know, not the group's: a reader there hears OffsetOutOfRange."""
+    """The coordinator does not check offsets against the log: a fetch from the leader gets OffsetOutOfRange."""
     topic_id = await topic(rig, 1)
     one = member(rig)
     await settle([one], 1)
@@ -206,15 +206,15 @@ async def test_a_commit_past_the_end_is_accepted(rig: Any) -> None:
 async def test_consumers_without_membership_compare_and_set(rig: Any) -> None:
     topic_id = await topic(rig, 1)
 
-    async def commit(offset: int, previous: int, seq: int = 1, who: bytes = b"a") -> o.OffsetCommitResult:
+    async def commit(offset: int, previous: int, seq: int = 1, member_id: bytes = b"a") -> o.OffsetCommitResult:
         part = o.OffsetCommitPartition(topic_id, 0, offset, previous=previous)
-        found = await call(rig, apis.OFFSET_COMMIT, o.OffsetCommitRequest(b"alone", who, 0, seq, [part]))
+        found = await call(rig, apis.OFFSET_COMMIT, o.OffsetCommitRequest(b"alone", member_id, 0, seq, [part]))
         return found.partitions[0]  # type: ignore[no-any-return]
 
     first = await commit(5, 0)
     assert not first.error
-    assert (await commit(1, 0, who=b"b")).error == errors.OffsetConflict.code
-    second = await commit(6, first.index, who=b"b")
+    assert (await commit(1, 0, member_id=b"b")).error == errors.OffsetConflict.code
+    second = await commit(6, first.index, member_id=b"b")
     assert not second.error
     assert await fetch_offsets(rig.connection, b"alone") == {(topic_id, 0): 6}
 
@@ -355,25 +355,25 @@ async def test_the_offsets_topic_is_read_only_for_clients(rig: Any) -> None:
     assert sum(result.offset for result in listed.partitions) == 1
 
 
-def harm_nothing(directory: Path) -> None:
+def leave_intact(directory: Path) -> None:
     """A clean log."""
 
 
-def harm_missing(directory: Path) -> None:
+def remove_log(directory: Path) -> None:
     shutil.rmtree(directory)
 
 
-def harm_emptied(directory: Path) -> None:
+def empty_log(directory: Path) -> None:
     for path in directory.glob("*.log"):
         path.write_bytes(b"")
 
 
-def harm_cut(directory: Path) -> None:
+def truncate_log(directory: Path) -> None:
     for path in directory.glob("*.log"):
         path.write_bytes(path.read_bytes()[:-7])
 
 
-def harm_flipped(directory: Path) -> None:
+def flip_log_byte(directory: Path) -> None:
     for path in directory.glob("*.log"):
         data = bytearray(path.read_bytes())
         if data:
@@ -381,20 +381,20 @@ def harm_flipped(directory: Path) -> None:
             path.write_bytes(data)
 
 
-def harm_directory(directory: Path) -> None:
+def remove_all_files(directory: Path) -> None:
     for path in directory.iterdir():
         if path.is_file():
             path.unlink()
 
 
 @pytest.mark.parametrize(
-    ("harm", "clean"),
+    ("corrupt", "clean"),
     [
-        (harm_nothing, False), (harm_missing, True), (harm_emptied, True), (harm_cut, True), (harm_cut, False),
-        (harm_flipped, True), (harm_directory, True),
+        (leave_intact, False), (remove_log, True), (empty_log, True), (truncate_log, True), (truncate_log, False),
+        (flip_log_byte, True), (remove_all_files, True),
     ],
 )  # fmt: skip
-async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, harm: Any, clean: bool) -> None:
+async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, corrupt: Any, clean: bool) -> None:
     topic_id = await topic(rig, 4)
     one = member(rig)
     await settle([one], 4)
@@ -404,7 +404,7 @@ async def test_a_corrupt_offsets_log_is_rewritten(rig: Any, harm: Any, clean: bo
     number = image(rig).groups.partition_of(GROUP).number
     before = committed_offsets(image(rig))
     await rig.stop(clean)
-    harm(Path(rig.config.broker.data_dir) / f"{OFFSETS_TOPIC}-{number}")
+    corrupt(Path(rig.config.broker.data_dir) / f"{OFFSETS_TOPIC}-{number}")
     await rig.start()
     await wait_for_offset_logs(rig.connection, lambda: image(rig))
     assert committed_offsets(image(rig)) == before

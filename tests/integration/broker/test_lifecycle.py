@@ -37,12 +37,12 @@ async def test_records_and_topics_survive_a_restart(rig: Any, clean: bool) -> No
     await rig.produce("orders", b"a", b"b")
     await rig.produce("orders", b"c", partition=1)
     await rig.create("gone")
-    await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["gone"]))
+    await rig.call(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["gone"]))
     cluster_id = rig.connection.hello.cluster_id
     await rig.restart(clean)
     assert rig.connection.hello.cluster_id == cluster_id
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest())
-    assert [(topic.name, topic.topic_id) for topic in answer.topics] == [("orders", topic_id)]
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest())
+    assert [(topic.name, topic.topic_id) for topic in response.topics] == [("orders", topic_id)]
     assert await rig.values("orders") == [b"a", b"b"]
     assert await rig.values("orders", 1) == [b"c"]
     assert (await rig.produce("orders", b"d")).base_offset == 2
@@ -172,7 +172,7 @@ async def test_a_starting_broker_reports_its_state(tmp_path: Path) -> None:
 async def test_waiting_fetches_do_not_delay_the_stop(rig: Any) -> None:
     await rig.create("orders")
     waiting = asyncio.ensure_future(rig.fetch("orders", max_wait_ms=60_000))
-    await rig.ask(apis.API_VERSIONS, m.ApiVersionsRequest())
+    await rig.call(apis.API_VERSIONS, m.ApiVersionsRequest())
     async with asyncio.timeout(5):
         await rig.broker.stop()
     result, records = await waiting
@@ -212,8 +212,8 @@ async def test_clients_receive_the_advertised_address(rig: Any) -> None:
     await rig.stop()
     rig.config = msgspec.structs.replace(rig.config, listen=ListenSection(port=0, advertise="broker.example:99"))
     await rig.start()
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest())
-    assert [(b.host, b.port) for b in answer.brokers] == [("broker.example", 99)]
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest())
+    assert [(b.host, b.port) for b in response.brokers] == [("broker.example", 99)]
     assert rig.broker.address == "broker.example:99"
 
 

@@ -59,20 +59,20 @@ class Victim:
 
 @asynccontextmanager
 async def attackable(directory: Path, loop_name: str) -> AsyncIterator[Victim]:
-    told, output = multiprocessing.Pipe(duplex=False)
+    pipe, output = multiprocessing.Pipe(duplex=False)
     command = ("tests.support.broker_process", str(directory), loop_name)
     process = WarmProcess(command, os.environ, directory.with_suffix(".log"), output=output)
     output.close()
     port = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(port), told)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(port), pipe)
     async with asyncio.timeout(20):
         victim = Victim(process, int(await port.readline()))
     connection = await ClientConnection.open("127.0.0.1", victim.port)
     configs = {"flush.policy": "os"}
-    answer, _ = await connection.start_call(
+    response, _ = await connection.start_call(
         apis.CREATE_TOPICS, m.CreateTopicsRequest([m.NewTopic("t", configs=configs)])
     )
-    victim.topic_id = answer.topics[0].topic_id  # type: ignore[attr-defined]
+    victim.topic_id = response.topics[0].topic_id  # type: ignore[attr-defined]
     data = build_batch([Message(b"x" * 1_000_000)], now_ms=1)
     for _ in range(32):
         request = m.ProduceRequest([m.ProducePartition(victim.topic_id, 0, len(data))])
@@ -117,7 +117,7 @@ async def many_starts_of_large_frames(victim: Victim) -> list[asyncio.StreamWrit
 
 
 async def readers_that_never_read(victim: Victim) -> list[asyncio.StreamWriter]:
-    """50 connections ask for everything 100 times and read nothing."""
+    """50 connections fetch everything 100 times and read nothing."""
     request = frame(apis.FETCH, m.FetchRequest([m.FetchPartition(victim.topic_id, 0, 0, max_bytes=16 << 20)]))
     writers = []
     for _ in range(50):
@@ -128,8 +128,8 @@ async def readers_that_never_read(victim: Victim) -> list[asyncio.StreamWriter]:
     return writers
 
 
-async def sleepers_with_large_wishes(victim: Victim) -> list[asyncio.StreamWriter]:
-    """50 connections with 200 long polls each that would gather 16 MiB before they answer."""
+async def large_long_polls(victim: Victim) -> list[asyncio.StreamWriter]:
+    """50 connections with 200 long polls each that would gather 16 MiB before they complete."""
     part = m.FetchPartition(victim.topic_id, 0, 31, max_bytes=16 << 20)
     request = frame(apis.FETCH, m.FetchRequest([part], max_wait_ms=2**31 - 1, min_bytes=16 << 20))
     writers = []
@@ -179,7 +179,7 @@ async def early_bytes(victim: Victim) -> list[asyncio.StreamWriter]:
         large_frames_that_never_end,
         many_starts_of_large_frames,
         readers_that_never_read,
-        sleepers_with_large_wishes,
+        large_long_polls,
         empty_maps,
         endless_headers,
         early_bytes,
@@ -187,14 +187,14 @@ async def early_bytes(victim: Victim) -> list[asyncio.StreamWriter]:
 )
 @pytest.mark.asyncio(loop_factories=["asyncio"])
 async def test_memory_under_attack(victims: dict[str, Victim], attack: Attack) -> None:
-    measured = await asyncio.gather(*(suffer(victim, attack) for victim in victims.values()))
+    measured = await asyncio.gather(*(measure_under_attack(victim, attack) for victim in victims.values()))
     for name, (grown, worst) in zip(victims, measured, strict=True):
         print(f"{attack.__name__}, {name}: {grown / MIB:.0f} MiB, slowest produce {worst * 1000:.0f} ms")
         assert grown <= ALLOWED, f"{attack.__name__}, {name}: {grown / MIB:.0f} MiB"
 
 
-async def suffer(victim: Victim, attack: Attack) -> tuple[int, float]:
-    """By how many bytes it grows, and the longest time in seconds that somebody else's record takes."""
+async def measure_under_attack(victim: Victim, attack: Attack) -> tuple[int, float]:
+    """Return the broker's memory growth in bytes and another client's worst latency in seconds."""
     before = victim.memory("VmRSS")
     writers = await attack(victim)
     served = await ClientConnection.open("127.0.0.1", victim.port)
@@ -206,8 +206,8 @@ async def suffer(victim: Victim, attack: Attack) -> tuple[int, float]:
         began = loop.time()
         async with asyncio.timeout(HANG_SECONDS):
             request = m.ProduceRequest([m.ProducePartition(victim.topic_id, 0, len(small))])
-            answer, _ = await served.start_call(apis.PRODUCE, request, [small])
-        assert answer.partitions[0].error == 0  # type: ignore[attr-defined]
+            response, _ = await served.start_call(apis.PRODUCE, request, [small])
+        assert response.partitions[0].error == 0  # type: ignore[attr-defined]
         worst = max(worst, loop.time() - began)
     grown = victim.memory("VmHWM") - before
     for writer in writers:

@@ -21,7 +21,7 @@ from flyq.telemetry.catalogue import METRICS
 from tests.support.scripted_members import ScriptedMember, settle
 
 OF_CLUSTERS = {"flyq_raft_follower_lag_entries", "flyq_follower_lag_records", "flyq_follower_lag_seconds"}
-"""A broker alone has nobody to tell of."""
+"""A standalone broker has no peers to report on."""
 OF_TROUBLE = {
     "flyq_health_problems", "flyq_request_item_errors_total", "flyq_forwarded_requests_total",
     "flyq_validator_refusals_total",
@@ -38,11 +38,11 @@ async def families(rig: Any) -> dict[str, Any]:
 
 
 def empty(found: dict[str, Any]) -> set[str]:
-    """Of which nothing is told."""
+    """The names of the metrics that have no samples."""
     return {name for name, family in found.items() if not family.samples}
 
 
-def told(family: Any) -> dict[tuple[str, ...], float]:
+def samples_of(family: Any) -> dict[tuple[str, ...], float]:
     """Numbers by label values, in the order of the labels' names."""
     return {tuple(value for _, value in sorted(s.labels.items())): s.value for s in family.samples}
 
@@ -87,13 +87,13 @@ async def test_index_metrics_match_the_protocol(rig: Any, monkeypatch: pytest.Mo
     topic = await rig.create("orders")
     await rig.produce("orders", b"a", b"b")
     change = m.AlterTopicsRequest([m.TopicAlteration("orders", {"index.strategy": "per-batch"})])
-    await rig.ask(apis.ALTER_TOPICS, change)
+    await rig.call(apis.ALTER_TOPICS, change)
     await rig.produce("orders", b"c")
-    answer, _ = await rig.ask(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(topic, 0)]))
-    [index], found = answer.indexes, await families(rig)
+    response, _ = await rig.call(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(topic, 0)]))
+    [index], found = response.indexes, await families(rig)
     assert (index.rebuilding, index.gap_count, index.stale_records) == (1, 1, 2) and index.stale_bytes > 0
     assert {
-        name: told(found[f"flyq_index_{name}"])["offset", "0", "orders"]
+        name: samples_of(found[f"flyq_index_{name}"])["offset", "0", "orders"]
         for name in ("density", "record_density", "gaps", "segments_to_build", "stale_bytes", "stale_records",
                      "last_build_timestamp_seconds")
     } == {
@@ -114,20 +114,20 @@ async def test_topics_instead_of_partitions(rig: Any, make_batch: Any) -> None:
     await work(rig, make_batch)
     found = await families(rig)
     assert not [s for family in found.values() for s in family.samples if s.labels.keys() & {"partition", "follower"}]
-    assert told(found["flyq_partition_high_watermark"]) == {("clicks",): 4, ("orders",): 1}
-    assert told(found["flyq_partition_is_leader"]) == {("clicks",): 2, ("orders",): 2}
-    assert told(found["flyq_consumer_group_lag"]) == {("workers", "clicks"): 3}
-    assert ("offset", "orders") in told(found["flyq_index_density"])
+    assert samples_of(found["flyq_partition_high_watermark"]) == {("clicks",): 4, ("orders",): 1}
+    assert samples_of(found["flyq_partition_is_leader"]) == {("clicks",): 2, ("orders",): 2}
+    assert samples_of(found["flyq_consumer_group_lag"]) == {("workers", "clicks"): 3}
+    assert ("offset", "orders") in samples_of(found["flyq_index_density"])
 
 
 async def test_any_group_id_is_a_valid_label(rig: Any, make_batch: Any) -> None:
     await work(rig, make_batch, b'a"} 1\n\x1b[31m\\\xff')
     found = await families(rig)
     assert found.keys() == METRICS.keys()
-    (name,) = told(found["flyq_consumer_group_members"])
+    (name,) = samples_of(found["flyq_consumer_group_members"])
     assert name == ('a"} 1\n\\x1b[31m\\x5c\\xff',)
-    assert told(found["flyq_consumer_group_state"]) == {(*name, "stable"): 1}
-    assert told(found["flyq_consumer_group_rebalances_total"]) == {name: 1}
+    assert samples_of(found["flyq_consumer_group_state"]) == {(*name, "stable"): 1}
+    assert samples_of(found["flyq_consumer_group_rebalances_total"]) == {name: 1}
 
 
 async def test_stages_of_a_produce_request(rig: Any, make_batch: Any) -> None:
@@ -138,8 +138,8 @@ async def test_stages_of_a_produce_request(rig: Any, make_batch: Any) -> None:
     of_produce = {
         (s.name.rpartition("_")[2], s.labels["stage"]): s.value for s in durations if s.labels["api"] == "produce"
     }
-    stages = {stage: seconds for (what, stage), seconds in of_produce.items() if what == "sum"}
+    stages = {stage: seconds for (suffix, stage), seconds in of_produce.items() if suffix == "sum"}
     assert stages.keys() == {"total", "queue", "append", "fsync", "reply"}
     whole = stages.pop("total")
     assert 0 < sum(stages.values()) <= whole
-    assert all(count == 1 for (what, _), count in of_produce.items() if what == "count")
+    assert all(count == 1 for (suffix, _), count in of_produce.items() if suffix == "count")

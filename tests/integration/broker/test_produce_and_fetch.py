@@ -70,24 +70,24 @@ async def test_partitions_of_one_request_fail_independently(rig: Any) -> None:
         m.ProducePartition(topic_id, 1, len(good), leader_epoch=1),
     ]
     payload = [good, bad, good, good, good, good, good]
-    answer, _ = await rig.ask(apis.PRODUCE, m.ProduceRequest(parts), payload)
-    codes = [result.error for result in answer.partitions]
+    response, _ = await rig.call(apis.PRODUCE, m.ProduceRequest(parts), payload)
+    codes = [result.error for result in response.partitions]
     expected = [CorruptBatch, UnknownPartition, UnknownTopicId, FencedLeaderEpoch, NotReady]
     assert codes == [0, *(error.code for error in expected), 0]
-    assert [r.base_offset for r in answer.partitions] == [0, -1, -1, -1, -1, -1, 0]
+    assert [r.base_offset for r in response.partitions] == [0, -1, -1, -1, -1, -1, 0]
     fetch = m.FetchRequest([m.FetchPartition(topic_id, n) for n in (1, 0)], max_wait_ms=0)
-    answer, data = await rig.ask(apis.FETCH, fetch)
-    assert [result.partition for result in answer.partitions] == [1, 0]
+    response, data = await rig.call(apis.FETCH, fetch)
+    assert [result.partition for result in response.partitions] == [1, 0]
     assert [record.value for record in read_records(data)] == [b"x", b"x"]
-    assert sum(result.size for result in answer.partitions) == len(data)
+    assert sum(result.size for result in response.partitions) == len(data)
 
 
 async def test_a_long_poll_wakes_with_the_record(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     await rig.create("orders", 2)
     monkeypatch.setattr("flyq.broker.services.fetch.MAX_WAIT_MS", LONG_MS)  # Far beyond the rig's request timeout.
     waiting = asyncio.ensure_future(rig.fetch("orders", partition=1, max_wait_ms=LONG_MS))
-    # answers of one connection may overtake each other: this one proves that the fetch is under way
-    await rig.ask(apis.API_VERSIONS, m.ApiVersionsRequest())
+    # responses on one connection may be reordered: this one proves that the fetch is in flight
+    await rig.call(apis.API_VERSIONS, m.ApiVersionsRequest())
     assert not waiting.done()
     await rig.produce("orders", b"news", partition=1)
     _, records = await waiting
@@ -97,10 +97,10 @@ async def test_a_long_poll_wakes_with_the_record(rig: Any, monkeypatch: pytest.M
 async def test_a_long_poll_of_several_partitions(rig: Any) -> None:
     topic_id = await rig.create("orders", 3)
     request = m.FetchRequest([m.FetchPartition(topic_id, n) for n in range(3)], max_wait_ms=20_000)
-    waiting = asyncio.ensure_future(rig.ask(apis.FETCH, request))
+    waiting = asyncio.ensure_future(rig.call(apis.FETCH, request))
     await rig.produce("orders", b"news", partition=2)
-    answer, data = await waiting
-    assert [result.size > 0 for result in answer.partitions] == [False, False, True]
+    response, data = await waiting
+    assert [result.size > 0 for result in response.partitions] == [False, False, True]
     assert [record.value for record in read_records(data)] == [b"news"]
 
 
@@ -116,7 +116,7 @@ async def test_min_bytes_gathers_over_several_produces(rig: Any) -> None:
     waiting = asyncio.ensure_future(rig.fetch("orders", max_wait_ms=20_000, min_bytes=3 * size))
     for _ in range(2):
         await rig.produce("orders", b"x" * 100)
-    await rig.ask(apis.API_VERSIONS, m.ApiVersionsRequest())
+    await rig.call(apis.API_VERSIONS, m.ApiVersionsRequest())
     assert not waiting.done()
     await rig.produce("orders", b"x" * 100)
     _, records = await waiting
@@ -126,7 +126,7 @@ async def test_min_bytes_gathers_over_several_produces(rig: Any) -> None:
 async def test_a_long_poll_ends_when_the_topic_is_deleted(rig: Any) -> None:
     await rig.create("orders")
     waiting = asyncio.ensure_future(rig.fetch("orders", max_wait_ms=20_000))
-    await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["orders"]))
+    await rig.call(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["orders"]))
     result, _ = await waiting
     assert result.error
 
@@ -139,8 +139,8 @@ async def test_the_first_batch_comes_even_when_it_is_too_large(rig: Any) -> None
     _, records = await rig.fetch("orders", max_bytes=10)
     assert len(records) == 1
     parts = [m.FetchPartition(topic_id, n) for n in (0, 1)]
-    answer, _ = await rig.ask(apis.FETCH, m.FetchRequest(parts, max_wait_ms=0, max_bytes=1))
-    assert [result.size > 0 for result in answer.partitions] == [True, False]
+    response, _ = await rig.call(apis.FETCH, m.FetchRequest(parts, max_wait_ms=0, max_bytes=1))
+    assert [result.size > 0 for result in response.partitions] == [True, False]
 
 
 @pytest.mark.parametrize(("offset", "fails"), [(3, False), (4, True), (2**62, True)])
@@ -170,9 +170,9 @@ async def test_full_validation_decodes_in_order(rig: Any) -> None:
         data = rig_batch(*[b"%d" % n] * (2000 if n % 2 == 0 else 1))
         request = m.ProduceRequest([m.ProducePartition(topic_id, 0, len(data))])
         calls.append(rig.connection.start_call(apis.PRODUCE, request, [data]))
-    answers = [(await call)[0].partitions[0] for call in calls]
-    assert [a.error for a in answers] == [0] * 20
-    offsets = [a.base_offset for a in answers]
+    responses = [(await call)[0].partitions[0] for call in calls]
+    assert [a.error for a in responses] == [0] * 20
+    offsets = [a.base_offset for a in responses]
     assert offsets == sorted(offsets)
 
 
@@ -192,7 +192,7 @@ async def test_sizes_that_do_not_match_the_payload(rig: Any) -> None:
     topic_id = await rig.create("orders")
     for size in (0, 10, 10_000):
         with pytest.raises(Exception, match="add up to"):
-            await rig.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(topic_id, 0, size)]), [b"x" * 100])
+            await rig.call(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(topic_id, 0, size)]), [b"x" * 100])
 
 
 async def test_list_offsets(rig: Any, make_batch: Any) -> None:
@@ -201,11 +201,11 @@ async def test_list_offsets(rig: Any, make_batch: Any) -> None:
         await rig.produce_batch("orders", make_batch(b"v", now_ms=at))
     queries = [m.OffsetQuery(topic_id, 0, at) for at in (m.AT_EARLIEST, m.AT_LATEST, m.AT_LOG_END, 0, 1500, 3000, 3001)]
     queries.append(m.OffsetQuery(topic_id, 7))
-    answer, _ = await rig.ask(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
-    found = [(r.offset, r.timestamp) for r in answer.partitions]
+    response, _ = await rig.call(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
+    found = [(r.offset, r.timestamp) for r in response.partitions]
     assert found == [(0, -1), (3, -1), (3, -1), (0, 1000), (1, 2000), (2, 3000), (-1, -1), (-1, -1)]
-    assert answer.partitions[-1].error == UnknownPartition.code
-    assert answer.partitions[0].leader_epoch == 1
+    assert response.partitions[-1].error == UnknownPartition.code
+    assert response.partitions[0].leader_epoch == 1
 
 
 async def test_a_new_leader_does_not_report_a_timestamp_as_absent(rig: Any, make_batch: Any, monkeypatch: Any) -> None:
@@ -216,7 +216,7 @@ async def test_a_new_leader_does_not_report_a_timestamp_as_absent(rig: Any, make
     await rig.produce_batch("orders", make_batch(b"v", now_ms=1000))
     monkeypatch.setattr(Partition, "latest_offset", not_available)
     queries = [m.OffsetQuery(topic_id, 0, at) for at in (1000, 1001, m.AT_MAX_TIMESTAMP)]
-    response, _ = await rig.ask(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
+    response, _ = await rig.call(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
     assert [result.error for result in response.partitions] == [0, NotAvailable.code, NotAvailable.code]
 
 
@@ -224,28 +224,28 @@ async def test_delete_records(rig: Any) -> None:
     topic_id = await rig.create("orders")
     for n in range(5):
         await rig.produce("orders", b"%d" % n)
-    ask = lm.DeleteRecordsRequest
-    answer, _ = await rig.ask(apis.DELETE_RECORDS, ask([lm.DeleteRecordsPartition(topic_id, 0, 3)]))
-    assert answer.partitions[0].log_start_offset == 3
+    request_type = lm.DeleteRecordsRequest
+    response, _ = await rig.call(apis.DELETE_RECORDS, request_type([lm.DeleteRecordsPartition(topic_id, 0, 3)]))
+    assert response.partitions[0].log_start_offset == 3
     result, _ = await rig.fetch("orders", 2)
     assert (result.error, result.details) == (OffsetOutOfRange.code, {"start": 3, "end": 5})
-    answer, _ = await rig.ask(apis.DELETE_RECORDS, ask([lm.DeleteRecordsPartition(topic_id, 0, 6)]))
-    assert answer.partitions[0].error == OffsetOutOfRange.code
-    answer, _ = await rig.ask(apis.DELETE_RECORDS, ask([lm.DeleteRecordsPartition(topic_id, 0, -1)]))
-    assert answer.partitions[0].log_start_offset == 5
+    response, _ = await rig.call(apis.DELETE_RECORDS, request_type([lm.DeleteRecordsPartition(topic_id, 0, 6)]))
+    assert response.partitions[0].error == OffsetOutOfRange.code
+    response, _ = await rig.call(apis.DELETE_RECORDS, request_type([lm.DeleteRecordsPartition(topic_id, 0, -1)]))
+    assert response.partitions[0].log_start_offset == 5
 
 
 async def test_describe_logs(rig: Any) -> None:
     topic_id = await rig.create("orders", 2)
     await rig.create("other")
     await rig.produce("orders", b"x", partition=1)
-    answer, _ = await rig.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"], segments=True))
-    first, second = answer.partitions
+    response, _ = await rig.call(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"], segments=True))
+    first, second = response.partitions
     assert (first.topic, first.topic_id, first.partition, second.partition) == ("orders", topic_id, 0, 1)
     assert (second.high_watermark, second.log_end_offset, second.segment_count, second.health) == (1, 1, 1, "ok")
     assert second.size == len(rig_batch(b"x")) == second.segments[0].size
-    answer, _ = await rig.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(after=["orders", 0]))
-    assert [(p.topic, p.partition) for p in answer.partitions] == [("orders", 1), ("other", 0)]
+    response, _ = await rig.call(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(after=["orders", 0]))
+    assert [(p.topic, p.partition) for p in response.partitions] == [("orders", 1), ("other", 0)]
 
 
 def rig_batch(*values: bytes, keys: list[bytes | None] | None = None) -> bytearray:
@@ -261,7 +261,7 @@ def reseal(data: bytearray) -> None:
 
 @pytest.mark.parametrize("sequence", [-1, 7])
 async def test_a_completed_produce_leaves_nothing_in_memory(rig: Any, sequence: int) -> None:
-    """Who waited for an answer was held by the answer he got, and that by him, for ever; so was an error by its own
+    """A waiter and its response formed a reference cycle that was never freed; so did an error and its own
     traceback."""
     await rig.create("t")
 

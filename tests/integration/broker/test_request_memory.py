@@ -1,4 +1,4 @@
-"""Requests count towards the memory limit while their records await the disk or a worker, even if answered (I18)."""
+"""Requests count towards the memory limit while their records await the disk or a worker, even once acked (I18)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def broker() -> Any:
 
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(20):
-        while not condition():  # noqa: ASYNC110 (the broker tells nobody what it keeps)
+        while not condition():  # noqa: ASYNC110 (the broker has no event to wait for)
             await asyncio.sleep(0.01)
 
 
@@ -52,12 +52,12 @@ async def test_requests_waiting_for_a_slow_disk_or_worker_use_bounded_memory(bro
     _gates.append(gate)
     connection = await ClientConnection.open("127.0.0.1", served.port)
     create = m.CreateTopicsRequest([m.NewTopic("t", 5, configs=configs)])
-    answer: Any = (await connection.start_call(apis.CREATE_TOPICS, create))[0]
+    response: Any = (await connection.start_call(apis.CREATE_TOPICS, create))[0]
     if slow == "disk":
         fs.on_operation = lambda kind, path: _hang(gate, kind, path)
     data = bytes(build_batch([Message(os.urandom(500_000))], now_ms=1))
     for number in range(40):
-        part = m.ProducePartition(answer.topics[0].topic_id, number % 5, len(data))
+        part = m.ProducePartition(response.topics[0].topic_id, number % 5, len(data))
         request = m.ProduceRequest([part], acks, timeout_ms=1)
         connection.start_call(apis.PRODUCE, request, [data], expect_reply=False)
     budget = served.core.registry.budget

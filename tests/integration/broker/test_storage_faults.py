@@ -209,7 +209,7 @@ async def test_an_index_rebuild_does_not_block_flushes() -> None:
 
 
 async def test_valid_batches_after_a_corrupt_one_are_never_truncated_silently() -> None:
-    """S4 cuts there, since a power cut may look the same; but what was cut is kept, logged, and told by health."""
+    """S4 truncates there, as a power failure may look the same; the tail is kept, logged and reported by health."""
     fs = SimFileSystem(1)
     broker = broker_on(fs)
     await broker.start()

@@ -21,13 +21,13 @@ from flyq.protocol import apis
 
 
 async def create(rig: Any, *topics: m.NewTopic, **fields: Any) -> list[m.TopicResult]:
-    answer, _ = await rig.ask(apis.CREATE_TOPICS, m.CreateTopicsRequest(list(topics), **fields))
-    return list(answer.topics)
+    response, _ = await rig.call(apis.CREATE_TOPICS, m.CreateTopicsRequest(list(topics), **fields))
+    return list(response.topics)
 
 
 async def names(rig: Any) -> list[str]:
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest())
-    return [topic.name for topic in answer.topics]
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest())
+    return [topic.name for topic in response.topics]
 
 
 async def test_each_topic_gets_its_own_result(rig: Any) -> None:
@@ -63,10 +63,10 @@ async def test_a_dry_run_changes_nothing(rig: Any) -> None:
     assert await names(rig) == []
     await rig.create("a")
     alter = m.AlterTopicsRequest([m.TopicAlteration("a", partitions=5)], validate_only=True)
-    answer, _ = await rig.ask(apis.ALTER_TOPICS, alter)
-    assert answer.topics[0].error == 0
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest(["a"]))
-    assert len(answer.topics[0].partitions) == 1
+    response, _ = await rig.call(apis.ALTER_TOPICS, alter)
+    assert response.topics[0].error == 0
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest(["a"]))
+    assert len(response.topics[0].partitions) == 1
 
 
 async def test_new_topics_are_writable_when_the_response_arrives(rig: Any) -> None:
@@ -79,14 +79,14 @@ async def test_new_topics_are_writable_when_the_response_arrives(rig: Any) -> No
 async def test_alter_partitions_and_configs(rig: Any) -> None:
     await rig.create("a", 1, retention_ms="5000")
     change = m.TopicAlteration("a", {"segment.bytes": "1MiB"}, ["retention.ms"], 3)
-    answer, _ = await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
-    assert (answer.topics[0].error, answer.topics[0].partitions) == (0, 3)
+    response, _ = await rig.call(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
+    assert (response.topics[0].error, response.topics[0].partitions) == (0, 3)
     assert (await rig.produce("a", b"x", partition=2)).error == 0
-    answer, _ = await rig.ask(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(["a"]))
-    configs = answer.topics[0].configs
+    response, _ = await rig.call(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(["a"]))
+    configs = response.topics[0].configs
     assert (configs["segment.bytes"].value, configs["segment.bytes"].origin) == ("1048576", "topic")
     assert (configs["retention.ms"].value, configs["retention.ms"].origin) == ("604800000", "default")
-    assert [p.partition for p in answer.topics[0].partitions] == [0, 1, 2]
+    assert [p.partition for p in response.topics[0].partitions] == [0, 1, 2]
 
 
 async def test_an_alteration_is_atomic(rig: Any) -> None:
@@ -98,11 +98,11 @@ async def test_an_alteration_is_atomic(rig: Any) -> None:
         (m.TopicAlteration("missing", {"retention.ms": "1"}), UnknownTopic),
     ]
     for change, error in changes:
-        answer, _ = await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
-        assert answer.topics[0].error == error.code
-    answer, _ = await rig.ask(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(["a"]))
-    assert len(answer.topics[0].partitions) == 2
-    assert {config.origin for config in answer.topics[0].configs.values()} == {"default"}
+        response, _ = await rig.call(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
+        assert response.topics[0].error == error.code
+    response, _ = await rig.call(apis.DESCRIBE_TOPICS, m.DescribeTopicsRequest(["a"]))
+    assert len(response.topics[0].partitions) == 2
+    assert {config.origin for config in response.topics[0].configs.values()} == {"default"}
 
 
 async def test_a_per_partition_strategy_requires_an_existing_partition(rig: Any) -> None:
@@ -113,7 +113,7 @@ async def test_a_per_partition_strategy_requires_an_existing_partition(rig: Any)
 
     async def altered(partitions: int) -> Any:
         wanted = m.AlterTopicsRequest([m.TopicAlteration("t", own, partitions=partitions)])
-        return (await rig.ask(apis.ALTER_TOPICS, wanted))[0].topics[0]
+        return (await rig.call(apis.ALTER_TOPICS, wanted))[0].topics[0]
 
     refused = await altered(0)
     assert refused.error == InvalidConfig.code and "there is no partition 2" in refused.message
@@ -125,15 +125,15 @@ async def test_a_changed_configuration_is_in_effect_when_the_response_arrives(ri
     await rig.create("a")
     assert (await rig.produce("a", b"x" * 2000)).error == 0
     change = m.TopicAlteration("a", {"max.message.bytes": "1024"})
-    await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
+    await rig.call(apis.ALTER_TOPICS, m.AlterTopicsRequest([change]))
     assert (await rig.produce("a", b"x" * 2000)).error
 
 
 async def test_delete_and_recreate(rig: Any) -> None:
     old = await rig.create("a")
     await rig.produce("a", b"old")
-    answer, _ = await rig.ask(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a", "missing"]))
-    assert [topic.error for topic in answer.topics] == [0, UnknownTopic.code]
+    response, _ = await rig.call(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a", "missing"]))
+    assert [topic.error for topic in response.topics] == [0, UnknownTopic.code]
     assert (await rig.produce("a", b"late")).error == UnknownTopicId.code
     new = await rig.create("a")
     assert new > old
@@ -145,15 +145,15 @@ async def test_delete_and_recreate(rig: Any) -> None:
 async def test_metadata_is_paginated_and_names_missing_topics(rig: Any) -> None:
     for n in range(5):
         await rig.create(f"t{n}")
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest(after="t2"))
-    assert [topic.name for topic in answer.topics] == ["t3", "t4"]
-    answer, _ = await rig.ask(apis.METADATA, m.MetadataRequest(["t9", "t1", "a/b"]))
-    assert [topic.error for topic in answer.topics] == [UnknownTopic.code, 0, InvalidName.code]
-    assert "t" in answer.topics[0].message
-    assert answer.index > 0 and answer.controller == 1
-    assert [(b.broker_id, b.host, b.port) for b in answer.brokers] == [(1, "127.0.0.1", rig.port)]
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest(after="t2"))
+    assert [topic.name for topic in response.topics] == ["t3", "t4"]
+    response, _ = await rig.call(apis.METADATA, m.MetadataRequest(["t9", "t1", "a/b"]))
+    assert [topic.error for topic in response.topics] == [UnknownTopic.code, 0, InvalidName.code]
+    assert "t" in response.topics[0].message
+    assert response.index > 0 and response.controller == 1
+    assert [(b.broker_id, b.host, b.port) for b in response.brokers] == [(1, "127.0.0.1", rig.port)]
 
 
 async def test_unknown_topics_in_describe_logs(rig: Any) -> None:
     with pytest.raises(UnknownTopic):
-        await rig.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["nothing"]))
+        await rig.call(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["nothing"]))

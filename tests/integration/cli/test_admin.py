@@ -48,7 +48,7 @@ def test_topic_lifecycle(flyq: Flyq, topic: str) -> None:
     assert described["configs"]["segment.bytes"]["value"] == "1048576"
     assert len(described["partitions"]) == 4
     assert flyq("admin", "topics", "delete", name, "-y", "--dry-run").out == f"{name}: would be deleted\n".encode()
-    assert flyq("admin", "topics", "delete", name).code == 2  # nobody there to ask
+    assert flyq("admin", "topics", "delete", name).code == 2  # no terminal to prompt on
     assert flyq("admin", "topics", "delete", name, "-y").out == f"{name}: deleted\n".encode()
     assert flyq("admin", "topics", "delete", name, "-y").code == 4
     assert flyq("admin", "topics", "delete", name, "-y", "--if-exists").out == f"{name}: does not exist\n".encode()
@@ -166,7 +166,7 @@ def test_cluster(flyq: Flyq, topic: str, address: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "expected_message"),
     [
         (["topics", "create", "x", "-c", "nope"], "-c takes key=value"),
         (["topics", "create", "x", "-c", "segment.byte=1"], "did you mean 'segment.bytes'?"),
@@ -176,10 +176,10 @@ def test_cluster(flyq: Flyq, topic: str, address: str) -> None:
         (["topics", "alter", "x"], "no changes specified"),
     ],
 )
-def test_usage_errors(flyq: Flyq, arguments: list[str], told: str) -> None:
+def test_usage_errors(flyq: Flyq, arguments: list[str], expected_message: str) -> None:
     done = flyq("admin", *arguments)
     assert (done.code, len(done.err.splitlines())) == (2, 1)
-    assert told in done.err
+    assert expected_message in done.err
 
 
 def test_latency(flyq: Flyq, topic: str) -> None:

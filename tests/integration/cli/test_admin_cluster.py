@@ -41,19 +41,19 @@ def admin(brokers: AdminBrokers, capfdbinary: pytest.CaptureFixture[bytes]) -> A
 
 
 @pytest.fixture
-def ask(admin: Admin) -> Callable[..., Any]:
+def admin_json(admin: Admin) -> Callable[..., Any]:
     """The JSON document of a command that must succeed, or end with `code`."""
 
-    def ask(*arguments: object, code: int = 0) -> Any:
+    def admin_json(*arguments: object, code: int = 0) -> Any:
         done = admin(*arguments, "--format", "json")
         assert done.code == code, done
         return json.loads(done.out)
 
-    return ask
+    return admin_json
 
 
 def lose(brokers: AdminBrokers, topic: str = "orders") -> tuple[int, int]:
-    """Partition 0 loses every complete copy; (who led it, who was left behind), both live."""
+    """Partition 0 loses every complete replica. Returns (former leader, lagging follower), both live."""
     metadata = brokers.metadata
     leader, second, third = metadata.state(topic).replicas
     metadata.set_isr([leader, second], topic)
@@ -72,19 +72,19 @@ def test_healthy(admin: Admin) -> None:
     assert admin("cluster", "health") == (0, b"healthy\n", "")
 
 
-def test_a_broker_that_is_down_but_not_fenced_yet(brokers: AdminBrokers, ask: Any) -> None:
+def test_a_broker_that_is_down_but_not_fenced_yet(brokers: AdminBrokers, admin_json: Any) -> None:
     brokers.down(3)
-    found = ask("cluster", "health", code=10)
+    found = admin_json("cluster", "health", code=10)
     assert found["healthy"] is False
     [reason] = found["reasons"]
     assert reason["what"] == "broker 3"
     assert "127.0.0.1:" in reason["reason"]
 
 
-def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     brokers.down(3)
     brokers.metadata.fence(3)
-    found = ask("cluster", "health", code=10)["reasons"]
+    found = admin_json("cluster", "health", code=10)["reasons"]
     assert found[0] == {
         "what": "broker 3", "code": "broker-fenced", "runbook": "docs/runbook.md#broker-fenced",
         "reason": "the broker is fenced after missing heartbeats and leads no partitions",
@@ -96,38 +96,38 @@ def test_a_fenced_broker_and_its_impact(brokers: AdminBrokers, ask: Any, admin: 
         (f"{topic}-{n}", "broker 3 is fenced (no heartbeat) and not in sync")
         for topic in ("events", "orders") for n in (0, 1)
     ]  # fmt: skip
-    assert ask("partitions", "list", "orders", "--under-min-isr")["partitions"] == []
-    assert len(ask("partitions", "list", "orders", "--under-replicated")["partitions"]) == 2
-    described = ask("cluster", "describe")
+    assert admin_json("partitions", "list", "orders", "--under-min-isr")["partitions"] == []
+    assert len(admin_json("partitions", "list", "orders", "--under-replicated")["partitions"]) == 2
+    described = admin_json("cluster", "describe")
     assert (described["fenced"], described["under_replicated"], described["leaderless"]) == ([3], 4, 0)
     table = admin("cluster", "health").out.decode()
     assert table.splitlines()[0].split() == ["WHAT", "REASON", "RUNBOOK"]
 
 
-def test_problems_reported_by_a_broker(brokers: AdminBrokers, ask: Any) -> None:
+def test_problems_reported_by_a_broker(brokers: AdminBrokers, admin_json: Any) -> None:
     brokers.health[2] = ["the disk is nearly full"]
-    [reason] = ask("cluster", "health", code=10)["reasons"]
-    # these brokers tell no codes, as older ones do not
+    [reason] = admin_json("cluster", "health", code=10)["reasons"]
+    # these brokers report no codes, like older ones
     assert (reason["what"], reason["code"], reason["reason"]) == ("broker 2", "not-told", "the disk is nearly full")
-    [row] = ask("brokers", "describe", 2)["brokers"]
+    [row] = admin_json("brokers", "describe", 2)["brokers"]
     assert row["reasons"] == ["the disk is nearly full"]
 
 
-def test_a_voter_that_never_joined(brokers: AdminBrokers, ask: Any) -> None:
+def test_a_voter_that_never_joined(brokers: AdminBrokers, admin_json: Any) -> None:
     for raft in brokers.raft.values():
         raft.voters = (1, 2, 3, 4, 5)
-    found = ask("cluster", "health", code=10)["reasons"]
+    found = admin_json("cluster", "health", code=10)["reasons"]
     assert [r["what"] for r in found] == ["broker 4", "broker 5"]
     assert "never joined" in found[0]["reason"]
 
 
-def test_leaderless(brokers: AdminBrokers, ask: Any) -> None:
+def test_leaderless(brokers: AdminBrokers, admin_json: Any) -> None:
     lose(brokers)
-    found = ask("cluster", "health", code=10)["reasons"]
+    found = admin_json("cluster", "health", code=10)["reasons"]
     [reason] = [r["reason"] for r in found if r["what"] == "orders-0"]
     assert "no replica is known to hold every acknowledged record" in reason
     assert "flyq admin partitions recover" in reason
-    [row] = ask("partitions", "list", "--unavailable")["partitions"]
+    [row] = admin_json("partitions", "list", "--unavailable")["partitions"]
     assert (row["topic"], row["partition"], row["leader"], row["isr"], row["elr"]) == ("orders", 0, None, [], [])
     assert [problem["kind"] for problem in row["problems"]] == ["leaderless"]
 
@@ -135,14 +135,14 @@ def test_leaderless(brokers: AdminBrokers, ask: Any) -> None:
 # -- partitions -------------------------------------------------------------------------------------------
 
 
-def test_lag_as_reported_by_each_leader(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_lag_as_reported_by_each_leader(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     state = brokers.metadata.state("orders", 1)
     assert state.leader is not None
     slow, other = [b for b in state.replicas if b != state.leader]
     brokers.lags[state.id] = {slow: (100, 1500, 4.0), other: (1600, 0, 0.0)}
-    rows = ask("partitions", "list", "-r", "ord.*")["partitions"]
+    rows = admin_json("partitions", "list", "-r", "ord.*")["partitions"]
     assert [(row["partition"], row["lag_records"]) for row in rows] == [(0, None), (1, 1500)]
-    described = ask("partitions", "describe", "orders", "-p", 1)["states"]
+    described = admin_json("partitions", "describe", "orders", "-p", 1)["states"]
     followers = {f["broker_id"]: f for f in described[0]["followers"]}
     assert (followers[slow]["matched"], followers[slow]["lag_records"], followers[slow]["caught_up_ms"]) == (
         100, 1500, 4000,
@@ -175,8 +175,8 @@ def test_health_over_http(brokers: AdminBrokers) -> None:
     brokers.lags[state.id] = {slow: (100, 1500, 4.0)}
 
     def get(path: str) -> Any:
-        with urllib.request.urlopen(f"http://{brokers.address_of(state.leader)}{path}", timeout=10) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(f"http://{brokers.address_of(state.leader)}{path}", timeout=10) as response:
+            return json.load(response)
 
     [found] = get("/v1/partitions/health?unhealthy=1")["partitions"]
     assert (found["topic"], found["partition"], found["healthy"]) == ("orders", 1, False)
@@ -199,7 +199,7 @@ def test_unknown_partitions(admin: Admin) -> None:
 # -- elections --------------------------------------------------------------------------------------------
 
 
-def test_electing_leaders(brokers: AdminBrokers, admin: Admin, ask: Any) -> None:
+def test_electing_leaders(brokers: AdminBrokers, admin: Admin, admin_json: Any) -> None:
     metadata = brokers.metadata
     first = metadata.state("orders").replicas[0]
     metadata.fence(first)
@@ -208,13 +208,13 @@ def test_electing_leaders(brokers: AdminBrokers, admin: Admin, ask: Any) -> None
     assert (refused.code, refused.out) == (1, b"")
     assert f"orders-0: broker {first}, the preferred replica, cannot lead now: it is not in sync" in refused.err
     metadata.set_isr(list(metadata.state("orders").replicas))
-    rows = ask("partitions", "elect-leaders", "orders", "--dry-run")["results"]
+    rows = admin_json("partitions", "elect-leaders", "orders", "--dry-run")["results"]
     assert rows == [
         {"name": "orders-0", "result": "would move", "leader": first, "error": None},
         {"name": "orders-1", "result": "unchanged", "leader": metadata.state("orders", 1).leader, "error": None},
     ]
-    unasked = admin("partitions", "elect-leaders", "orders")
-    assert unasked.code == 2 and "--yes" in unasked.err
+    unconfirmed = admin("partitions", "elect-leaders", "orders")
+    assert unconfirmed.code == 2 and "--yes" in unconfirmed.err
     assert metadata.state("orders").leader != first
     done = admin("partitions", "elect-leaders", "-r", "order.", "-p", 0, "-y")
     assert (done.code, done.out) == (0, f"orders-0: moved (leader {first})\n".encode())
@@ -227,15 +227,15 @@ def test_electing_leaders(brokers: AdminBrokers, admin: Admin, ask: Any) -> None
 # -- recovery ---------------------------------------------------------------------------------------------
 
 
-def test_recovering_a_partition(brokers: AdminBrokers, admin: Admin, ask: Any) -> None:
+def test_recovering_a_partition(brokers: AdminBrokers, admin: Admin, admin_json: Any) -> None:
     _, behind = lose(brokers)
     before = brokers.metadata.state("orders")
     how = ("partitions", "recover", "orders", "--broker", behind, "--reason", "both disks are gone")
-    [row] = ask(*how, "--dry-run")["results"]
+    [row] = admin_json(*how, "--dry-run")["results"]
     assert (row["result"], row["leader"]) == ("would be recovered", behind)
-    unasked = admin(*how)
-    assert unasked.code == 2
-    assert "lose the acknowledged records" in unasked.err and "no replica is known" in unasked.err
+    unconfirmed = admin(*how)
+    assert unconfirmed.code == 2
+    assert "lose the acknowledged records" in unconfirmed.err and "no replica is known" in unconfirmed.err
     assert brokers.metadata.state("orders") == before
     done = admin(*how, "-y")
     epoch = brokers.metadata.state("orders").leader_epoch
@@ -265,15 +265,15 @@ def test_recovery_requires_its_arguments_and_confirmation(brokers: AdminBrokers,
 # -- brokers, configurations, Raft ------------------------------------------------------------------------
 
 
-def test_brokers(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_brokers(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     brokers.metadata.fence(2)
-    rows = ask("brokers", "list")["brokers"]
+    rows = admin_json("brokers", "list")["brokers"]
     assert [(row["broker"], row["fenced"], row["rack"], row["controller"]) for row in rows] == [
         (1, False, "r1", True), (2, True, "r2", False), (3, False, "r3", False),
     ]  # fmt: skip
     assert sum(row["leads"] for row in rows) == 4
     assert [row["in_sync"] for row in rows] == [4, 0, 4]
-    described = ask("brokers", "describe", "1-2")["brokers"]
+    described = admin_json("brokers", "describe", "1-2")["brokers"]
     assert [row["broker"] for row in described] == [1, 2]
     assert described[1]["endpoints"] == {"client": f"127.0.0.1:{described[1]['port']}"}
     missing = admin("brokers", "describe", 7)
@@ -282,13 +282,13 @@ def test_brokers(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     assert "incarnation" in table and "live" not in table
 
 
-def test_configurations_of_the_cluster(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_configurations_of_the_cluster(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     change = ("configs", "alter", "--cluster", "-c", "min.insync.replicas=3")
     assert admin(*change, "--dry-run").out == b"(cluster): would be changed\n"
-    assert admin(*change).code == 2  # nobody there to ask
+    assert admin(*change).code == 2  # no terminal to prompt on
     assert dict(brokers.metadata.image.configs) == {}
     assert admin(*change, "-y").out == b"(cluster): changed\n"
-    [row] = ask("configs", "describe", "--cluster", "--changed")["configs"]
+    [row] = admin_json("configs", "describe", "--cluster", "--changed")["configs"]
     assert (row["topic"], row["key"], row["value"], row["origin"]) == (
         "(cluster)",
         "min.insync.replicas",
@@ -296,18 +296,18 @@ def test_configurations_of_the_cluster(brokers: AdminBrokers, ask: Any, admin: A
         "cluster",
     )
     brokers.metadata.fence(3)
-    assert len(ask("partitions", "list", "--under-min-isr")["partitions"]) == 4
+    assert len(admin_json("partitions", "list", "--under-min-isr")["partitions"]) == 4
     assert admin("configs", "alter", "--cluster", "--remove", "min.insync.replicas", "-y").code == 0
-    assert ask("partitions", "list", "--under-min-isr")["partitions"] == []
+    assert admin_json("partitions", "list", "--under-min-isr")["partitions"] == []
     wrong = admin("configs", "alter", "--cluster", "-c", "min.insync.replica=1", "-y")
     assert wrong.code == 2 and "did you mean 'min.insync.replicas'?" in wrong.err
     assert admin("configs", "alter", "-y", "-c", "retention.ms=1").code == 2
     assert admin("configs", "describe", "orders", "--cluster").code == 2
 
 
-def test_configurations_of_topics_by_pattern(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_configurations_of_topics_by_pattern(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     assert admin("configs", "alter", "-r", "(orders|events)", "-c", "retention.ms=1h").code == 0
-    rows = ask("configs", "describe", "-r", ".*", "--changed")["configs"]
+    rows = admin_json("configs", "describe", "-r", ".*", "--changed")["configs"]
     assert [(row["topic"], row["value"]) for row in rows] == [("events", "3600000"), ("orders", "3600000")]
     partly = admin("configs", "describe", "orders", "nosuch", "--changed", "--format", "json")
     assert partly.code == 3
@@ -315,10 +315,10 @@ def test_configurations_of_topics_by_pattern(brokers: AdminBrokers, ask: Any, ad
     assert admin("configs", "describe", "orders", "events", "--changed").out.startswith(b"TOPIC")
 
 
-def test_raft(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
+def test_raft(brokers: AdminBrokers, admin_json: Any, admin: Admin) -> None:
     brokers.raft[1].disconnected = {3}
     brokers.down(3)
-    rows = ask("raft", "status")["nodes"]
+    rows = admin_json("raft", "status")["nodes"]
     assert [(row["node"], row["role"], row["term"], row["behind"]) for row in rows] == [
         (1, "leader", 7, 0), (2, "follower", 7, 0), (3, None, None, 2),
     ]  # fmt: skip
@@ -328,13 +328,13 @@ def test_raft(brokers: AdminBrokers, ask: Any, admin: Admin) -> None:
     assert away.code == 1 and "broker 3 cannot lead Raft now" in away.err
     assert admin("raft", "transfer", 9, "-y").code == 4
     assert admin("raft", "transfer", "--dry-run").out == b"raft: would move (before 1, leader 2)\n"
-    assert admin("raft", "transfer").code == 2  # nobody there to ask
+    assert admin("raft", "transfer").code == 2  # no terminal to prompt on
     assert brokers.raft[1].leader_id == 1
     assert admin("raft", "transfer", 2, "-y").out == b"raft: moved (before 1, leader 2)\n"
     assert brokers.raft[1].leader_id == 2
 
 
-def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admin: Admin, ask: Any) -> None:
+def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admin: Admin, admin_json: Any) -> None:
     _, behind = lose(brokers)
     admin("partitions", "recover", "orders", "--broker", behind, "--reason", "gone", "-y")
     assert b"data-loss" in admin("cluster", "health").out
@@ -344,10 +344,10 @@ def test_a_loss_is_reported_until_it_is_acknowledged(brokers: AdminBrokers, admi
     assert refused.code != 0 and "upgrade" in refused.err + refused.out.decode()
     for broker in (1, 2, 3):
         brokers.metadata.register(broker, level=6)
-    assert ask(*how, "--dry-run")["results"][0]["result"] == "would be acknowledged"
+    assert admin_json(*how, "--dry-run")["results"][0]["result"] == "would be acknowledged"
     assert admin(*how).code == 2
     assert brokers.metadata.state("orders").data_loss_possible and brokers.metadata.image.feature_level < 6
-    assert ask(*how, "-y")["results"][0]["result"] == "acknowledged"
+    assert admin_json(*how, "-y")["results"][0]["result"] == "acknowledged"
     assert b"data-loss" not in admin("cluster", "health").out
     assert "nothing to acknowledge" in admin(*how, "-y").err
 

@@ -24,13 +24,13 @@ def document(flyq: Flyq, *arguments: object, code: int = 0) -> Any:
     return json.loads(done.out)
 
 
-def until(what: str, found: Callable[[], Any]) -> Any:
+def until(description: str, found: Callable[[], Any]) -> Any:
     """The first thing found: brokers and members are other processes."""
     deadline = time.monotonic() + WAIT_SECONDS
     while True:
         if value := found():
             return value
-        assert time.monotonic() < deadline, f"{what} did not come"
+        assert time.monotonic() < deadline, f"{description} did not come"
         time.sleep(0.05)
 
 
@@ -90,7 +90,7 @@ def test_filtered_records_are_committed_too(flyq: Flyq, topic: str, group: str) 
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "expected_message"),
     [
         (["-o", "stored"], "requires -g"),
         (["--no-commit"], "require -g"),
@@ -101,21 +101,23 @@ def test_filtered_records_are_committed_too(flyq: Flyq, topic: str, group: str) 
         (["-g", "x" * 256], "1 to 255 bytes"),
     ],
 )
-def test_wrong_usage_of_consume(flyq: Flyq, topic: str, arguments: list[str], told: str) -> None:
+def test_wrong_usage_of_consume(flyq: Flyq, topic: str, arguments: list[str], expected_message: str) -> None:
     done = flyq("consume", topic, *arguments)
     assert (done.code, done.out) == (2, b"")
-    assert told in done.err
+    assert expected_message in done.err
 
 
 def test_the_log_of_offsets_is_readable(flyq: Flyq, filled: str, group: str) -> None:
     assert flyq("consume", filled, "-g", group, "-o", "start", "-e").code == 0
 
-    def all_there() -> bool:  # the log follows metadata, a moment later
+    def all_listed() -> bool:  # the log follows metadata, a moment later
         lines = flyq("consume", "__consumer_offsets", "-o", "start", "-e").out.splitlines()
-        mine = [row for row in map(json.loads, lines) if row["group"] == group]
-        return {(row["topic"], row["partition"]): row["offset"] for row in mine} == {(filled, n): 10 for n in range(3)}
+        group_rows = [row for row in map(json.loads, lines) if row["group"] == group]
+        return {(row["topic"], row["partition"]): row["offset"] for row in group_rows} == {
+            (filled, n): 10 for n in range(3)
+        }
 
-    until("committed offsets in the log", all_there)
+    until("committed offsets in the log", all_listed)
     flyq("admin", "groups", "delete", group, "-y")
 
     def tombstones() -> list[Any]:
@@ -160,8 +162,8 @@ def test_unknown_groups(flyq: Flyq, filled: str, group: str) -> None:
 def test_deleting(flyq: Flyq, filled: str, group: str) -> None:
     for n in (1, 2):
         flyq("admin", "groups", "reset-offsets", f"{group}{n}", filled, "--to-earliest", "-y")
-    unasked = flyq("admin", "groups", "delete", "-r", group + ".")
-    assert (unasked.code, "--yes" in unasked.err) == (2, True)
+    unconfirmed = flyq("admin", "groups", "delete", "-r", group + ".")
+    assert (unconfirmed.code, "--yes" in unconfirmed.err) == (2, True)
     looked = document(flyq, "delete", "-r", group + ".", "--dry-run")["results"]
     assert [(row["name"], row["result"]) for row in looked] == [
         (f"{group}1", "would be deleted"), (f"{group}2", "would be deleted"),
@@ -176,7 +178,7 @@ def test_deleting(flyq: Flyq, filled: str, group: str) -> None:
 def test_members_and_their_lag(flyq: Flyq, spawn: Spawn, filled: str, group: str, address: str) -> None:
     assert flyq("admin", "groups", "reset-offsets", group, filled, "--to-earliest", "-y").code == 0
     with sync.connect(address) as client:
-        client.admin.alter_group(group, {"heartbeat.interval.ms": 100})  # members hear soon of each other
+        client.admin.alter_group(group, {"heartbeat.interval.ms": 100})  # members notice each other quickly
     consumers = [
         spawn("consume", filled, "-g", group, "-o", "start", "-f", "%p\n", "--instance", f"i{n}", "-b", address)
         for n in (1, 2)
@@ -289,7 +291,7 @@ def test_a_reset_requires_confirmation(flyq: Flyq, filled: str, group: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "told"),
+    ("arguments", "code", "expected_message"),
     [
         (["g", "t"], 2, "specify exactly one of"),
         (["g", "t", "--to-earliest", "--to-latest"], 2, "specify exactly one of"),
@@ -300,10 +302,10 @@ def test_a_reset_requires_confirmation(flyq: Flyq, filled: str, group: str) -> N
         (["-r", "no-such-group.*", "--to-latest"], 4, "no group matches"),
     ],
 )
-def test_wrong_usage_of_resets(flyq: Flyq, arguments: list[str], code: int, told: str) -> None:
+def test_wrong_usage_of_resets(flyq: Flyq, arguments: list[str], code: int, expected_message: str) -> None:
     done = flyq("admin", "groups", "reset-offsets", *arguments, "-y")
     assert (done.code, done.out) == (code, b"")
-    assert told in done.err
+    assert expected_message in done.err
 
 
 @pytest.mark.parametrize("form", ["csv", "json"])

@@ -61,7 +61,7 @@ def test_another_strategy_is_stale_until_it_is_built(flyq: Flyq, filled: str) ->
         assert time.monotonic() < deadline, row
     assert 0 < seen < row["segments"]
     assert row["built_ms"] > 0
-    is_told_alike_everywhere(flyq, small)
+    is_reported_consistently(flyq, small)
 
 
 def change_a_small_topic(flyq: Flyq, topic: str) -> None:
@@ -72,7 +72,7 @@ def change_a_small_topic(flyq: Flyq, topic: str) -> None:
     assert flyq("produce", topic, "-p", 0, stdin=b"c\n").code == 0
 
 
-def is_told_alike_everywhere(flyq: Flyq, topic: str) -> None:
+def is_reported_consistently(flyq: Flyq, topic: str) -> None:
     deadline = time.monotonic() + SECONDS
     while document(flyq, "list", topic, "-p", 0)["indexes"][0]["gap_count"]:
         assert time.monotonic() < deadline

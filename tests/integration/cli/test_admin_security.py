@@ -42,7 +42,7 @@ def test_user_lifecycle(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.delenv("FLYQ_NEW_PASSWORD")
     assert flyq("admin", "users", "alter", "ann", "--password-file", "-", stdin=b"typed\n").code == 0
     assert b"sesame" not in flyq("admin", "users", "list").out
-    assert flyq("admin", "users", "delete", "ann").code == 2  # nobody there to ask
+    assert flyq("admin", "users", "delete", "ann").code == 2  # no terminal to prompt on
     assert flyq("admin", "users", "delete", "ann", "-y").out == b"ann: deleted\n"
     assert flyq("admin", "users", "delete", "ann", "-y").code == 4
 
@@ -116,15 +116,15 @@ def test_acls(flyq: Flyq, user: str, topic: str) -> None:
 
 
 def test_dry_runs_report_changes_without_applying_them(flyq: Flyq, user: str) -> None:
-    subject, nobody = f"User:{user}", f"{user}-2"
+    subject, unknown_user = f"User:{user}", f"{user}-2"
     token_id = flyq("admin", "tokens", "create", user).out.decode().split("_")[1]
     rule = (subject, "-o", "read", "--topic", "a")
     assert flyq("admin", "acls", "create", *rule).code == 0
     assert flyq("admin", "quotas", "alter", subject, "-l", "connections=5").code == 0
     nouns = ("users", "tokens", "acls", "quotas")
     before = [rows(flyq, noun) for noun in nouns]
-    for command, told in (
-        (("users", "create", nobody, "--no-password"), f"{nobody}: would be created"),
+    for command, expected_message in (
+        (("users", "create", unknown_user, "--no-password"), f"{unknown_user}: would be created"),
         (("users", "alter", user, "--no-password"), f"{user}: would be changed"),
         (("users", "delete", user), f"{user}: would be deleted"),
         (("tokens", "create", user), f"{user}: a token would be created"),
@@ -136,12 +136,12 @@ def test_dry_runs_report_changes_without_applying_them(flyq: Flyq, user: str) ->
         (("quotas", "alter", subject, "-l", "groups=7"), f"{subject}: would have connections=5, groups=7"),
         (("quotas", "delete", subject), f"{subject}: would have no limits"),
     ):
-        assert flyq("admin", *command, "--dry-run") == (0, f"{told}\n".encode(), ""), command
+        assert flyq("admin", *command, "--dry-run") == (0, f"{expected_message}\n".encode(), ""), command
     for wrong, code in (
         (("users", "create", user, "--no-password"), 1),
-        (("users", "alter", nobody, "--no-password"), 4),
-        (("users", "delete", nobody), 4),
-        (("tokens", "create", nobody), 4),
+        (("users", "alter", unknown_user, "--no-password"), 4),
+        (("users", "delete", unknown_user), 4),
+        (("tokens", "create", unknown_user), 4),
         (("tokens", "delete", "0" * 16), 4),
         (("acls", "enforce", "on"), 1),
         (("quotas", "alter", subject, "-l", "conections=5"), 1),

@@ -61,9 +61,9 @@ def test_data_is_kept_in_a_directory_and_reset_on_demand(spawn: Spawn, flyq: Fly
     assert flyq("log", "verify", directory, "--deep").code == 0
     assert b"orders-0" in flyq("log", "stat", directory).out
 
-    unasked = one("dev", "--port", "0", "--data-dir", directory, "--reset")
-    assert unasked.returncode == 2
-    assert b"Pass --yes" in unasked.stderr
+    unconfirmed = one("dev", "--port", "0", "--data-dir", directory, "--reset")
+    assert unconfirmed.returncode == 2
+    assert b"Pass --yes" in unconfirmed.stderr
     assert b"orders-0" in flyq("log", "stat", directory).out
     process = spawn("dev", "--port", "0", "--data-dir", directory, "--reset", "-y")
     listed = json.loads(flyq("admin", "topics", "list", "-b", address_of(process), "--format", "json").out)

@@ -62,7 +62,7 @@ def test_a_dry_run_changes_nothing(flyq: Flyq, topic: str) -> None:
     assert young["state"] == "min-compaction-lag"
     assert "newer than min.compaction.lag.ms" in young["reason"]
     assert {held["reason"] for held in young["held"]} == {"min-compaction-lag", "active-segment"}
-    [row] = rows_of(flyq, "run", name, "--wait")  # not below min.compaction.lag, whoever asks
+    [row] = rows_of(flyq, "run", name, "--wait")  # not below min.compaction.lag, even on request
     assert row["result"] == "nothing to do"
     # now it may be, and a round of upkeep must not come first
     assert flyq("admin", "topics", "alter", name, "--remove", "min.compaction.lag.ms", "-y").code == 0
@@ -107,9 +107,9 @@ def test_the_last_records_are_counted_where_offsets_are_missing(flyq: Flyq, tabl
         flyq("produce", table, "stays", "-k", f"once-{number}")
         fill(flyq, table)
     rows_of(flyq, "run", table, "--wait")
-    there = flyq("consume", table, "-o", "start", "-e", "-f", "%o\\n").out.split()
-    most = len(there) - 1
-    assert int(there[-1]) - int(there[-most]) >= most, there  # offsets are missing among them
-    for wanted in (1, most, len(there)):
-        assert flyq("consume", table, "-o", -wanted, "-e", "-f", "%o\\n").out.split() == there[-wanted:]
-    assert flyq("consume", table, "-o", -1000, "-e", "-f", "%o\\n").out.split() == there
+    remaining = flyq("consume", table, "-o", "start", "-e", "-f", "%o\\n").out.split()
+    most = len(remaining) - 1
+    assert int(remaining[-1]) - int(remaining[-most]) >= most, remaining  # offsets are missing among them
+    for wanted in (1, most, len(remaining)):
+        assert flyq("consume", table, "-o", -wanted, "-e", "-f", "%o\\n").out.split() == remaining[-wanted:]
+    assert flyq("consume", table, "-o", -1000, "-e", "-f", "%o\\n").out.split() == remaining

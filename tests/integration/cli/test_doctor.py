@@ -38,8 +38,8 @@ def found_by(flyq: Flyq, *arguments: object, codes: tuple[int, ...] = (0, 10)) -
 
 
 @contextmanager
-def something_else(answer: bytes) -> Iterator[str]:
-    """A port that answers every connection with these bytes, once something was said."""
+def something_else(response: bytes) -> Iterator[str]:
+    """A port that responds on every connection with these bytes, once it has received data."""
     with closing(socket.create_server(("127.0.0.1", 0))) as server:
 
         def serve() -> None:
@@ -50,7 +50,7 @@ def something_else(answer: bytes) -> Iterator[str]:
                     return
                 with connection:
                     connection.recv(4096)
-                    connection.sendall(answer)
+                    connection.sendall(response)
 
         threading.Thread(target=serve, daemon=True).start()
         yield f"127.0.0.1:{server.getsockname()[1]}"
@@ -138,7 +138,7 @@ def test_doctor_usage_errors(flyq: Flyq) -> None:
     assert flyq("doctor", "-b", "http://x").code == 2
 
 
-# -- brokers made by hand: older ones, which tell nothing of themselves -----------------------------------
+# -- fake brokers: older versions, which report nothing about themselves ----------------------------------
 
 
 @pytest.fixture

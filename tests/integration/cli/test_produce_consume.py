@@ -118,8 +118,8 @@ def test_offsets(flyq: Flyq, topic: str) -> None:
     assert flyq("consume", topic, "-p", 0, "-o", "500", "-e") == beyond
     assert flyq("consume", topic, "-p", 0, "-o", "10", "-e") == (0, b"", "")  # the next record's
     assert flyq("admin", "partitions", "delete-records", topic, "-p", 0, "-o", 4, "-y").code == 0
-    gone = flyq("consume", topic, "-p", 0, "-o", "3", "-e")
-    assert (gone.code, "begins at 4" in gone.err) == (1, True)
+    deleted = flyq("consume", topic, "-p", 0, "-o", "3", "-e")
+    assert (deleted.code, "begins at 4" in deleted.err) == (1, True)
 
 
 def test_data_deleted_during_consume_is_reported_in_cli_terms(
@@ -156,7 +156,7 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "stdin", "code", "told"),
+    ("arguments", "stdin", "code", "expected_message"),
     [
         (["produce", "no-such-topic"], b"x\n", 4, "; --create-topic creates it"),
         (["produce", "no-such-topic", "-p", "0"], b"x\n", 4, "; --create-topic creates it"),
@@ -170,10 +170,12 @@ def test_an_input_file(flyq: Flyq, topic: str, tmp_path: Path) -> None:
         (["produce", "a/b", "--create-topic"], b"x", 2, "contains '/'"),
     ],
 )
-def test_usage_errors(flyq: Flyq, topic: str, arguments: list[str], stdin: bytes, code: int, told: str) -> None:
+def test_usage_errors(
+    flyq: Flyq, topic: str, arguments: list[str], stdin: bytes, code: int, expected_message: str
+) -> None:
     done = flyq(*(argument.format(topic=topic) for argument in arguments), stdin=stdin)
     assert done.code == code, done.err
-    assert told in done.err
+    assert expected_message in done.err
     assert "Traceback" not in done.err
 
 

@@ -24,7 +24,7 @@ MARK = "-- end of a command:"
 
 @pytest.fixture
 def path(tmp_path: Path) -> str:
-    """PATH of somebody who has installed FlyQ."""
+    """PATH of a user who has installed FlyQ."""
     command = tmp_path / "bin" / "flyq"
     command.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m flyq "$@"\n')
@@ -34,7 +34,7 @@ def path(tmp_path: Path) -> str:
 
 @pytest.fixture
 def shell(address: str, path: str) -> dict[str, str]:
-    """The environment of somebody who has a broker at the usual address."""
+    """The environment of a user who has a broker at the default address."""
     return environment(FLYQ_BOOTSTRAP_SERVERS=address, PATH=path)
 
 
@@ -66,7 +66,7 @@ def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
 
 
 def outline(text: str) -> list[str]:
-    """What is the same each time: no numbers, no widths, no folders."""
+    """The output without the parts that vary: numbers, widths and directories."""
     text = re.sub(r"/\S*/flyq-cluster", "/flyq-cluster", text)
     return [" ".join(re.sub(r"\d+", "0", line).split()) for line in text.splitlines()]
 
@@ -93,8 +93,8 @@ def test_the_cluster(path: str, tmp_path: Path) -> None:
         if command.startswith("until "):  # what it prints before is up to the moment
             found = found.rstrip("\n").rpartition("\n")[2]
         # a topic that was made a moment ago has followers that have said nothing yet: their lag is not known
-        spoken = [re.sub(r" - - -$", " - 0 -", line) for line in outline(found)]
-        assert spoken == [re.sub(r" - - -$", " - 0 -", line) for line in outline(output)], (command, found)
+        normalized = [re.sub(r" - - -$", " - 0 -", line) for line in outline(found)]
+        assert normalized == [re.sub(r" - - -$", " - 0 -", line) for line in outline(output)], (command, found)
 
 
 PROGRAMS: list[str] = re.findall(r"^```python\n(.*?)^```", TUTORIAL + README, re.MULTILINE | re.DOTALL)

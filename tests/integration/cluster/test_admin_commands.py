@@ -56,22 +56,22 @@ async def test_a_broker_dies_and_returns(cluster: ProcessCluster) -> None:
     await admin(cluster, "topics", "create", "orders", "-p", 3)
     assert await admin(cluster, "cluster", "health") == {"healthy": True, "reasons": []}
     await put(cluster, "orders", *[b"x"] * 100)
-    gone = await cluster.leader("orders")
-    await gone.kill()
+    victim = await cluster.leader("orders")
+    await victim.kill()
 
     client = await cluster.client()
 
     async def fenced() -> bool:
-        return [b.broker_id for b in (await client.admin.describe_cluster()).brokers if b.fenced] == [gone.node_id]
+        return [b.broker_id for b in (await client.admin.describe_cluster()).brokers if b.fenced] == [victim.node_id]
 
     await cluster.until(fenced, "the dead broker is fenced")
-    told = await reasons(cluster)
-    assert f"broker {gone.node_id}" in told
+    reported = await reasons(cluster)
+    assert f"broker {victim.node_id}" in reported
     for n in range(3):
-        assert told[f"orders-{n}"] == f"broker {gone.node_id} is fenced (no heartbeat) and not in sync"
+        assert reported[f"orders-{n}"] == f"broker {victim.node_id} is fenced (no heartbeat) and not in sync"
     rows = (await admin(cluster, "partitions", "list", "--under-replicated"))["partitions"]
-    assert len(rows) == 3 and all(row["leader"] not in (None, gone.node_id) for row in rows)
-    await gone.start()
+    assert len(rows) == 3 and all(row["leader"] not in (None, victim.node_id) for row in rows)
+    await victim.start()
     await cluster.in_sync()
     described = await admin(cluster, "partitions", "describe", "orders", "-p", 0)
     [state] = described["states"]
@@ -79,7 +79,7 @@ async def test_a_broker_dies_and_returns(cluster: ProcessCluster) -> None:
     assert {row["broker"]: row["log_end_offset"] for row in described["partitions"]} == {1: 100, 2: 100, 3: 100}
     moved = (await admin(cluster, "partitions", "elect-leaders", "orders", "-y"))["results"]
     assert {row["name"]: row["result"] for row in moved}["orders-0"] == "moved"
-    assert await cluster.leader("orders") is gone
+    assert await cluster.leader("orders") is victim
     await _raft_moves(cluster)
     assert (await admin(cluster, "cluster", "health"))["healthy"]
 
@@ -103,7 +103,7 @@ async def test_the_only_complete_replica_is_lost(cluster: ProcessCluster) -> Non
     await put(cluster, "duo", b"1", b"2")
     await follower.kill()
 
-    await _duo(cluster, lambda state: state.isr == [leader.node_id], "the leader counts on nobody else")
+    await _duo(cluster, lambda state: state.isr == [leader.node_id], "the leader is alone in the ISR")
     await put(cluster, "duo", b"3")
     await leader.kill()
     shutil.rmtree(leader.data / "duo-0")
@@ -136,14 +136,14 @@ async def test_the_only_complete_replica_is_lost(cluster: ProcessCluster) -> Non
     assert len(audited) == 1 and "'a disk is lost': done" in audited[0].log.read_text()
 
 
-async def _duo(cluster: ProcessCluster, fits: Callable[[PartitionDescription], bool], what: str) -> None:
+async def _duo(cluster: ProcessCluster, fits: Callable[[PartitionDescription], bool], description: str) -> None:
     """Wait until the partition is so."""
     client = await cluster.client()
 
     async def looked() -> bool:
         return fits((await client.admin.describe_partitions(["duo"]))[0])
 
-    await cluster.until(looked, what)
+    await cluster.until(looked, description)
 
 
 async def _leaderless(cluster: ProcessCluster, why: str) -> None:
@@ -159,7 +159,7 @@ async def test_compaction_of_every_replica(cluster: ProcessCluster) -> None:
         for number in range(80):
             await producer.send_and_wait("table", b"v%d" % number + bytes(300), key=b"k%d" % (number % 3))
 
-    async def all_copies_are_whole() -> bool:
+    async def all_replicas_are_complete() -> bool:
         ran = await admin(cluster, "compaction", "run", "table", "--wait")
         assert [row["error"] for row in ran["results"]] == [None] * 3
         rows = (await admin(cluster, "compaction", "describe", "table"))["partitions"]
@@ -167,12 +167,12 @@ async def test_compaction_of_every_replica(cluster: ProcessCluster) -> None:
         return all(row["passes"] and not row["cleanable_bytes"] and row["reclaimed_bytes"] > 0 for row in rows)
 
     # a follower's high watermark, below which it compacts, comes with the next frame
-    await cluster.until(all_copies_are_whole, "every copy is compacted")
-    gone = cluster.nodes[3]
-    await gone.kill()
+    await cluster.until(all_replicas_are_complete, "every copy is compacted")
+    victim = cluster.nodes[3]
+    await victim.kill()
     found = await admin(cluster, "compaction", "describe", "table", code=PARTLY_FAILED)
     assert [row["broker"] for row in found["partitions"]] == [1, 2]
-    assert [row["broker"] for row in found["errors"]] == [gone.node_id]
+    assert [row["broker"] for row in found["errors"]] == [victim.node_id]
     ran = await admin(cluster, "compaction", "run", "table", "--wait", code=PARTLY_FAILED)
     assert [row["error"] is None for row in ran["results"]] == [True, True, False]
 
@@ -192,12 +192,12 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     assert "all 3 voters respond" in found["raft"]["seen"]
     with zipfile.ZipFile(bundle) as archive:
         assert {f"metrics/broker-{n}.txt" for n in (1, 2, 3)} <= set(archive.namelist())
-        told = json.loads(archive.read("brokers.json"))
+        reported = json.loads(archive.read("brokers.json"))
     for number in ("1", "2", "3"):
-        about = told[number]["about"]
+        about = reported[number]["about"]
         assert [certificate["use"] for certificate in about["certificates"]] == ["peer", "authority"]
         assert about["encrypted"] and about["fsync"]["count"] > 0
-        assert abs(told[number]["ahead_ms"]) < 10_000
+        assert abs(reported[number]["ahead_ms"]) < 10_000
     cluster.nodes[2].jump_clock(-60)
     found = await doctor(code=UNHEALTHY)
     assert found["broker 2"]["code"] == "clock"
@@ -206,19 +206,19 @@ async def test_doctor_of_a_cluster(cluster: ProcessCluster, tmp_path: Path) -> N
     await admin(cluster, "configs", "alter", "orders", "-c", "min.insync.replicas=1", "-y")
     found = await doctor(code=UNHEALTHY)
     assert found["topic orders"]["code"] == "risky-config"
-    gone = await cluster.leader("orders")
-    await gone.kill()
+    victim = await cluster.leader("orders")
+    await victim.kill()
 
     async def missed() -> bool:
         seen = await doctor(code=UNHEALTHY)
-        return seen.get(f"broker {gone.node_id} at {gone.address}", {}).get("severity") == "error" and any(
+        return seen.get(f"broker {victim.node_id} at {victim.address}", {}).get("severity") == "error" and any(
             row["code"] == "under-replicated" and "partition" in row["what"] and row["severity"] == "warning"
             for row in seen.values()
         )
 
     await cluster.until(missed, "doctor misses the dead broker")
     found = await doctor(code=UNHEALTHY)
-    assert found[f"bootstrap {gone.address}"]["severity"] == "warning"
+    assert found[f"bootstrap {victim.address}"]["severity"] == "warning"
     assert "one more failure loses the quorum" in found["raft"]["seen"]
     other = next(node for node in cluster.nodes.values() if node.running)
     await other.kill()
@@ -242,13 +242,13 @@ async def test_users_and_acls_are_cluster_wide(cluster: ProcessCluster) -> None:
 
     client = await cluster.client()
 
-    async def told(connection: Connection) -> list[str]:
+    async def reported(connection: Connection) -> list[str]:
         request = security.DescribeAclsRequest()
-        answer, _ = await connection.start_call(apis.DESCRIBE_ACLS, request)
-        return [f"{acl.principal} {acl.operation} {acl.pattern}" for acl in answer.acls]
+        response, _ = await connection.start_call(apis.DESCRIBE_ACLS, request)
+        return [f"{acl.principal} {acl.operation} {acl.pattern}" for acl in response.acls]
 
     async def known() -> bool:
-        return await client.admin.ask_brokers(told) == {key: ["User:ann read orders"] for key in cluster.nodes}
+        return await client.admin.ask_brokers(reported) == {key: ["User:ann read orders"] for key in cluster.nodes}
 
     await cluster.until(known, "every broker knows the rule")
     assert list(await client.admin.describe_users()) == ["ann"]

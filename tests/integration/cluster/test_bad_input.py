@@ -38,13 +38,13 @@ async def test_a_minority_alone_reports_why_and_serves_nothing(cluster: ProcessC
         await cluster.until(says_why, "the remaining broker reports that there is no controller")
         command = [sys.executable, "-m", "flyq", "admin", "partitions", "list", "-b", alone.address]
 
-        async def is_told() -> bool:
+        async def is_reported() -> bool:
             listed = await asyncio.create_subprocess_exec(*command, env=environment(), stdout=PIPE, stderr=PIPE)
             _, err = await listed.communicate()
             assert listed.returncode == 0, err
             return b"no controller is elected; showing the last known leaders" in err
 
-        await cluster.until(is_told, "who lists partitions is told that their leaders are old")
+        await cluster.until(is_reported, "the partition listing warns that its leaders are stale")
         async with flyq.connect(alone.address, request_timeout_ms=2_000) as client:
             async with client.producer(delivery_timeout_ms=2_000) as producer:
                 creating, sending = await asyncio.gather(
@@ -92,7 +92,7 @@ async def test_the_same_broker_twice(cluster: ProcessCluster) -> None:
 
 
 async def test_certificates_of_other_clusters_are_refused(cluster: ProcessCluster, tmp_path: Path) -> None:
-    """Of another broker, of another cluster, expired: the broker itself says so. Signed by somebody else for the very
+    """Of another broker, of another cluster, expired: the broker itself says so. Signed by another CA for the very
     same name: the others do not let it in, and go on."""
     node, identity = cluster.nodes[3], cluster_identity(cluster, 3)
     await node.stop()

@@ -21,7 +21,7 @@ SCRIPT = ROOT / "deploy" / "cluster.sh"
 
 
 class Script:
-    """The script, on a folder."""
+    """Runs the script on one directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory

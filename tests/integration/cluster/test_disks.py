@@ -43,21 +43,21 @@ async def is_healthy(cluster: ProcessCluster, node: Node) -> None:
 
 
 async def test_damage_on_a_running_leader_is_found_and_refetched(cluster: ProcessCluster) -> None:
-    """S5: whoever reads finds it; the copy is dropped, and another replica leads, which has the record."""
+    """S5: a read detects the corruption; the replica is dropped, and one that has the record leads."""
     async with Traffic(cluster, partitions=1) as traffic:
         await traffic.acknowledged(50)
         leader = await cluster.leader(traffic.topic)
         flip_a_byte(first_segment(leader), 100)
         await traffic.verify()  # its last reader begins at 0
-        told = leader.log.read_text()
-        assert "is damaged" in told and "set aside" in told, told
+        log_text = leader.log.read_text()
+        assert "is damaged" in log_text and "set aside" in log_text, log_text
         assert "flyq_log_damaged_copies_total 1" in (await leader.get("/metrics"))[1]
         assert await cluster.leader(traffic.topic) is not leader
         await is_healthy(cluster, leader)
 
 
 async def test_damage_in_flushed_data_of_a_killed_follower_is_found_at_startup(cluster: ProcessCluster) -> None:
-    """S4: not a torn tail, and so the copy is set aside and fetched again."""
+    """S4: not a torn tail, and so the replica is quarantined and fetched again."""
     async with Traffic(cluster, partitions=1) as traffic:
         follower = cluster.others(await cluster.leader(traffic.topic))[0]
         await traffic.acknowledged(50)
@@ -127,16 +127,16 @@ def disk(tmp_path: Path) -> Iterator[LoopDisk]:
     made.unmount()
 
 
-def fill_up(ballast: Path) -> None:
+def fill_up(filler_file: Path) -> None:
     """Until there is no room for another byte."""
-    with contextlib.suppress(OSError), ballast.open("wb", buffering=0) as file:
+    with contextlib.suppress(OSError), filler_file.open("wb", buffering=0) as file:
         size = 1 << 20
         while size:
             try:
                 file.write(bytes(size))
             except OSError:
                 size //= 2
-    with contextlib.suppress(OSError), ballast.open("ab", buffering=0) as file:
+    with contextlib.suppress(OSError), filler_file.open("ab", buffering=0) as file:
         while True:
             file.write(b"x")
 
@@ -154,8 +154,8 @@ async def test_a_full_disk(disk: LoopDisk, tmp_path: Path, leads_raft: bool) -> 
         async with Traffic(cluster) as traffic:
             await cluster.make_raft_leader(node if leads_raft else made.nodes[1])
             await cluster.in_sync()
-            ballast = Path(disk.directory) / "ballast"
-            fill_up(ballast)
+            filler_file = Path(disk.directory) / "ballast"
+            fill_up(filler_file)
 
             async def leads_nothing() -> bool:
                 partitions = await cluster.partitions()
@@ -164,7 +164,7 @@ async def test_a_full_disk(disk: LoopDisk, tmp_path: Path, leads_raft: bool) -> 
             await cluster.until(leads_nothing, "the node with the full disk leads nothing")
             await traffic.acknowledged(100)
             assert node.running
-            ballast.unlink()
+            filler_file.unlink()
             await cluster.in_sync()
             await traffic.verify()
         await made.stop()

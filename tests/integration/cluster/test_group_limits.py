@@ -26,9 +26,9 @@ MOST_MORE = 64 * MIB
 TYPED = {
     0, errors.GroupFull.code, errors.BrokerBusy.code, errors.NotReady.code, errors.LeaseExpired.code,
 }  # fmt: skip
-"""How a join may be answered; the lease is not shown in time when the machine is slow."""
+"""Valid responses to a join; the lease is not confirmed in time when the machine is slow."""
 AT_ONCE = 100
-"""Requests under way: as many as a connection may have."""
+"""Requests in flight: as many as a connection may have."""
 
 
 @pytest.fixture
@@ -50,17 +50,17 @@ def memory_of(node: Node) -> int:
 
 
 async def all_of(connection: ClientConnection, api: apis.Api, messages: Sequence[m.Message]) -> list[Any]:
-    """Many requests, a window of them under way."""
+    """Many requests, a window of them in flight."""
     rest: Iterator[tuple[int, m.Message]] = iter(enumerate(messages))
-    answers: list[Any] = [None] * len(messages)
+    responses: list[Any] = [None] * len(messages)
 
     async def some() -> None:
         for at, message in rest:
             async with asyncio.timeout(120):
-                answers[at], _ = await connection.start_call(api, message)
+                responses[at], _ = await connection.start_call(api, message)
 
     await asyncio.gather(*(some() for _ in range(AT_ONCE)))
-    return answers
+    return responses
 
 
 async def topic_id(connection: ClientConnection) -> int:
@@ -69,7 +69,7 @@ async def topic_id(connection: ClientConnection) -> int:
 
 
 class Bystander:
-    """A member of another group, that lives as it should."""
+    """A well-behaved member of another group."""
 
     def __init__(self, member: ScriptedMember) -> None:
         self.member = member
@@ -79,15 +79,15 @@ class Bystander:
     async def _live(self) -> None:
         while True:
             began = time.monotonic()
-            answer = await self.member.heartbeat()
-            assert answer.error in (0, errors.LeaseExpired.code), answer  # the machine may be slow
+            response = await self.member.heartbeat()
+            assert response.error in (0, errors.LeaseExpired.code), response  # the machine may be slow
             assert len(self.member.owned) == 4
             results = await self.member.commit(*((*key, self.member.seq) for key in self.member.owned))
             assert not any(result.error for result in results), results
             self.slowest = max(self.slowest, time.monotonic() - began)
             await asyncio.sleep(0.1)
 
-    async def unharmed(self) -> None:
+    async def assert_unaffected(self) -> None:
         assert not self._task.done(), self._task.exception()
         self._task.cancel()
         await asyncio.gather(self._task, return_exceptions=True)
@@ -114,8 +114,8 @@ async def test_ten_thousand_idle_groups_use_bounded_memory(node: Node) -> None:
         o.OffsetCommitRequest(b"idle-%d" % n, b"m", 0, 1, [o.OffsetCommitPartition(topic, n % 4, n, previous=0)])
         for n in range(10_000)
     ]
-    answers = await all_of(connection, apis.OFFSET_COMMIT, messages)
-    assert not any(result.error for answer in answers for result in answer.partitions)
+    responses = await all_of(connection, apis.OFFSET_COMMIT, messages)
+    assert not any(result.error for response in responses for result in response.partitions)
     assert memory_of(node) - before < MOST_MORE
     listed, after = 0, b""
     while True:
@@ -131,14 +131,14 @@ async def test_a_group_has_a_thousand_members_at_most(node: Node) -> None:
     connection = await connect(node)
     await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"warm") for _ in range(20)])
     before = memory_of(node)
-    answers = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"crowd") for _ in range(10_000)])
-    codes = Counter(answer.error for answer in answers)
+    responses = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"crowd") for _ in range(10_000)])
+    codes = Counter(response.error for response in responses)
     assert codes[0] <= MAX_GROUP_MEMBERS
     assert set(codes) <= TYPED, codes
     more = memory_of(node) - before
     print(f"10,000 members: {dict(codes)}, {more / MIB:.1f} MiB more, a bystander waited {other.slowest:.2f} s")
     assert more < MOST_MORE
-    await other.unharmed()
+    await other.assert_unaffected()
 
 
 @pytest.mark.parametrize("leaves", [False, True])
@@ -150,19 +150,19 @@ async def test_members_that_join_and_vanish_repeatedly(node: Node, leaves: bool)
     count = 0
     while count < 20_000:
         members = [secrets.token_bytes(16) for _ in range(AT_ONCE)]
-        answers = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"storm", member) for member in members])
-        codes.update(answer.error for answer in answers)
+        responses = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"storm", member) for member in members])
+        codes.update(response.error for response in responses)
         count += len(members)
         if leaves:
             left = [g.GroupHeartbeatRequest(b"storm", member, g.LEAVE, 2) for member in members]
-            answers = await all_of(connection, apis.GROUP_HEARTBEAT, left)
-            codes.update(answer.error for answer in answers)
+            responses = await all_of(connection, apis.GROUP_HEARTBEAT, left)
+            codes.update(response.error for response in responses)
     more = memory_of(node) - before
     rate = count / (time.monotonic() - began)
     print(f"{rate:.0f} joins/s: {dict(codes)}, {more / MIB:.1f} MiB more, bystander {other.slowest:.2f} s")
     assert more < MOST_MORE
     assert set(codes) <= TYPED | ({errors.UnknownMember.code} if leaves else set()), codes
-    await other.unharmed()
+    await other.assert_unaffected()
 
 
 async def test_ten_thousand_groups_with_a_member_each(node: Node) -> None:
@@ -170,10 +170,10 @@ async def test_ten_thousand_groups_with_a_member_each(node: Node) -> None:
     connection = await connect(node)
     await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"warm") for _ in range(20)])
     before = memory_of(node)
-    answers = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"one-%d" % n) for n in range(10_000)])
-    codes = Counter(answer.error for answer in answers)
+    responses = await all_of(connection, apis.GROUP_HEARTBEAT, [join(b"one-%d" % n) for n in range(10_000)])
+    codes = Counter(response.error for response in responses)
     assert set(codes) <= TYPED, codes
     more = memory_of(node) - before
     print(f"10,000 groups of one: {more / MIB:.1f} MiB more, bystander {other.slowest:.2f} s")
     assert more < MOST_MORE
-    await other.unharmed()
+    await other.assert_unaffected()

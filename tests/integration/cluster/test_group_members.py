@@ -13,7 +13,7 @@ RATE = 1200.0
 """Records a second: what is waited for comes soon."""
 SESSION_MS = 1000
 HEARTBEAT_MS = 200
-"""Members hear soon that others have come or gone."""
+"""Members notice quickly that others have joined or left."""
 
 
 async def test_members_join_and_leave(cluster: ProcessCluster) -> None:
@@ -43,7 +43,7 @@ async def test_members_are_killed_and_paused(cluster: ProcessCluster) -> None:
         await work.wait_until_consuming()
         await work.progress(300)
         await client.admin.alter_group("crew", {"session.timeout.ms": SESSION_MS})
-        more = await work.start(2)  # a session holds for a member's life: these have the short one
+        more = await work.start(2)  # the session timeout is fixed at join: these get the short one
         await work.wait_until_consuming()
         await work.progress(300)
         await more[0].kill()

@@ -38,7 +38,7 @@ class Player:
         self.node: Node | None = None
 
     async def heartbeat(self) -> ScriptedMember:
-        """Until an answer of the coordinator came."""
+        """Repeat until the coordinator responds."""
         async with asyncio.timeout(60):
             while True:
                 try:
@@ -267,7 +267,7 @@ async def test_a_rolling_restart_keeps_all_members(cluster: ProcessCluster) -> N
 
 
 async def test_lag_is_reported_by_every_broker(cluster: ProcessCluster) -> None:
-    """Whoever is asked over REST asks the leaders; each exports what it leads."""
+    """The broker that gets a REST request queries the leaders; each broker exports what it leads."""
     await create(cluster)
     players = [Player(cluster)]
     await settled(players)

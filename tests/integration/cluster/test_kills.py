@@ -21,7 +21,7 @@ async def test_a_leader(cluster: ProcessCluster) -> None:
 
 
 async def test_one_leader_after_the_other(cluster: ProcessCluster) -> None:
-    """Each is killed as soon as all replicas are in sync again: everybody's copy has to be whole."""
+    """Each is killed as soon as all replicas are in sync again: every replica must be complete."""
     async with Traffic(cluster) as traffic:
         for _ in range(2):
             leader = await cluster.leader(traffic.topic)
@@ -38,7 +38,7 @@ async def test_a_follower(cluster: ProcessCluster) -> None:
         follower = cluster.others(leader)[0]
         await follower.kill()
         await traffic.acknowledged(50)
-        assert await cluster.leader(traffic.topic) is leader  # nobody else's death moves a leader
+        assert await cluster.leader(traffic.topic) is leader  # killing any other broker moves no leader
         await follower.start()
         await traffic.verify()
 
@@ -55,7 +55,7 @@ async def test_the_raft_leader(cluster: ProcessCluster) -> None:
 
 @pytest.mark.parametrize("policy", ["group", "os"])
 async def test_all_at_once(cluster: ProcessCluster, policy: str) -> None:
-    """Nobody is left to ask; the page cache keeps what was written (S6: nothing is lost under any flush policy)."""
+    """No broker survives; the page cache keeps what was written (S6: nothing is lost under any flush policy)."""
     async with Traffic(cluster, configs={"flush.policy": policy}) as traffic:
         await traffic.acknowledged(30)
         for node in cluster.nodes.values():

@@ -83,7 +83,7 @@ async def test_lookups_survive_killed_leaders(cluster: ProcessCluster) -> None:
 
 
 async def _look_all_the_time(client: Client) -> None:
-    """Never fewer than were acknowledged before, whoever leads."""
+    """Never fewer than were acknowledged before, whichever broker leads."""
     least = 0
     while True:
         found = [r.offset async for r in client.lookup("t", "json:n", "0")]
@@ -104,9 +104,9 @@ async def test_any_broker_serves_lookups(cluster: ProcessCluster) -> None:
         found = []
         for number in range(PARTITIONS):
             request = LookupRequest([LookupPartition(topic.topics[0].topic_id, number)], "json:n", b"7")
-            answer: Any
-            answer, payload = await connection.start_call(apis.LOOKUP, request)
-            result = answer.partitions[0]
+            reply: Any
+            reply, payload = await connection.start_call(apis.LOOKUP, request)
+            result = reply.partitions[0]
             assert not result.error, result
             held = {record.offset: record for record in read_records(payload)}
             found += [(number, offset, held[offset].value) for offset in result.offsets]

@@ -13,7 +13,7 @@ PARTITIONS = 3
 
 
 class Numbers:
-    """What running brokers tell, by broker, name and labels."""
+    """The samples that running brokers report, by broker, name and labels."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self.cluster = cluster
@@ -29,7 +29,7 @@ class Numbers:
         return self
 
     def sum(self, name: str, node: Node | None = None, **labels: str) -> float:
-        """Of one broker, or of all that were asked."""
+        """For one broker, or for all that were scraped."""
         return sum(
             sample.value
             for node_id, samples in self.known.items()

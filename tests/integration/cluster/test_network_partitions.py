@@ -16,7 +16,7 @@ pytestmark = pytest.mark.privileged
     ids=["alone", "without-its-peers", "hears-no-peer", "heard-by-no-peer"],
 )
 async def test_a_leader_is_isolated(hosts: NetnsCluster, how: str, clients: bool) -> None:
-    """Another one leads; clients that still reach it are told nothing wrong (L9, F7). It returns and follows."""
+    """Another broker leads; the old leader gives clients no wrong response (L9, F7), then rejoins as a follower."""
     async with Traffic(hosts, partitions=2) as traffic:
         leader = await hosts.leader(traffic.topic)
         getattr(hosts.network, how)(leader.node_id, clients=clients)
@@ -29,7 +29,7 @@ async def test_a_leader_is_isolated(hosts: NetnsCluster, how: str, clients: bool
 
 
 async def test_a_broken_link_between_two_brokers(hosts: NetnsCluster) -> None:
-    """Both still reach the third: nobody is fenced for it, and writes go on (L7, L8)."""
+    """Both still reach the third: neither is fenced, and writes go on (L7, L8)."""
     async with Traffic(hosts, partitions=2) as traffic:
         leader = await hosts.leader(traffic.topic)
         follower = hosts.others(leader)[0]
@@ -65,10 +65,10 @@ async def test_every_broker_is_isolated_temporarily(hosts: NetnsCluster) -> None
         for node in hosts.nodes.values():
             hosts.network.cut(node.node_id, clients=False)
 
-        async def nobody_is_ready() -> bool:
+        async def no_broker_is_ready() -> bool:
             return all([await node.reasons() for node in hosts.nodes.values()])
 
-        await hosts.until(nobody_is_ready, "no broker is ready")
+        await hosts.until(no_broker_is_ready, "no broker is ready")
         hosts.network.heal()
         await traffic.acknowledged(20)
         await traffic.verify()

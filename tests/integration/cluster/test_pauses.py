@@ -40,7 +40,7 @@ async def test_a_pause_shorter_than_a_session_changes_no_leader(cluster: Process
 
 
 async def test_a_stalled_event_loop_on_the_raft_leader_expires_no_other_session(cluster: ProcessCluster) -> None:
-    """B5: who could not listen does not judge those who spoke meanwhile."""
+    """B5: a broker that was paused does not fence brokers whose heartbeats it missed."""
     controller = await cluster.raft_leader()
     await controller.stop()
     await controller.start(SHIM_STALL_SECONDS=str(STALL))

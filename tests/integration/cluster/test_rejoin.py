@@ -11,7 +11,7 @@ from tests.support.traffic import Traffic
 
 
 async def test_a_rolling_restart_under_load(cluster: ProcessCluster) -> None:
-    """B4: leaders move first; producers are told nothing but acknowledgements."""
+    """B4: leaders move first; producers receive only acknowledgements."""
     async with Traffic(cluster) as traffic:
         for node in cluster.nodes.values():
             await node.restart()
@@ -63,7 +63,7 @@ async def test_a_node_with_an_emptied_disk_replicates_everything(cluster: Proces
 
 
 async def test_a_topic_that_was_deleted_meanwhile_is_gone_when_its_broker_returns(cluster: ProcessCluster) -> None:
-    """B1: what to do with a folder is judged after Register is applied."""
+    """B1: what to do with a directory is decided after Register is applied."""
     client = await cluster.client()
     await client.admin.create_topics({"doomed": {"num_partitions": 2}, "kept": {"num_partitions": 1}})
     await cluster.in_sync()
@@ -72,5 +72,5 @@ async def test_a_topic_that_was_deleted_meanwhile_is_gone_when_its_broker_return
     await node.kill()
     await client.admin.delete_topics(["doomed"])
     await node.start()
-    await cluster.until(lambda: len(directories(node.data)) == 1, "the folders of the topic are gone")
+    await cluster.until(lambda: len(directories(node.data)) == 1, "the directories of the topic are gone")
     await cluster.in_sync()

@@ -48,8 +48,8 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
         await cluster.nodes[1].kill()
 
         async def fenced() -> bool:
-            answers = [await node.get("/readyz") for node in cluster.others(cluster.nodes[1])]
-            return all(status == 200 and 1 not in json.loads(body)["brokers"] for status, body in answers)
+            responses = [await node.get("/readyz") for node in cluster.others(cluster.nodes[1])]
+            return all(status == 200 and 1 not in json.loads(body)["brokers"] for status, body in responses)
 
         await cluster.until(fenced, "broker 1 is fenced")
         assert "cannot fetch: single-0. " in await shell(cluster, procedure("Replacing a broker"))

@@ -28,25 +28,25 @@ class Thin:
         self.connection = connection
         self.topic = topic
 
-    async def ask(self, api: apis.Api, message: m.Message, payload: list[bytes] | None = None) -> Any:
+    async def call(self, api: apis.Api, message: m.Message, payload: list[bytes] | None = None) -> Any:
         async with asyncio.timeout(15):
-            answer, data = await self.connection.start_call(api, message, payload or [])
-        return answer, data
+            response, data = await self.connection.start_call(api, message, payload or [])
+        return response, data
 
     async def produce(self, value: bytes, *partitions: int, acks: int = -1) -> list[m.ProduceResult]:
         data = [bytes(encode_batch([1], [None], [b"%s-%d" % (value, n)], None)) for n in partitions]
         refs = [m.ProducePartition(self.topic.topic_id, n, len(d)) for n, d in zip(partitions, data, strict=True)]
-        found: list[m.ProduceResult] = (await self.ask(apis.PRODUCE, m.ProduceRequest(refs, acks, 5_000), data))[
+        found: list[m.ProduceResult] = (await self.call(apis.PRODUCE, m.ProduceRequest(refs, acks, 5_000), data))[
             0
         ].partitions
         return found
 
     async def fetch(self, offsets: dict[int, int], max_wait_ms: int = 500) -> dict[int, list[bytes]]:
         refs = [m.FetchPartition(self.topic.topic_id, n, offset) for n, offset in offsets.items()]
-        answer, data = await self.ask(apis.FETCH, m.FetchRequest(refs, max_wait_ms))
+        response, data = await self.call(apis.FETCH, m.FetchRequest(refs, max_wait_ms))
         found: dict[int, list[bytes]] = {}
         at = 0
-        for result in answer.partitions:
+        for result in response.partitions:
             assert not result.error, result
             piece = data[at : at + result.size]
             at += result.size
@@ -62,8 +62,8 @@ async def thin(cluster: ProcessCluster) -> AsyncIterator[Thin]:
     node = cluster.nodes[1]
     connection = await ClientConnection.open(node.host, node.port)
     await connection.start_call(apis.API_VERSIONS, ApiVersionsRequest("thin"))  # says it anew: forward, please
-    answer: Any = (await connection.start_call(apis.METADATA, m.MetadataRequest(["t"])))[0]
-    yield Thin(connection, answer.topics[0])
+    response: Any = (await connection.start_call(apis.METADATA, m.MetadataRequest(["t"])))[0]
+    yield Thin(connection, response.topics[0])
     await connection.aclose()
 
 
@@ -75,15 +75,15 @@ async def test_one_broker_is_enough(thin: Thin) -> None:
     found = await thin.fetch(dict.fromkeys(reversed(everywhere), 1))
     assert found == {n: [b"1-%d" % n, b"2-%d" % n] for n in everywhere}
     queries = [m.OffsetQuery(thin.topic.topic_id, n) for n in everywhere]
-    offsets = (await thin.ask(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries)))[0].partitions
+    offsets = (await thin.call(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries)))[0].partitions
     assert [(r.error, r.offset) for r in offsets] == [(0, 3)] * PARTITIONS
-    logs = (await thin.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["t"])))[0].partitions
+    logs = (await thin.call(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["t"])))[0].partitions
     assert [(r.partition, r.error, r.log_end_offset) for r in logs] == [(n, 0, 3) for n in everywhere]
     detailed = m.DescribeLogsRequest(["t"], segments=True, details=True)
-    logs = (await thin.ask(apis.DESCRIBE_LOGS, detailed))[0].partitions
+    logs = (await thin.call(apis.DESCRIBE_LOGS, detailed))[0].partitions
     assert [[s.records for s in r.segments] for r in logs] == [[3]] * PARTITIONS
     gone = [lm.DeleteRecordsPartition(thin.topic.topic_id, n, 2) for n in everywhere]
-    deleted = (await thin.ask(apis.DELETE_RECORDS, lm.DeleteRecordsRequest(gone)))[0].partitions
+    deleted = (await thin.call(apis.DELETE_RECORDS, lm.DeleteRecordsRequest(gone)))[0].partitions
     assert [(r.error, r.log_start_offset) for r in deleted] == [(0, 2)] * PARTITIONS
 
 
@@ -104,13 +104,13 @@ async def test_a_dead_leader_causes_only_transient_errors(thin: Thin, cluster: P
     gone = cluster.nodes[2]
     led = next(p.partition for p in thin.topic.partitions if p.leader == gone.node_id)
     await gone.kill()
-    told: set[int] = set()
+    reported: set[int] = set()
 
     async def written() -> bool:
         (result,) = await thin.produce(b"x", led)
         if result.error:
-            told.add(result.error)
+            reported.add(result.error)
         return not result.error
 
     await cluster.until(written, "another leader takes the thin client's records")
-    assert told <= {NotAvailable.code, NotLeader.code, RequestTimedOut.code, BrokerBusy.code}, told
+    assert reported <= {NotAvailable.code, NotLeader.code, RequestTimedOut.code, BrokerBusy.code}, reported

@@ -59,14 +59,16 @@ class Trio:
     def origin_rejections(self, broker_id: int) -> int:
         """How many connections of others this broker has refused because they did not show who they are."""
         families = self.running[broker_id].core.metrics.snapshot()
-        told = [sample for family in families if family.name == "flyq_auth_failures_total" for sample in family.samples]
-        return sum(count for labels, count in told if labels == ("peer",))
+        reported = [
+            sample for family in families if family.name == "flyq_auth_failures_total" for sample in family.samples
+        ]
+        return sum(count for labels, count in reported if labels == ("peer",))
 
-    async def until(self, done: Callable[[], bool], what: str) -> None:
+    async def until(self, done: Callable[[], bool], description: str) -> None:
         """Brokers run by themselves: looked at again and again."""
         deadline = time.monotonic() + SECONDS
         while not done():
-            assert time.monotonic() < deadline, f"{what}: {[self.reasons(n) for n in self.running]}"
+            assert time.monotonic() < deadline, f"{description}: {[self.reasons(n) for n in self.running]}"
             await asyncio.sleep(0.02)
 
     async def whole(self) -> None:
@@ -164,7 +166,7 @@ async def test_every_broker_accepts_admin_commands_and_explains_refusals(trio: T
 
 
 async def test_a_minority_reports_why_it_cannot_serve(trio: Trio) -> None:
-    """No split brain: what a lone broker is asked to change is refused, and nothing was done."""
+    """No split brain: an isolated broker rejects changes and applies none."""
     await trio.start(*IDS)
     async with trio.client() as client:
         await client.admin.create_topics({"orders": {"num_partitions": 1}})
@@ -208,9 +210,9 @@ async def test_another_brokers_data_directory_is_refused(trio: Trio, tmp_path: P
 
 async def test_a_broker_of_another_cluster_cannot_join(trio: Trio, tmp_path: Path) -> None:
     """Its certificates are of another authority: nothing of it is read (R4)."""
-    stranger = Trio(tmp_path / "other")
+    other_cluster = Trio(tmp_path / "other")
     for name in ("authority.pem", "node.pem", "node.key"):
-        shutil.copy(stranger.directory / "3" / name, trio.directory / "3" / name)
+        shutil.copy(other_cluster.directory / "3" / name, trio.directory / "3" / name)
     with pytest.raises(ConfigError, match="this broker is flyq://"):
         await trio.start(3)
     await trio.start(1, 2)
@@ -218,7 +220,7 @@ async def test_a_broker_of_another_cluster_cannot_join(trio: Trio, tmp_path: Pat
 
 
 async def test_a_second_process_with_the_same_id_does_not_stop_the_first(trio: Trio, tmp_path: Path) -> None:
-    """A copy of a broker, folder and all: the one that is connected keeps its place (RF19)."""
+    """A clone of a broker, with its data directory: the one that is connected keeps its place (RF19)."""
     await trio.start(*IDS)
     twin = tmp_path / "twin"
     shutil.copytree(trio.directory / "2", twin)

@@ -50,10 +50,10 @@ async def test_with_a_broker_that_dies(cluster: ProcessCluster) -> None:
     assert (group["group"], group["lag_records"]) == ("shop", 30)
     assert group["lag_seconds"] > 0
 
-    gone = await cluster.leader("orders")
-    await gone.kill()
+    victim = await cluster.leader("orders")
+    await victim.kill()
     at_once = await top(cluster)
-    assert {b["broker"]: b["state"] for b in at_once["brokers"]}[gone.node_id] in ("silent", "fenced")
+    assert {b["broker"]: b["state"] for b in at_once["brokers"]}[victim.node_id] in ("silent", "fenced")
 
     async def others_lead() -> bool:
         document = await top(cluster)
@@ -61,13 +61,13 @@ async def test_with_a_broker_that_dies(cluster: ProcessCluster) -> None:
 
     await cluster.until(others_lead, "others lead, and all lag is known again")
     document = await top(cluster)
-    assert gone.node_id not in {one["broker"] for one in document["topics"][0]["leaders"]}
+    assert victim.node_id not in {one["broker"] for one in document["topics"][0]["leaders"]}
     assert document["topics"][0]["in_sync"] == 0
     assert len(document["partitions"]) == 6
-    assert f"broker {gone.node_id}" in document["partitions"][0]["problems"][0]
+    assert f"broker {victim.node_id}" in document["partitions"][0]["problems"][0]
     [described] = (await flyq(cluster, "admin", "groups", "describe", "shop"))["groups"]
     assert (described["lag_records"], len(described["offsets"])) == (30, 6)
-    assert described["coordinator"] != gone.node_id
+    assert described["coordinator"] != victim.node_id
     done = await flyq(cluster, "admin", "groups", "reset-offsets", "shop", "--to-latest", "-y")
     assert {row["result"] for row in done["results"]} == {"reset"}
     assert (await top(cluster))["groups"][0]["lag_records"] == 0

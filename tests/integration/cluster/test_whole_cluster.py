@@ -47,17 +47,19 @@ async def test_every_broker_reports_on_the_whole_cluster(cluster: ProcessCluster
             indexes = (await get(node, f"/v1/topics/t/indexes?broker={other}"))["indexes"]
             assert [index["partition"] for index in indexes] == [0, 1, 2]
         events = (await get(node, "/v1/activity"))["events"]
-        assert sum(event["text"] == "created: t" for event in events) == 1, "what all know is told once"
+        assert sum(event["text"] == "created: t" for event in events) == 1, (
+            "an event that all brokers know is reported once"
+        )
         assert sum(event["text"] == "create topics t" for event in events) == 1
 
     victim, *others = cluster.nodes.values()
     await victim.kill()
     for node in others:
 
-        async def tells(node: Node = node) -> bool:
+        async def reports(node: Node = node) -> bool:
             health = await get(node, "/v1/cluster/health")
             return {"broker-fenced", "broker-unreachable", "under-replicated"} <= health["counts"].keys()
 
-        await cluster.until(tells, f"{node!r} tells that {victim!r} is gone")
+        await cluster.until(reports, f"{node!r} tells that {victim!r} is gone")
         rows = (await get(node, "/v1/cluster/brokers"))["brokers"]
         assert rows[0]["about"]["error"]["name"] == "BrokerUnreachable"

@@ -89,8 +89,8 @@ def test_the_index_agrees_with_a_scan():
         )
 
     stored = (2, 3), ("*", "a", "ab", "abc"), (3, 4), ("User:a", "User:*"), ("*",), (3, 4), (2, 3)
-    asked = (1, 2), (None, "", "*", "ab"), range(5), (None, "User:a"), (None, "*", "h"), (1, 3), (1, 2)
+    filter_values = (1, 2), (None, "", "*", "ab"), range(5), (None, "User:a"), (None, "*", "h"), (1, 3), (1, 2)
     bindings = [a.AclBinding(*fields) for fields in itertools.product(*stored)]
     index = BindingIndex(bindings)
-    for wanted in itertools.starmap(a.AclFilter, itertools.product(*asked)):
+    for wanted in itertools.starmap(a.AclFilter, itertools.product(*filter_values)):
         assert index.find(wanted) == [at for at, one in enumerate(bindings) if matches(wanted, one)], wanted

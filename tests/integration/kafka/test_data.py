@@ -208,7 +208,7 @@ async def test_epochs_after_a_restart(broker: Broker, raw: RawClient) -> None:
         assert await write(raw, first, batch(b"c")) == [(0, 0), (0, 2)]
         (_, _, old), (_, _, new) = await offsets(raw, -2, -1)
         assert old < new
-        asked = [o.EpochPartition(0, *epochs) for epochs in ((new, old), (-1, new), (new, new + 1), (old, old))]
-        response = await raw.call(o.OffsetForLeaderEpochRequest(-1, [o.EpochTopic("t", asked)]))
+        requested = [o.EpochPartition(0, *epochs) for epochs in ((new, old), (-1, new), (new, new + 1), (old, old))]
+        response = await raw.call(o.OffsetForLeaderEpochRequest(-1, [o.EpochTopic("t", requested)]))
         found = [(r.error_code, r.leader_epoch, r.end_offset) for r in response.topics[0].partitions]
         assert found == [(0, old, 2), (0, new, 3), (0, -1, -1), (74, -1, -1)]

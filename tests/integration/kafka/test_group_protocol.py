@@ -206,14 +206,14 @@ async def test_restart_keeps_a_stable_group_and_accepts_new_commits(tmp_path: Pa
 async def test_replaced_static_member_is_fenced_on_every_api(raw: RawClient) -> None:
     join = replace(CONSUMER_JOIN, instance_id="i")
     old = await raw.call(join)
-    beat = g.ConsumerGroupHeartbeatRequest("g", "m", old.member_epoch, "i")
-    assert (await raw.call(replace(beat, instance_id="other"))).error_code == Code.UNKNOWN_MEMBER_ID
-    assert (await raw.call(replace(beat, member_epoch=-2))).error_code == 0
+    heartbeat_request = g.ConsumerGroupHeartbeatRequest("g", "m", old.member_epoch, "i")
+    assert (await raw.call(replace(heartbeat_request, instance_id="other"))).error_code == Code.UNKNOWN_MEMBER_ID
+    assert (await raw.call(replace(heartbeat_request, member_epoch=-2))).error_code == 0
     new = await raw.call(replace(join, member_id="n"))
     for request in (
-        beat,
-        replace(beat, member_epoch=-1),
-        replace(beat, member_epoch=-2),
+        heartbeat_request,
+        replace(heartbeat_request, member_epoch=-1),
+        replace(heartbeat_request, member_epoch=-2),
         g.HeartbeatRequest("g", 1, "m", "i"),
         g.SyncGroupRequest("g", 1, "m", "i"),
         replace(JOIN, member_id="m", group_instance_id="i"),
@@ -221,7 +221,7 @@ async def test_replaced_static_member_is_fenced_on_every_api(raw: RawClient) -> 
         assert (await raw.call(request)).error_code == Code.FENCED_INSTANCE_ID, request
     left = await raw.call(g.LeaveGroupRequest("g", members=[g.LeavingMember("m", "i")]))
     assert left.members[0].error_code == Code.FENCED_INSTANCE_ID
-    assert (await raw.call(replace(beat, member_id="n", member_epoch=new.member_epoch))).error_code == 0
+    assert (await raw.call(replace(heartbeat_request, member_id="n", member_epoch=new.member_epoch))).error_code == 0
 
 
 async def test_handover_is_reported_on_both_ports(client: flyq.Client, raw: RawClient) -> None:

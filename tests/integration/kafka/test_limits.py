@@ -204,9 +204,9 @@ async def test_a_stop_appends_the_unacknowledged_writes_that_a_quota_delayed(rig
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": KIB})
     rig.delay_responses(monkeypatch)
     rig.released.set()
-    async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as debtor:
-        await log_in(debtor)
-        await debtor.call(write(bytes(MIB)))
+    async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as throttled_client:
+        await log_in(throttled_client)
+        await throttled_client.call(write(bytes(MIB)))
         await log_in(raw)
         monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 600.0)
         for number in range(60):

@@ -100,7 +100,7 @@ async def test_every_page_records_and_a_killed_leader(
 
     await find_a_record_by_keys(browser, cluster)
     await the_command_finds_the_same(browser, cluster, capfd)
-    await what_is_hostile_stays_text(browser, cluster)
+    await hostile_input_is_escaped(browser, cluster)
 
     await check_lag_and_axes(browser, cluster)
 
@@ -157,7 +157,7 @@ async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> No
 async def the_command_finds_the_same(
     browser: Browser, cluster: ProcessCluster, output: pytest.CaptureFixture[str]
 ) -> None:
-    """Whatever the form asks for; and what a command cannot say is said beside it."""
+    """For every form input; options that the command cannot express are noted beside it."""
     for query, count in {
         "": 50, "key=k3": 1, "partition=1&key=k40": 1, "show=start&key=k3": 1, "show=offset&from=19": 4,
         "show=index&field=key&is=k3*": 11, "show=index&field=key&is=k3*&partition=0": 5,
@@ -194,7 +194,7 @@ async def page_and_command(
     return {*rows}, {*out.split()}, beside
 
 
-async def what_is_hostile_stays_text(browser: Browser, cluster: ProcessCluster) -> None:
+async def hostile_input_is_escaped(browser: Browser, cluster: ProcessCluster) -> None:
     """HTML, control characters and turned text, in a key, a header, a value and a group's name."""
     shown = "<img src=x onerror=alert(1)><script>document.title='owned'</script>\u2400\u241b[31m\u27e8U+202E\u27e9evil"
     await show(browser, cluster, "messages/orders?partition=1", "owned")

@@ -16,7 +16,7 @@ from tests.support.loop_disk import LoopDisk, require_privileges
 
 pytestmark = pytest.mark.privileged
 
-CUTS = 4
+POWER_FAILURES = 4
 FULL_MIB = 64
 
 
@@ -73,7 +73,7 @@ async def test_acknowledged_records_survive_power_loss(disk: LoopDisk, broker: P
     """I16, I17: flush.policy=group, under load, the disk keeps nothing that was not flushed."""
     acked: list[int] = []
     number = 0
-    for _ in range(CUTS):
+    for _ in range(POWER_FAILURES):
         broker.run()
         async with flyq.connect(broker.address, close_timeout_ms=200) as client:
             if not acked:
@@ -85,9 +85,9 @@ async def test_acknowledged_records_survive_power_loss(disk: LoopDisk, broker: P
                     nonlocal number
                     while True:
                         number += 1
-                        mine = number
-                        await producer.send_and_wait("t", b"%d" % mine)
-                        acked.append(mine)
+                        own_number = number
+                        await producer.send_and_wait("t", b"%d" % own_number)
+                        acked.append(own_number)
 
                 senders = [asyncio.ensure_future(send(producer)) for _ in range(8)]
                 async with asyncio.timeout(60):

@@ -109,7 +109,7 @@ def configured(cluster: ProcessCluster, exporter_port: int, directory: Path) -> 
 
 
 async def prepare(client: Client) -> None:
-    """Topics of all kinds, and a group that nobody is in."""
+    """Topics of all kinds, and an empty group."""
     configs = {"index.secondary": "key", "cleanup.policy": "compact"}
     await client.admin.create_topics(
         {
@@ -137,7 +137,7 @@ async def work(client: Client) -> None:
                 await asyncio.sleep(0.05)
 
 
-async def strangers(node: Node) -> None:
+async def connect_unauthenticated(node: Node) -> None:
     """Who is turned away."""
     reader, writer = await asyncio.open_connection(node.host, node.port)
     writer.write(b"GET /metrics HTTP/1.0\r\nHost: evil.example\r\n\r\n")
@@ -198,25 +198,25 @@ async def test_every_panel_and_alert_has_its_series(prometheus: Programs, tmp_pa
         await prepare(client)
         working = asyncio.create_task(work(client))
         for node in cluster.nodes.values():
-            await strangers(node)
+            await connect_unauthenticated(node)
         config = configured(cluster, port, tmp_path)
         async with Prometheus(prometheus.prometheus, config, tmp_path / "data") as server:
             wanted = [*panels(), *selectors(alerts().values())]
             wanted += [expression.replace("@", f"127.0.0.1:{port}") for expression in OF_KAFKA]
-            told = {name.removeprefix("Flyq"): expression for name, expression in alerts().items()}
-            await server.until(cluster, [*(told[name] for name in AT_WORK), *split(wanted, ONLY_IN_TROUBLE)[1]])
+            expressions = {name.removeprefix("Flyq"): expression for name, expression in alerts().items()}
+            await server.until(cluster, [*(expressions[name] for name in AT_WORK), *split(wanted, ONLY_IN_TROUBLE)[1]])
             await check_pages(cluster, port, prometheus.promtool)
             for name in (*WITHOUT_A_BROKER, *WITHOUT_A_MAJORITY):
-                assert not await server.query(told[name]), name
+                assert not await server.query(expressions[name]), name
 
-            gone = await cluster.leader("orders")
-            await gone.kill()
+            victim = await cluster.leader("orders")
+            await victim.kill()
             later, now = split(wanted, ONLY_IN_TROUBLE[:1])
-            await server.until(cluster, [*(told[name] for name in WITHOUT_A_BROKER), *now])
+            await server.until(cluster, [*(expressions[name] for name in WITHOUT_A_BROKER), *now])
             working.cancel()  # while there is a majority: without one its group cannot be left
             await asyncio.gather(working, return_exceptions=True)
-            await cluster.others(gone)[0].kill()
-            await server.until(cluster, [*(told[name] for name in WITHOUT_A_MAJORITY), *later])
+            await cluster.others(victim)[0].kill()
+            await server.until(cluster, [*(expressions[name] for name in WITHOUT_A_MAJORITY), *later])
 
 
 async def scraped(server: Prometheus, address: str) -> bool:

@@ -18,15 +18,15 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from tests.integration.raft.test_processes import FAST, JOURNAL, SNAPSHOT, Cuts, member
+from tests.integration.raft.test_processes import FAST, JOURNAL, SNAPSHOT, LinkFaults, member
 from tests.support.raft_cluster import Load, NodeUnavailable, RaftCluster
 
 
 class Storm:
     """See the module."""
 
-    def __init__(self, cluster: RaftCluster, cuts: Cuts, load: Load, rng: random.Random) -> None:
-        self.cluster, self.cuts, self.load, self.rng = cluster, cuts, load, rng
+    def __init__(self, cluster: RaftCluster, link_faults: LinkFaults, load: Load, rng: random.Random) -> None:
+        self.cluster, self.link_faults, self.load, self.rng = cluster, link_faults, load, rng
         self.counts: Counter[str] = Counter()
 
     async def one(self) -> None:
@@ -67,12 +67,12 @@ class Storm:
         self.counts["pauses"] += 1
 
     async def cut(self) -> None:
-        hears, speaks = self.rng.choice([(False, False), (True, False), (False, True)])
-        before = self.cuts.stalled_bytes
-        await self.cuts.isolate(self.rng.randrange(3), hears=hears, speaks=speaks)
+        receives, sends = self.rng.choice([(False, False), (True, False), (False, True)])
+        before = self.link_faults.stalled_bytes
+        await self.link_faults.isolate(self.rng.randrange(3), receives=receives, sends=sends)
         await asyncio.sleep(self.rng.uniform(0.1, 3.0))
-        await self.cuts.heal()
-        self.counts["cuts"] += self.cuts.stalled_bytes > before
+        await self.link_faults.heal()
+        self.counts["cuts"] += self.link_faults.stalled_bytes > before
 
     async def wipe(self) -> None:
         """Only while the two others are whole: more is not promised (RF18)."""
@@ -102,11 +102,11 @@ async def run(minutes: float, seed: int) -> dict[str, int]:
     rng = random.Random(seed)
     with tempfile.TemporaryDirectory() as directory:
         cluster = RaftCluster(Path(directory), raft={**FAST, "tail_bytes": 20_000}, snapshot_bytes=60_000)
-        async with Cuts(cluster) as cuts:
+        async with LinkFaults(cluster) as link_faults:
             await cluster.start(initialise=True)
             load = Load(cluster, width=16)
             load.start()
-            storm = Storm(cluster, cuts, load, rng)
+            storm = Storm(cluster, link_faults, load, rng)
             ends = time.monotonic() + minutes * 60
             try:
                 while time.monotonic() < ends:

@@ -69,9 +69,9 @@ async def drained(reader: asyncio.StreamReader) -> None:
 async def test_unauthenticated_peers(target: Target, tmp_path: Path) -> None:
     """Plain text, garbage, pickles, another authority, no certificate: a hundred of each."""
     other = load_peer_tls(TestAuthority(tmp_path / "x").files(1, authority=target.cluster.authority.file)).client
-    nobody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    nobody.check_hostname = False
-    nobody.load_verify_locations(cafile=str(target.cluster.authority.file))
+    no_certificate = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    no_certificate.check_hostname = False
+    no_certificate.load_verify_locations(cafile=str(target.cluster.authority.file))
     garbage = [
         b"GET / HTTP/1.0\r\n\r\n",
         b"\x80\x04\x95" + bytes(9000),
@@ -91,7 +91,7 @@ async def test_unauthenticated_peers(target: Target, tmp_path: Path) -> None:
     for _ in range(10):
         await asyncio.gather(
             *(once(data, None) for data in garbage for _ in range(5)),
-            *(once(b"x" * 1000, context) for context in (other, nobody) for _ in range(5)),
+            *(once(b"x" * 1000, context) for context in (other, no_certificate) for _ in range(5)),
         )
     assert (await target.refused())["tls"] > 200
     assert set(await target.refused()) <= {"tls"}
@@ -137,13 +137,13 @@ def frames() -> dict[str, bytes]:
     }
 
 
-async def impersonated(target: Target, life: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def impersonated(target: Target, incarnation: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """A linked connection with the certificate of a node that was killed."""
     victim = next(node for node in target.cluster.nodes if not node.running)
     files = target.cluster.authority.files(victim.node_id)
     reader, writer = await target.dial(load_peer_tls(files).client)
     victim.incarnation += 1
-    hello = Hello(CLUSTER, victim.node_id, victim.incarnation, life)
+    hello = Hello(CLUSTER, victim.node_id, victim.incarnation, incarnation)
     writer.write(encode_frame(KIND_HELLO, encode_hello(hello)))
     return reader, writer
 
@@ -183,7 +183,7 @@ async def test_unexpected_messages_change_nothing(target: Target) -> None:
     other = target.cluster.nodes[(target.node.node_id + 1) % 3]
     await other.kill()
     reader, writer = await impersonated(target, b"I" * 16)
-    answers = asyncio.ensure_future(drained(reader))
+    responses = asyncio.ensure_future(drained(reader))
     for message in OUT_OF_PLACE:
         frame = encode_frame(KIND_MESSAGE, messages.encode(message))
         for _ in range(1000 if len(frame) < 1000 else 50):
@@ -192,7 +192,7 @@ async def test_unexpected_messages_change_nothing(target: Target) -> None:
     await target.load.confirm(100)
     assert await target.refused() == {}
     writer.close()
-    await answers
+    await responses
     await other.start()
     await target.load.confirm(100)
 

@@ -16,7 +16,7 @@ from tests.support.raft_cluster import Load, NodeProcess, NodeUnavailable, Proxy
 ClusterOf = Callable[..., Awaitable[RaftCluster]]
 FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallback_ms": 600, "heartbeat_ms": 30}
 """Twice as fast as what is shipped, so that tests are."""
-HASTY = {
+SHORT_TIMEOUTS = {
     "election_min_ms": 300, "election_max_ms": 450, "lease_ms": 280, "fallback_ms": 350, "heartbeat_ms": 30,
     "rejoin_query_ms": 50,
 }  # fmt: skip
@@ -46,9 +46,9 @@ async def test_a_cluster_agrees_and_a_restart_keeps_it(cluster_of: ClusterOf) ->
     assert all(status["base_index"] > 0 for status in statuses)
 
 
-@pytest.mark.parametrize("whom", ["leader", "follower", "all"])
-async def test_kill_9(cluster_of: ClusterOf, whom: str) -> None:
-    cluster = await cluster_of(raft=HASTY, snapshot_bytes=40_000)
+@pytest.mark.parametrize("victim_role", ["leader", "follower", "all"])
+async def test_kill_9(cluster_of: ClusterOf, victim_role: str) -> None:
+    cluster = await cluster_of(raft=SHORT_TIMEOUTS, snapshot_bytes=40_000)
     load = Load(cluster)
     load.start()
     await load.confirm(300)
@@ -58,9 +58,9 @@ async def test_kill_9(cluster_of: ClusterOf, whom: str) -> None:
             "leader": [leader],
             "follower": [cluster.nodes[(leader.node_id + 1) % 3]],
             "all": cluster.nodes,
-        }[whom]
+        }[victim_role]
         await asyncio.gather(*(node.kill() for node in victims))
-        if whom != "all":
+        if victim_role != "all":
             await load.confirm(200)  # two go on
         await cluster.start(victims)
         await load.confirm(200)
@@ -72,7 +72,7 @@ async def test_repeated_kills(cluster_of: ClusterOf) -> None:
     """Random victims at random moments, mostly before an election is over; one or more at once, under load and with
     many snapshots."""
     rng = random.Random(11)
-    cluster = await cluster_of(raft=HASTY, snapshot_bytes=20_000)
+    cluster = await cluster_of(raft=SHORT_TIMEOUTS, snapshot_bytes=20_000)
     load = Load(cluster, width=32)
     load.start()
     for _ in range(8):
@@ -88,14 +88,14 @@ async def test_repeated_kills(cluster_of: ClusterOf) -> None:
     await load.check()
 
 
-@pytest.mark.parametrize("whom", ["leader", "follower"])
-async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: ClusterOf, whom: str) -> None:
+@pytest.mark.parametrize("victim_role", ["leader", "follower"])
+async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: ClusterOf, victim_role: str) -> None:
     cluster = await cluster_of(raft=FAST)
     load = Load(cluster)
     load.start()
     await load.confirm(200)
     leader = await cluster.leader()
-    victim = leader if whom == "leader" else cluster.nodes[(leader.node_id + 1) % 3]
+    victim = leader if victim_role == "leader" else cluster.nodes[(leader.node_id + 1) % 3]
     victim.pause()
     await load.confirm(200)
     new = await cluster.leader(excluding=victim.node_id)
@@ -107,7 +107,7 @@ async def test_a_paused_node_resumes_without_disrupting_the_cluster(cluster_of: 
     await load.check()
     status = await victim.call("status")
     assert status["term"] == term, "the one that slept called an election"
-    assert not status["leads"] or whom == "follower"
+    assert not status["leads"] or victim_role == "follower"
     assert (await victim.call("stalls"))["count"] >= 1
 
 
@@ -163,7 +163,7 @@ REJOIN = [
 @pytest.mark.parametrize("steps", [JOURNAL, SNAPSHOT, TERM, REJOIN], ids=["journal", "snapshot", "term", "rejoin"])
 async def test_kill_9_at_each_step(cluster_of: ClusterOf, steps: list[tuple[str, str, int, str]]) -> None:
     """The victim dies inside the step, by its own SIGKILL; then it starts over from what that left."""
-    cluster = await cluster_of(raft={**HASTY, "tail_bytes": 1000}, snapshot_bytes=15_000)
+    cluster = await cluster_of(raft={**SHORT_TIMEOUTS, "tail_bytes": 1000}, snapshot_bytes=15_000)
     load = Load(cluster)
     load.start()
     await load.confirm(300)
@@ -190,14 +190,14 @@ async def test_kill_9_at_each_step(cluster_of: ClusterOf, steps: list[tuple[str,
 # -- cuts -------------------------------------------------------------------------------------------------
 
 
-class Cuts:
+class LinkFaults:
     """A proxy in front of each link, so that links can be cut while both ends live."""
 
     def __init__(self, cluster: RaftCluster) -> None:
         self.cluster = cluster
         self.proxies: dict[tuple[int, int], Proxy] = {}
 
-    async def __aenter__(self) -> Cuts:
+    async def __aenter__(self) -> LinkFaults:
         for dialer in range(self.cluster.size):
             for target in range(dialer):
                 proxy = Proxy(self.cluster.addresses[target])
@@ -210,12 +210,12 @@ class Cuts:
         for proxy in self.proxies.values():
             await proxy.close()
 
-    async def isolate(self, node: int, *, hears: bool = False, speaks: bool = False) -> None:
+    async def isolate(self, node: int, *, receives: bool = False, sends: bool = False) -> None:
         """Cut a node off: both ways, or one."""
         for (dialer, target), proxy in self.proxies.items():
             if node in (dialer, target):
                 out = "up" if node == dialer else "down"
-                ways = {"up", "down"} - ({out} if speaks else set()) - ({"up", "down"} - {out} if hears else set())
+                ways = {"up", "down"} - ({out} if sends else set()) - ({"up", "down"} - {out} if receives else set())
                 await proxy.block(*ways)
 
     async def heal(self) -> None:
@@ -227,22 +227,22 @@ class Cuts:
         return sum(proxy.stalled_bytes for proxy in self.proxies.values())
 
 
-@pytest.mark.parametrize("cut", ["both ways", "hears", "speaks"])
+@pytest.mark.parametrize("cut", ["both ways", "receives", "sends"])
 async def test_an_isolated_leader(cluster_of: ClusterOf, cut: str) -> None:
-    cluster = await cluster_of(start=False, raft=HASTY)
-    async with Cuts(cluster) as cuts:
+    cluster = await cluster_of(start=False, raft=SHORT_TIMEOUTS)
+    async with LinkFaults(cluster) as link_faults:
         await cluster.start(initialise=True)
         load = Load(cluster)
         load.start()
         await load.confirm(200)
         old = await cluster.leader()
-        await cuts.isolate(old.node_id, hears=cut == "hears", speaks=cut == "speaks")
+        await link_faults.isolate(old.node_id, receives=cut == "receives", sends=cut == "sends")
         new = await cluster.leader(excluding=old.node_id)
         await load.confirm(200)
-        assert cuts.stalled_bytes > 0, "the cut took no effect"
+        assert link_faults.stalled_bytes > 0, "the cut took no effect"
         assert new is not old
         assert not (await old.call("status"))["leads"]
-        await cuts.heal()
+        await link_faults.heal()
         await load.confirm(200)
         await load.stop()
         await load.check()
@@ -252,7 +252,7 @@ async def test_a_node_that_was_isolated_for_long_starts_no_election(cluster_of: 
     """PreVote (RF8): the term is what it was, before and after, although that node is quicker than the others to call
     elections."""
     cluster = await cluster_of(start=False, raft=FAST)
-    async with Cuts(cluster) as cuts:
+    async with LinkFaults(cluster) as link_faults:
         await cluster.start(initialise=True)
         leader = await cluster.leader()
         away = cluster.nodes[(leader.node_id + 1) % 3]
@@ -260,12 +260,12 @@ async def test_a_node_that_was_isolated_for_long_starts_no_election(cluster_of: 
         await away.stop()
         await away.start(raft={**FAST, "election_min_ms": 200, "election_max_ms": 320, "lease_ms": 180})
         await cluster.equal_states()
-        await cuts.isolate(away.node_id)
+        await link_faults.isolate(away.node_id)
         load = Load(cluster)
         load.start()
         await asyncio.sleep(1.3)  # four of its election timeouts, or more
         assert (await away.call("status"))["term"] == term
-        await cuts.heal()
+        await link_faults.heal()
         await load.confirm(100)
         await load.stop()
         await load.check()
@@ -278,7 +278,7 @@ async def test_a_node_that_was_isolated_for_long_starts_no_election(cluster_of: 
 
 async def test_a_wiped_node_rejoins(cluster_of: ClusterOf) -> None:
     """RF18: it takes no part before it has all that it may have promised, then it counts again."""
-    cluster = await cluster_of(raft=HASTY, snapshot_bytes=30_000)
+    cluster = await cluster_of(raft=SHORT_TIMEOUTS, snapshot_bytes=30_000)
     load = Load(cluster)
     load.start()
     await load.confirm(1500)
@@ -299,8 +299,8 @@ async def test_a_wiped_node_rejoins(cluster_of: ClusterOf) -> None:
 
 
 async def test_two_wiped_of_three_do_not_decide(cluster_of: ClusterOf) -> None:
-    """The one that knows what was confirmed is away: nobody may act as if nothing had been."""
-    cluster = await cluster_of(raft=HASTY)
+    """The node that has the committed entries is down: no node may act as if there were none."""
+    cluster = await cluster_of(raft=SHORT_TIMEOUTS)
     load = Load(cluster)
     load.start()
     await load.confirm(200)

@@ -28,7 +28,7 @@ CLUSTER = "cluster-1"
 
 
 class Recorder:
-    """Writes down what a transport tells."""
+    """Records a transport's callbacks."""
 
     def __init__(self, node_id: int, process_id: bytes = b"", cluster_id: str = CLUSTER) -> None:
         self.hello = Hello(cluster_id, node_id, 1, process_id or bytes([node_id]) * 16)
@@ -97,7 +97,7 @@ async def net(tmp_path: Path) -> AsyncIterator[Net]:
 
 
 async def eventually(condition: Callable[[], bool]) -> None:
-    """For what other tasks of the loop do without telling."""
+    """Poll for a change that other tasks make without signalling it."""
     async with asyncio.timeout(TIMEOUT):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -148,7 +148,7 @@ async def test_an_address_that_fails_the_handshake_is_skipped(net: Net, monkeypa
 
 
 async def test_frames_sent_right_after_the_hello_arrive(net: Net) -> None:
-    """The end that accepts may speak as soon as the link stands; the other has not judged its hello then."""
+    """The acceptor may send as soon as the link is up, before the dialer has validated its hello."""
     bodies = [b"%d" % n + b"x" * 300_000 for n in range(8)]
 
     class Eager(Recorder):
@@ -246,7 +246,7 @@ async def test_a_port_in_use_is_a_typed_error(net: Net) -> None:
         await other.start(Recorder(1))
 
 
-# -- whoever else -----------------------------------------------------------------------------------------
+# -- unknown peers ----------------------------------------------------------------------------------------
 
 
 async def refusal_of(net: Net, act: Callable[[TlsTransport], Awaitable[None]], refusal: Refusal) -> None:
@@ -288,10 +288,10 @@ async def test_a_peer_without_a_certificate_is_refused(net: Net) -> None:
 
 
 async def test_another_authority_is_refused(net: Net, tmp_path: Path) -> None:
-    stranger = TestAuthority(tmp_path / "other").tls(1, authority=net.authority.file)
+    untrusted = TestAuthority(tmp_path / "other").tls(1, authority=net.authority.file)
 
     async def act(transport: TlsTransport) -> None:
-        reader, writer = await net.dial(transport.port, stranger)
+        reader, writer = await net.dial(transport.port, untrusted)
         writer.write(encode_frame(KIND_HELLO, encode_hello(Recorder(1).hello)))
         assert await ended(reader) == b""
 
@@ -357,9 +357,9 @@ async def test_a_linked_member_that_violates_the_protocol_is_disconnected(net: N
     writer.write(encode_frame(KIND_MESSAGE, b"good") + data + encode_frame(KIND_MESSAGE, b"behind"))
     assert await events.next() == ("message", 1, b"good")
     assert (await events.next())[:2] == ("lost", 1)
-    answer = FrameReader(2000)
-    answer.add(await ended(reader))
-    frame = answer.next()
+    response = FrameReader(2000)
+    response.add(await ended(reader))
+    frame = response.next()
     assert frame is not None
     assert frame.kind == KIND_HELLO
     assert transport.refused == {Refusal.FRAME: 1}
@@ -409,7 +409,7 @@ async def test_a_second_process_with_the_same_id_is_refused_while_the_first_runs
 
 
 async def test_a_restarted_node_replaces_its_dead_link(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The machine of the first life lost its power: its link looks alive and answers nothing."""
+    """The machine of the first incarnation lost power: its link looks alive but never responds."""
     monkeypatch.setattr("flyq.net.peer.tls.CHALLENGE_TIMEOUT", 0.3)
     transport, events = await net.node(0, [1])
     _, writer = await net.dial(transport.port, net.authority.tls(1))

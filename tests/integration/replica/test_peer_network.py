@@ -37,7 +37,7 @@ Served = tuple[bytes, Sequence[Buffer]]
 
 
 class Broker:
-    """Writes down what its network tells; calls are answered with what they brought."""
+    """Records its network's callbacks and echoes calls."""
 
     def __init__(self, network: PeerNetwork) -> None:
         self.network = network
@@ -82,17 +82,17 @@ class Net:
         self.faults: list[dict[str, object]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: self.faults.append(context))
 
-    async def broker(self, me: int, peers: Sequence[int], *, tls: PeerTls | None = None) -> Broker:
+    async def broker(self, own_id: int, peers: Sequence[int], *, tls: PeerTls | None = None) -> Broker:
         known = {peer: self.addresses.get(peer, Address("127.0.0.1", CLOSED_PORT)) for peer in peers}
         if self.secure and tls is None:
-            tls = self.authority.tls(me)
-        network = PeerNetwork(me, CLUSTER, Address("127.0.0.1", 0), known, tls, settings=self.settings)
+            tls = self.authority.tls(own_id)
+        network = PeerNetwork(own_id, CLUSTER, Address("127.0.0.1", 0), known, tls, settings=self.settings)
         broker = Broker(network)
         self.brokers.append(broker)
         await network.bind()
-        self.addresses[me] = Address("127.0.0.1", network.port)
+        self.addresses[own_id] = Address("127.0.0.1", network.port)
         for other in self.brokers:
-            other.network.set_peer(me, self.addresses[me])
+            other.network.set_peer(own_id, self.addresses[own_id])
         await network.start(broker)
         return broker
 
@@ -107,7 +107,7 @@ class Net:
     async def dial(
         self, broker: Broker, *, tls: PeerTls | None = None, hello: bytes | None = None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection of whoever."""
+        """A raw connection from an arbitrary peer."""
         if self.secure and tls is None:
             tls = self.authority.tls(2)
         context = tls.client if tls is not None else None
@@ -144,8 +144,10 @@ def frame(sender: int, seq: int, data: Buffer = b"") -> PeerFrame:
     return PeerFrame(sender, 1, seq, 0, (push,) if data else ())
 
 
-def hello(node_id: int = 2, cluster_id: str = CLUSTER, life: bytes = bytes(16), protocol: int = PEER_PROTOCOL) -> bytes:
-    return encode_frame(KIND_HELLO, encode_hello(Hello(cluster_id, node_id, 1, life), protocol))
+def hello(
+    node_id: int = 2, cluster_id: str = CLUSTER, incarnation: bytes = bytes(16), protocol: int = PEER_PROTOCOL
+) -> bytes:
+    return encode_frame(KIND_HELLO, encode_hello(Hello(cluster_id, node_id, 1, incarnation), protocol))
 
 
 async def ended(reader: asyncio.StreamReader) -> None:
@@ -180,7 +182,7 @@ async def test_calls_of_every_size_at_once(net: Net) -> None:
     one, two = await net.pair()
     payloads = [os.urandom(size) for size in (0, 1, 5000, 100_000, 2 * MIB, 20 * MIB) for _ in range(3)][:16]
 
-    async def ask(network: PeerNetwork, peer: int, number: int) -> None:
+    async def call_peer(network: PeerNetwork, peer: int, number: int) -> None:
         payload = payloads[number]
         parts = [payload[:7], payload[7:]]
         while True:
@@ -192,7 +194,7 @@ async def test_calls_of_every_size_at_once(net: Net) -> None:
         assert (body, got) == (b"%d" % number, payload)
 
     pairs = ((one.network, 2), (two.network, 1))
-    await asyncio.gather(*(ask(network, peer, n) for network, peer in pairs for n in range(len(payloads))))
+    await asyncio.gather(*(call_peer(network, peer, n) for network, peer in pairs for n in range(len(payloads))))
 
 
 async def test_a_large_payload_lies_in_a_buffer_of_its_own_size(net: Net) -> None:
@@ -209,9 +211,9 @@ async def test_a_large_payload_lies_in_a_buffer_of_its_own_size(net: Net) -> Non
 async def test_a_lost_link_ends_calls_and_reconnects_at_once(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport_tls, "REFUSED_BACKOFF", LONG_SECONDS)
     one, two = await net.pair()
-    for asking, peer in ((one, 2), (two, 1)):
+    for caller, peer in ((one, 2), (two, 1)):
         one.gate = two.gate = asyncio.Event()
-        call = asyncio.create_task(asking.network.call(peer, 1, b"", timeout=TIMEOUT))
+        call = asyncio.create_task(caller.network.call(peer, 1, b"", timeout=TIMEOUT))
         await eventually(lambda: bool(one.network._tasks or two.network._tasks))
         two.network._transport.disconnect(1)
         with pytest.raises(OutcomeUnknown):
@@ -243,13 +245,13 @@ async def test_connection_probes_are_not_counted_as_refusals(net: Net, monkeypat
     """While a broker that dials is up but not linked, the other knocks at its port and disturbs nothing."""
     net.settings = replace(PEER, max_backoff=0.05)
     one = await net.broker(1, [2])
-    two = await net.broker(2, [])  # knows nobody: dials nobody, welcomes nobody
+    two = await net.broker(2, [])  # knows no peers, so it dials and accepts none
     transport = two.network._tls_transport
     assert transport is not None
-    knocks, admit = [], transport._admit
-    monkeypatch.setattr(transport, "_admit", lambda link: (knocks.append(link), admit(link)))
+    attempts, admit = [], transport._admit
+    monkeypatch.setattr(transport, "_admit", lambda link: (attempts.append(link), admit(link)))
     one.network.set_peer(2, Address("127.0.0.1", two.network.port))
-    await eventually(lambda: len(knocks) >= 6 and not transport.unauthenticated)
+    await eventually(lambda: len(attempts) >= 6 and not transport.unauthenticated)
     assert not two.network.refused
     assert two.events.empty()
 
@@ -271,7 +273,7 @@ async def test_a_slow_reader_is_bounded_and_reported(net: Net) -> None:
     with pytest.raises(BrokerBusy):
         await one.network.call(2, 1, b"", [data], timeout=TIMEOUT)
     small = 0
-    while one.network.send_frame(2, frame(1, 1, bytes(16_000))):  # acks and answers get through a while longer
+    while one.network.send_frame(2, frame(1, 1, bytes(16_000))):  # acks and responses get through a while longer
         small += 1
         assert small < 1000
     assert small > 200
@@ -328,11 +330,11 @@ async def test_plain_text_is_for_loopback() -> None:
     await network.stop()
 
 
-# -- whoever else -----------------------------------------------------------------------------------------
+# -- unknown peers ----------------------------------------------------------------------------------------
 
 
 async def refused(net: Net, act: Callable[[Broker], Awaitable[None]], refusal: Refusal) -> None:
-    """`act` is refused for that reason, and told to nobody; then the real broker 2 is welcome."""
+    """`act` is refused for that reason, and triggers no callback; then the real broker 2 is accepted."""
     one = await net.broker(1, [2])
     await act(one)
     await eventually(lambda: one.network.refused[refusal] > 0)
@@ -355,7 +357,7 @@ async def test_garbage_is_refused(net: Net, data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "refusal"),
+    ("hello_bytes", "refusal"),
     [
         (hello(cluster_id="cluster-2"), Refusal.CLUSTER),
         (hello(3), Refusal.IDENTITY),
@@ -366,9 +368,9 @@ async def test_garbage_is_refused(net: Net, data: bytes) -> None:
         (struct.pack(">IB", 2**32 - 1, KIND_HELLO), Refusal.HELLO),
     ],
 )
-async def test_a_wrong_hello_is_refused(net: Net, said: bytes, refusal: Refusal) -> None:
+async def test_a_wrong_hello_is_refused(net: Net, hello_bytes: bytes, refusal: Refusal) -> None:
     async def act(one: Broker) -> None:
-        reader, _ = await net.dial(one, hello=said)
+        reader, _ = await net.dial(one, hello=hello_bytes)
         await ended(reader)
 
     await refused(net, act, refusal)
@@ -437,10 +439,10 @@ async def test_a_certificate_for_something_else_is_refused(
 
 
 async def test_another_authority_is_refused(secure: Net, tmp_path: Path) -> None:
-    stranger = TestAuthority(tmp_path / "other").tls(2, authority=secure.authority.file)
+    untrusted = TestAuthority(tmp_path / "other").tls(2, authority=secure.authority.file)
 
     async def act(one: Broker) -> None:
-        reader, _ = await secure.dial(one, tls=stranger, hello=hello())
+        reader, _ = await secure.dial(one, tls=untrusted, hello=hello())
         await ended(reader)
 
     await refused(secure, act, Refusal.TLS)

@@ -66,7 +66,7 @@ class Secure:
         )
 
     async def open(self, login: Login | None = None, context: ssl.SSLContext | None = None) -> ClientConnection:
-        """One connection; by default a stranger's."""
+        """One connection; unauthenticated by default."""
         where = Address("127.0.0.1", self.port)
         return await open_connection(where, login or Login(), client_id="test", ssl=context or self.tls, timeout=20)
 
@@ -87,7 +87,7 @@ class Secure:
         return int(head.split(b" ")[1]), head.decode(), found
 
     async def user(self, name: str, rules: Sequence[Any] = ()) -> Login:
-        """A new one, with a password and these rules."""
+        """A new one, with a password and these ACLs."""
         async with self.connect() as client:
             await client.admin.create_user(name, f"password of {name}")
             if rules:

@@ -24,7 +24,7 @@ WRONG = "not-the-password"
 @pytest.fixture
 def words() -> Iterator[io.StringIO]:
     """All that is logged, in the broker's own form, however chatty. A command that ran in this process before may have
-    set the loggers of FlyQ to keep what they hear to themselves."""
+    set the loggers of FlyQ not to propagate their records."""
     stream = io.StringIO()
     handler = logging.StreamHandler(stream)
     handler.setFormatter(logging.Formatter("%(name)s %(message)s %(exc_text)s"))

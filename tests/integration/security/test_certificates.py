@@ -65,7 +65,7 @@ def self_signed(_: KeyPair) -> KeyPair:
 
 
 @pytest.mark.parametrize(
-    ("make", "told"),
+    ("make", "expected_message"),
     [
         (expired, "certificate has expired"),
         (of_another_name, "not valid for '127.0.0.1'"),
@@ -74,14 +74,14 @@ def self_signed(_: KeyPair) -> KeyPair:
     ],
 )
 async def test_a_client_refuses_a_certificate_that_is_not_the_brokers(
-    secure: Any, make: Callable[[KeyPair], KeyPair], told: str
+    secure: Any, make: Callable[[KeyPair], KeyPair], expected_message: str
 ) -> None:
     kept = await secure.open(secure.admin_login)
     authority = own_authority(secure)
     put(secure, make(authority))
     with pytest.raises(BrokerUnreachable) as caught:
         await secure.open(secure.admin_login)
-    assert told in caught.value.message.replace("self signed", "self-signed")
+    assert expected_message in caught.value.message.replace("self signed", "self-signed")
     await kept.call(apis.METADATA, m.MetadataRequest(), m.MetadataResponse, timeout=20)  # keeps what it has
     put(secure, issue_node(authority, Identity("c", 1), NOW, HOSTS))
     (await secure.open(secure.admin_login)).abort()  # bound to the new one
@@ -109,9 +109,9 @@ async def test_a_plaintext_client_gets_a_clear_error(secure: Any) -> None:
 
 
 async def test_a_client_certificate_determines_the_principal(secure: Any, tmp_path: Path) -> None:
-    clients, strangers = create_authority("clients", NOW), create_authority("strangers", NOW)
+    clients, untrusted = create_authority("clients", NOW), create_authority("strangers", NOW)
     files = {}
-    for name, authority in (("known", clients), ("false", strangers)):
+    for name, authority in (("known", clients), ("false", untrusted)):
         pair = issue_node(authority, Identity("clients", 5), NOW)  # its common name is node-5
         files[name] = tmp_path / f"{name}.pem"
         files[name].write_bytes(pair.certificate + pair.key)

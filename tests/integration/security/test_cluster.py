@@ -37,7 +37,7 @@ async def test_acls_apply_on_every_broker(tmp_path: Path) -> None:
         for node, connection in connections.items():
             for topic, allowed in (("orders", True), ("plans", False)):
                 result = await produce(connection, topics[topic].topic_id)
-                where = f"{topic}, led by {leaders[topic]}, asked of {node}"
+                where = f"{topic}, led by {leaders[topic]}, sent to {node}"
                 assert result.error == (0 if allowed else NotAuthorized.code), (where, result.message)
         assert (await cluster.partitions())[TopicPartition("orders", 0)].leader is not None
 
@@ -62,9 +62,9 @@ async def produce(connection: ClientConnection, topic_id: int) -> m.ProduceResul
     data = build_batch([Message(b"x", None)], now_ms=1_700_000_000_000)
     request = m.ProduceRequest([m.ProducePartition(topic_id, 0, len(data))], -1)
     async with asyncio.timeout(30):
-        answer, _ = await connection.start_call(apis.PRODUCE, request, [data])
-    assert isinstance(answer, m.ProduceResponse)
-    [result] = answer.partitions
+        response, _ = await connection.start_call(apis.PRODUCE, request, [data])
+    assert isinstance(response, m.ProduceResponse)
+    [result] = response.partitions
     if result.error and error_from_code(result.error, result.message).retriable:
         return await produce(connection, topic_id)
     return result

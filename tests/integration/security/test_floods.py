@@ -20,7 +20,7 @@ MANY = 2 * MAX_HANDSHAKES
 
 @contextlib.asynccontextmanager
 async def working(secure: Any) -> AsyncIterator[None]:
-    """Somebody produces all the while, and goes on."""
+    """A client produces throughout, and keeps making progress."""
     left, enough = 1_000_000, asyncio.Event()
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
@@ -46,7 +46,7 @@ async def working(secure: Any) -> AsyncIterator[None]:
                 await asyncio.gather(task, return_exceptions=True)
 
 
-def door(secure: Any) -> TlsAcceptor:
+def acceptor_of(secure: Any) -> TlsAcceptor:
     found = secure.broker._gateway._server
     assert isinstance(found, TlsAcceptor)
     return found
@@ -69,15 +69,15 @@ async def test_half_open_connections_do_not_block_other_clients(secure: Any, fir
             for _ in range(MANY):
                 opened.append(await silent(secure.port, first))  # noqa: PERF401 (what was opened is closed)
             (await secure.open(secure.admin_login)).abort()  # behind all others in the kernel's line
-            assert door(secure).evicted >= MANY - MAX_HANDSHAKES
-            assert len(door(secure)._handshakes) <= MAX_HANDSHAKES
+            assert acceptor_of(secure).evicted >= MANY - MAX_HANDSHAKES
+            assert len(acceptor_of(secure)._handshakes) <= MAX_HANDSHAKES
         finally:
             for one in opened:
                 one.close()
 
 
 async def test_whole_handshakes_and_noise(secure: Any) -> None:
-    async def stranger(number: int) -> None:
+    async def unauthenticated_client(number: int) -> None:
         with contextlib.suppress(OSError):
             context = secure.tls if number % 2 else None
             _, writer = await asyncio.open_connection("127.0.0.1", secure.port, ssl=context)
@@ -86,7 +86,7 @@ async def test_whole_handshakes_and_noise(secure: Any) -> None:
 
     async with working(secure):
         for start in range(0, 200, 50):
-            await asyncio.gather(*(stranger(start + number) for number in range(50)))
+            await asyncio.gather(*(unauthenticated_client(start + number) for number in range(50)))
         (await secure.open(secure.admin_login)).abort()
     found = {snapshot.name: snapshot for snapshot in secure.broker._gateway._numbers()}
     counted = dict(found["flyq_tls_handshakes_total"].samples)
@@ -94,7 +94,7 @@ async def test_whole_handshakes_and_noise(secure: Any) -> None:
 
 
 async def test_a_client_that_hangs_does_not_hold_up_the_stop(secure: Any) -> None:
-    """Its process is halted, or its machine is gone: nobody answers the broker's goodbye."""
+    """Its process is halted, or its machine is gone: the broker's close gets no response."""
     connected, stopped = threading.Event(), threading.Event()
 
     async def client() -> None:

@@ -40,7 +40,7 @@ async def test_a_member_that_loses_read_permission_loses_its_partitions(secure: 
 
 
 async def test_a_member_without_group_permission_gets_an_error(secure: Any) -> None:
-    """It looked for the group's coordinator for ever, and whoever had made it waited."""
+    """It looked for the group's coordinator for ever, and its caller hung."""
     login = await secure.user("shop", [Acl("User:shop", Operation.READ, ResourceKind.TOPIC, "orders")])
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
@@ -56,16 +56,16 @@ async def test_a_heartbeat_without_topics_is_authorized_against_the_subscription
     login = await secure.user("ann", [right, Acl("User:ann", Operation.READ, ResourceKind.GROUP, "billing")])
     member = await secure.open(login)
 
-    async def beat(epoch: int, seq: int, topics: list[str] | None = None) -> GroupHeartbeatResponse:
+    async def heartbeat(epoch: int, seq: int, topics: list[str] | None = None) -> GroupHeartbeatResponse:
         request = GroupHeartbeatRequest(b"billing", b"m", epoch, seq, topics=topics)
         return await member.call(apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=20)
 
     async with secure.connect() as admin:
         await admin.admin.create_topics(["orders"])
-        joined = await beat(0, 1, ["orders"])
-        assert not (await beat(joined.epoch, 2)).error
+        joined = await heartbeat(0, 1, ["orders"])
+        assert not (await heartbeat(joined.epoch, 2)).error
         await admin.admin.alter_acls(remove=[right])
     with pytest.raises(NotAuthorized, match="User:ann may not read topic orders"):
-        await beat(joined.epoch, 3)
-    assert not (await beat(-1, 4, ["orders"])).error, "it may always go"
+        await heartbeat(joined.epoch, 3)
+    assert not (await heartbeat(-1, 4, ["orders"])).error, "it may always go"
     member.abort()

@@ -158,7 +158,7 @@ async def test_a_client_certificate_logs_in(secure: Any) -> None:
     authority = KeyPair(*((directory / f"authority.{suffix}").read_bytes() for suffix in ("pem", "key")))
     for user in ("shop", "nobody"):
         (directory / user).write_bytes(b"".join(issue_client(authority, user, datetime.datetime.now(datetime.UTC))))
-    address, shop, nobody = secure.broker.kafka_address, str(directory / "shop"), str(directory / "nobody")
+    address, shop, unprivileged = secure.broker.kafka_address, str(directory / "shop"), str(directory / "nobody")
 
     def blocking() -> None:
         settings = {"bootstrap.servers": address, "security.protocol": "SSL", "ssl.ca.location": trusted}
@@ -168,7 +168,7 @@ async def test_a_client_certificate_logs_in(secure: Any) -> None:
 
     await asyncio.to_thread(blocking)
     assert errors == {"t": None}
-    for context in (secure.tls, client_tls(trusted, nobody, nobody)):
+    for context in (secure.tls, client_tls(trusted, unprivileged, unprivileged)):
         async with raw_client(address, context) as raw:
             raw.send(MetadataRequest())
             assert await raw.is_closed()

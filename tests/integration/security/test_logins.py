@@ -22,14 +22,14 @@ from flyq.security.tls.port_tls import endpoint_binding
 
 NONCE = "a-nonce-that-is-long-enough"
 WITHIN = 60
-"""Seconds after which nobody may be there who has lost his credential."""
+"""Seconds after which no connection with a revoked credential may remain."""
 SEE = Acl("User:anna", Operation.DESCRIBE, ResourceKind.TOPIC, "*")
 
 
 async def say(connection: ClientConnection, data: bytes, mechanism: str = SCRAM_PLUS) -> bytes:
     request = AuthenticateRequest(mechanism, data)
-    answer = await connection.call(apis.AUTHENTICATE, request, AuthenticateResponse, timeout=20)
-    return answer.data
+    response = await connection.call(apis.AUTHENTICATE, request, AuthenticateResponse, timeout=20)
+    return response.data
 
 
 async def begin(secure: Any, user: str = "admin", password: str = "") -> tuple[ClientConnection, ScramClient, bytes]:
@@ -66,7 +66,7 @@ def zero_proof(final: bytes) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "expected_message"),
     [
         (cut_proof, "the user name or the password is wrong"),
         (no_proof, "the user name or the password is wrong"),
@@ -74,9 +74,9 @@ def zero_proof(final: bytes) -> bytes:
         (zero_proof, "the user name or the password is wrong"),
     ],
 )
-async def test_invalid_proofs(secure: Any, change: Callable[[bytes], bytes], said: str) -> None:
+async def test_invalid_proofs(secure: Any, change: Callable[[bytes], bytes], expected_message: str) -> None:
     connection, client, first = await begin(secure)
-    assert await refused(connection, change(client.final(first))) == said
+    assert await refused(connection, change(client.final(first))) == expected_message
 
 
 async def test_a_captured_login_cannot_be_replayed(secure: Any) -> None:
@@ -90,13 +90,13 @@ async def test_a_captured_login_cannot_be_replayed(secure: Any) -> None:
 
 
 async def test_a_login_does_not_reveal_whether_a_user_exists(secure: Any) -> None:
-    told = set()
+    messages = set()
     for user in ("admin", "nobody"):
         connection, client, first = await begin(secure, user, "wrong")
         _, _, again = await begin(secure, user, "wrong")
         assert first.split(b",")[1:] == again.split(b",")[1:]  # the salt stays, as that of a real user does
-        told.add(await refused(connection, client.final(first)))
-    assert len(told) == 1
+        messages.add(await refused(connection, client.final(first)))
+    assert len(messages) == 1
 
 
 async def test_a_man_in_the_middle_cannot_relay_a_login(secure: Any) -> None:
@@ -109,7 +109,7 @@ async def test_a_man_in_the_middle_cannot_relay_a_login(secure: Any) -> None:
 
 
 async def test_a_login_cannot_be_downgraded(secure: Any) -> None:
-    """`y`: the client would have bound the login to TLS, but was told that the broker cannot."""
+    """`y`: the client would have bound the login to TLS, but believes that the broker cannot."""
     password = secure.admin_login.password
     connection = await secure.open()
     first = ScramClient("admin", password, NONCE).first()
@@ -180,7 +180,7 @@ async def test_a_connection_reauthenticates_and_stays_open(secure: Any) -> None:
     client = ScramClient("admin", secure.admin_login.password, NONCE, binding)
     await say(silent, client.final(await say(silent, client.first())))
     async with asyncio.timeout(WITHIN):
-        await silent.closed  # nobody logs in again there
+        await silent.closed  # no re-authentication there
     found = await connection.call(apis.METADATA, m.MetadataRequest(), m.MetadataResponse, timeout=20)
     assert found.brokers and not connection.is_closed
     connection.abort()

@@ -30,9 +30,9 @@ OPEN = (apis.API_VERSIONS, apis.AUTHENTICATE)
 LISTINGS = {
     apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESCRIBE_USERS, apis.DESCRIBE_TOKENS,
 }  # fmt: skip
-"""What every user may ask; they show what he may see."""
+"""APIs that every user may call; responses are filtered by the user's permissions."""
 SILENT = {apis.GROUP_HEARTBEAT, apis.TRANSFER_RAFT}
-"""What waits, or changes who answers, when it is allowed; the others are enough."""
+"""APIs that block, or change which broker responds, when allowed; the others are enough."""
 
 
 def request_of(api: Api, topic_id: int) -> Message:
@@ -49,81 +49,87 @@ def _with_topic(data: Any, topic_id: int) -> Any:
 
 
 async def outcome(connection: ClientConnection, api: Api, topic_id: int) -> str:
-    """What a client is told."""
+    """The response that a client receives."""
 
-    async def ask() -> Message:
+    async def send() -> Message:
         return (await connection.start_call(api, request_of(api, topic_id)))[0]
 
-    return await said(ask)
+    return await outcome_of(send)
 
 
-async def said(ask: Callable[[], Awaitable[Message]]) -> str:
+async def outcome_of(send: Callable[[], Awaitable[Message]]) -> str:
     """`denied` (whole or each item), or what a handler said."""
     try:
         async with asyncio.timeout(20):
-            answer = await ask()
+            response = await send()
     except NotAuthorized:
         return "denied"
     except FlyqError as error:
         return f"orders: {error.message}"
-    lists = [value for value in msgspec.structs.asdict(answer).values() if isinstance(value, list)]
+    lists = [value for value in msgspec.structs.asdict(response).values() if isinstance(value, list)]
     items = [item for found in lists for item in found if hasattr(item, "error")]
     if items and all(item.error == NotAuthorized.code for item in items):
         return "denied"
-    return str(answer)
+    return str(response)
 
 
-@pytest.mark.parametrize("door", ["password", "token"])
-async def test_every_api(secure: Any, door: str) -> None:
+@pytest.mark.parametrize("entry_point", ["password", "token"])
+async def test_every_api(secure: Any, entry_point: str) -> None:
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
         topic_id = (await client.admin.describe_topics(["orders"]))["orders"].topic_id
-        nobody, admin = await secure.user("nobody"), secure.admin_login
-        if door == "token":
-            nobody, admin = [Login(token=await client.admin.create_token(one.user)) for one in (nobody, admin)]
+        unprivileged, admin = await secure.user("nobody"), secure.admin_login
+        if entry_point == "token":
+            unprivileged, admin = [
+                Login(token=await client.admin.create_token(one.user)) for one in (unprivileged, admin)
+            ]
     counted: Counter[str] = Counter()
-    stranger, powerless, powerful = await secure.open(), await secure.open(nobody), await secure.open(admin)
+    unauthenticated, powerless, powerful = (
+        await secure.open(),
+        await secure.open(unprivileged),
+        await secure.open(admin),
+    )
     for api in APIS.values():
         if api in OPEN:
             continue
-        assert await outcome(stranger, api, topic_id) == "denied", api.name
+        assert await outcome(unauthenticated, api, topic_id) == "denied", api.name
         found = await outcome(powerless, api, topic_id)
         assert found == "denied" or (api in LISTINGS and not re.search("orders|admin|shop", found)), (api.name, found)
         if api not in SILENT and not api.name.startswith(("delete", "alter")):
             assert await outcome(powerful, api, topic_id) != "denied", api.name
             counted["allowed"] += 1
         counted["denied"] += 2
-    for connection in (stranger, powerless, powerful):
+    for connection in (unauthenticated, powerless, powerful):
         assert not connection.is_closing, "a refusal ends no connection"
         connection.abort()
-    print(f"{door}: {dict(counted)}")
+    print(f"{entry_point}: {dict(counted)}")
 
 
 async def test_every_api_from_another_broker(secure: Any) -> None:
-    """A broker that passes a request on is believed who has asked, not that he may."""
+    """A forwarding broker is trusted to name the principal, but not to authorize it."""
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
         topic_id = (await client.admin.describe_topics(["orders"]))["orders"].topic_id
         await secure.user("nobody")
-    door = secure.broker.core._pipeline.forwarding
+    entry_point = secure.broker.core._pipeline.forwarding
     counted: Counter[str] = Counter()
     for api in APIS.values():
         message = request_of(api, topic_id)
 
-        async def ask(principal: str, api: Api = api, message: Message = message) -> Message:
+        async def send(principal: str, api: Api = api, message: Message = message) -> Message:
             request = Request(api, 1, 0, message, memoryview(b""), Peer(principal=principal))
-            head, _ = await door.receive(2, encode_forwarded(request, message), request.payload)
+            head, _ = await entry_point.receive(2, encode_forwarded(request, message), request.payload)
             return decode_message(api.response, head)
 
         if api.key not in LEADER_APIS and api.key not in NAMED_BROKER_APIS:
-            assert "is not forwarded" in await said(partial(ask, "User:admin")), api.name
+            assert "is not forwarded" in await outcome_of(partial(send, "User:admin")), api.name
             counted["closed"] += 1
             continue
         for principal in ("", ANONYMOUS, "User:nobody", "User:gone"):
-            assert await said(partial(ask, principal)) == "denied", (api.name, principal)
+            assert await outcome_of(partial(send, principal)) == "denied", (api.name, principal)
             counted["denied"] += 1
         if not api.name.startswith("delete"):
-            assert await said(partial(ask, "User:admin")) != "denied", api.name
+            assert await outcome_of(partial(send, "User:admin")) != "denied", api.name
             counted["allowed"] += 1
     print(f"peer: {dict(counted)}")
 
@@ -138,7 +144,10 @@ async def test_every_page(secure: Any) -> None:
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
         await secure.user("nobody")
-        shown = {who: f"Authorization: Bearer {await client.admin.create_token(who)}" for who in ("nobody", "admin")}
+        shown = {
+            user_name: f"Authorization: Bearer {await client.admin.create_token(user_name)}"
+            for user_name in ("nobody", "admin")
+        }
     pages = (*PAGES, "/metrics")
     print(f"http: {7 * len(pages)} cases of {len(pages)} pages")
     for page in pages:

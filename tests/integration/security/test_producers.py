@@ -26,34 +26,34 @@ async def write(connection: ClientConnection, topic_id: int, producer_id: int, s
     stamp_producer(data, producer_id, 0, sequence)
     request = m.ProduceRequest([m.ProducePartition(topic_id, 0, len(data))])
     async with asyncio.timeout(20):
-        answer, _ = await connection.start_call(apis.PRODUCE, request, [data])
-    assert isinstance(answer, m.ProduceResponse)
-    return answer.partitions[0]
+        response, _ = await connection.start_call(apis.PRODUCE, request, [data])
+    assert isinstance(response, m.ProduceResponse)
+    return response.partitions[0]
 
 
 async def new_id(connection: ClientConnection) -> int:
-    """A producer id for whoever has logged in there."""
+    """A producer id for the connection's principal."""
     found = await connection.call(apis.INIT_PRODUCER_ID, InitProducerIdRequest(), InitProducerIdResponse, timeout=20)
     return found.producer_id
 
 
 async def test_another_users_producer_id_cannot_be_used_even_after_a_restart(secure: Any) -> None:
-    """The other's next batch was taken for a copy then: acknowledged, and not in the log."""
+    """The other's next batch was then treated as a duplicate: acknowledged, and not in the log."""
     logins = [await secure.user(name, [may_write(name)]) for name in ("shop", "thief")]
     async with secure.connect() as client:
         await client.admin.create_topics(["orders"])
-    shop, thief = [await secure.open(login) for login in logins]
+    shop, other_user = [await secure.open(login) for login in logins]
     found = await shop.call(apis.METADATA, m.MetadataRequest(["orders"]), m.MetadataResponse, timeout=20)
     topic_id = found.topics[0].topic_id
-    taken, own = await new_id(shop), await new_id(thief)
+    taken, own = await new_id(shop), await new_id(other_user)
     assert (await write(shop, topic_id, taken, 0)).base_offset == 0
-    assert (await write(thief, topic_id, taken, 1)).error == FencedProducer.code
-    assert (await write(thief, topic_id, own, 0)).base_offset == 1
+    assert (await write(other_user, topic_id, taken, 1)).error == FencedProducer.code
+    assert (await write(other_user, topic_id, own, 0)).base_offset == 1
     await secure.broker.stop()
     await secure.start()
-    shop, thief = [await secure.open(login) for login in logins]
-    assert (await write(thief, topic_id, taken, 1)).error == FencedProducer.code
+    shop, other_user = [await secure.open(login) for login in logins]
+    assert (await write(other_user, topic_id, taken, 1)).error == FencedProducer.code
     result = await write(shop, topic_id, taken, 1)
     assert (result.error, result.base_offset) == (0, 2)
-    for connection in (shop, thief):
+    for connection in (shop, other_user):
         connection.abort()

@@ -1,4 +1,4 @@
-"""Quotas from the client's side: automatic throttling, REST clients that are asked to wait, and effects on others."""
+"""Quotas from the client's side: automatic throttling, REST clients that have to back off, and effects on others."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_producer_is_throttled_to_its_quota_without_errors(secure: Any) 
         took = loop.time() - began
     assert sorted(result.offset for result in results) == list(range(400))
     assert took >= 0.95, (
-        "450 KB at 200 KiB a second: one second's worth is free, and nobody waits after the last requests"
+        "450 KB at 200 KiB a second: one second's worth is free, and there is no wait after the last requests"
     )
     assert waited(secure, "bytes_in_per_second") > 0.7
 
@@ -122,11 +122,11 @@ async def test_rest_clients_are_throttled(secure: Any) -> None:
     await limited(secure, requests_per_second=1)
     async with secure.connect() as client:
         token = await client.admin.create_token("batch")
-    answers = [await secure.http("/v1/topics", f"Authorization: Bearer {token}") for _ in range(8)]
-    statuses = [status for status, _, _ in answers]
+    responses = [await secure.http("/v1/topics", f"Authorization: Bearer {token}") for _ in range(8)]
+    statuses = [status for status, _, _ in responses]
     assert statuses[0] == 200
     assert 429 in statuses
-    head = answers[statuses.index(429)][1]
+    head = responses[statuses.index(429)][1]
     assert "Retry-After: " in head
     assert (await secure.http("/livez", f"Authorization: Bearer {token}"))[0] == 200
 

@@ -27,10 +27,10 @@ async def test_unsent_bytes_are_counted_and_freed_on_disconnect(secure: Any) -> 
     slow = await secure.open(secure.admin_login)
     [served] = registry.connections
     slow._transport.pause_reading()
-    ask = FetchRequest([FetchPartition(topic, 0, 0, 16 * MIB)], max_bytes=16 * MIB)
-    calls = [slow.start_call(apis.FETCH, ask) for _ in range(32)]
+    request = FetchRequest([FetchPartition(topic, 0, 0, 16 * MIB)], max_bytes=16 * MIB)
+    calls = [slow.start_call(apis.FETCH, request) for _ in range(32)]
     async with asyncio.timeout(20):
-        while not served._writing_paused:  # noqa: ASYNC110 (the broker tells nobody)
+        while not served._writing_paused:  # noqa: ASYNC110 (no event to wait for)
             await asyncio.sleep(0.001)
     assert registry.unsent == served.unsent > MIB
     tls = weakref.ref(served._transport.get_extra_info("ssl_object"))

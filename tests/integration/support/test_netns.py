@@ -34,7 +34,7 @@ def network() -> Iterator[Network]:
 
 @pytest.fixture
 async def server(network: Network) -> AsyncIterator[None]:
-    """Says back what it hears, on host 1."""
+    """An echo server on host 1."""
     process = await asyncio.create_subprocess_exec("ip", "netns", "exec", network.names[1], sys.executable, "-c", ECHO)
     yield
     process.kill()

@@ -29,7 +29,7 @@ def address() -> Iterator[str]:
 
 @pytest.fixture
 def silent() -> Iterator[sync.Client]:
-    """A client of a broker that knows the topic `t` and answers neither produce requests nor fetches."""
+    """A client of a broker that knows the topic `t` and responds to neither produce requests nor fetches."""
 
     @asynccontextmanager
     async def serve() -> AsyncIterator[FakeBroker]:

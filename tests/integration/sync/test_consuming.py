@@ -106,7 +106,7 @@ def test_started_by_its_first_use(client: sync.Client, filled: str) -> None:
 
 
 def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
-    """Another one is told; closing from there ends the loop and the wait."""
+    """A second thread gets an error; closing from there ends the loop and the wait."""
     ended = threading.Event()
 
     def work() -> None:
@@ -119,9 +119,9 @@ def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
         thread.start()
         while not consumer._polling.locked():
             thread.join(0.001)
-        for ask in (consumer.getone, consumer.getmany, lambda: next(consumer.batches())):
+        for read_call in (consumer.getone, consumer.getmany, lambda: next(consumer.batches())):
             with pytest.raises(e.UsageError, match="another thread"):
-                ask()
+                read_call()
         assert consumer.position(TopicPartition(topic, 0)) == 0
         assert not ended.is_set()
     assert ended.wait(10)
@@ -131,10 +131,10 @@ def test_one_thread_at_a_time(client: sync.Client, topic: str) -> None:
 def test_waiting_has_a_timeout(client: sync.Client, topic: str) -> None:
     """What is over in time has taken nothing; the consumer goes on."""
     with client.consumer(topic, auto_offset_reset="earliest") as consumer, client.producer() as producer:
-        for ask in (consumer.getone, lambda: next(iter(consumer)), lambda: next(consumer.batches())):
+        for read_call in (consumer.getone, lambda: next(iter(consumer)), lambda: next(consumer.batches())):
             before = time.monotonic()
             with pytest.raises(TimeoutError), sync.timeout(0.05):
-                ask()
+                read_call()
             assert time.monotonic() - before < HANG_SECONDS
         before = time.monotonic()
         assert consumer.getmany(timeout_ms=100) == {}
@@ -151,9 +151,9 @@ def test_a_result_that_arrives_during_an_interrupt_is_returned_later(
     """A result that came when its thread had gone is handed out again."""
     tp = TopicPartition(filled, 0)
 
-    def gone(call: Call[Any], tell: Callable[[Callable[[], None]], None]) -> None:
+    def gone(call: Call[Any], notify: Callable[[Callable[[], None]], None]) -> None:
         assert call._done.acquire(timeout=10)  # the result has come
-        tell(call.abandon)
+        notify(call.abandon)
         raise KeyboardInterrupt
 
     with client.consumer(filled, auto_offset_reset="earliest") as consumer:

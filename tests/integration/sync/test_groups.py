@@ -43,14 +43,14 @@ def test_records_of_an_interrupted_call_are_not_committed_after_a_revocation(
     tp, other, wait = TopicPartition(filled, 0), f"{filled}-other", Call.wait
     client.admin.create_topics([other])
 
-    def interrupted(call: Call[Any], tell: Any) -> None:
+    def interrupted(call: Call[Any], notify: Any) -> None:
         monkeypatch.setattr(Call, "wait", wait)
         assert call._done.acquire(timeout=HANG_SECONDS) and call._result[0]
         consumer.subscribe(other)
         with sync.timeout(HANG_SECONDS):
             while tp in consumer.assignment:
                 time.sleep(0.01)
-        tell(call.abandon)
+        notify(call.abandon)
         raise KeyboardInterrupt
 
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
@@ -109,7 +109,7 @@ def test_a_slow_loop_commits_periodically(client: sync.Client, filled: str) -> N
 
 
 def test_the_record_in_progress_is_tracked_at_once(client: sync.Client, filled: str) -> None:
-    """From the first record of what is lent: a partition asked back is not released before the next call (O3)."""
+    """From the first record of a fetched batch: a revoked partition is not released before the next call (O3)."""
     with client.consumer(filled, group_id=f"{filled}-g", **QUICK) as consumer:
         for turn in range(2):
             assert consumer.getone().offset == turn
@@ -145,7 +145,7 @@ def test_a_partition_changes_owner_without_duplicates(client: sync.Client, topic
     name, total = f"{topic}-many", 2000
     client.admin.create_topics({name: {"num_partitions": 4}})
     client.admin.reset_group_offsets(f"{topic}-g", {TopicPartition(name, 0): 0})  # only a group can be configured
-    client.admin.alter_group(f"{topic}-g", {"heartbeat.interval.ms": 100})  # the first hears soon of the second
+    client.admin.alter_group(f"{topic}-g", {"heartbeat.interval.ms": 100})  # the first notices the second quickly
     with client.producer() as producer:
         for partition in range(4):
             producer.send_many(name, [b"v"] * (total // 4), partition=partition)
@@ -153,20 +153,20 @@ def test_a_partition_changes_owner_without_duplicates(client: sync.Client, topic
     working: dict[int, str] = {}
     both, wrong, lock = threading.Event(), [], threading.Lock()
 
-    def work(me: str) -> None:
+    def work(worker_name: str) -> None:
         with client.consumer(name, group_id=f"{topic}-g", **QUICK) as consumer:
             for record in consumer:
                 with lock:
-                    if working.get(record.partition, me) != me:
+                    if working.get(record.partition, worker_name) != worker_name:
                         wrong.append(record)
-                    working[record.partition] = me
+                    working[record.partition] = worker_name
                     seen[record.partition, record.offset] += 1
-                    if me == "second":
+                    if worker_name == "second":
                         both.set()
-                if me == "first" and not both.is_set() and len(seen) > 20:
+                if worker_name == "first" and not both.is_set() and len(seen) > 20:
                     time.sleep(0.02)
                 with lock:
-                    if working.get(record.partition) == me:
+                    if working.get(record.partition) == worker_name:
                         del working[record.partition]
                     if len(seen) == total:
                         done.set()
@@ -174,14 +174,14 @@ def test_a_partition_changes_owner_without_duplicates(client: sync.Client, topic
                     return
 
     done = threading.Event()
-    threads = [threading.Thread(target=work, args=(me,), daemon=True) for me in ("first", "second")]
+    threads = [threading.Thread(target=work, args=(worker_name,), daemon=True) for worker_name in ("first", "second")]
     threads[0].start()
     while len(seen) <= 20:
         threads[0].join(0.01)
     threads[1].start()
     assert both.wait(30)
     assert done.wait(30), len(seen)
-    with client.producer() as producer:  # whoever waits for more, gets some and sees that all is done
+    with client.producer() as producer:  # wakes waiting workers, which then see that all is done
         for thread in threads:
             while thread.is_alive():
                 producer.send_many(name, [b"end"] * 4)
@@ -205,17 +205,17 @@ def test_a_conflict_is_raised_in_the_middle_of_a_batch(client: sync.Client, fill
 
 
 def test_listeners_may_wait_and_commit(client: sync.Client, filled: str) -> None:
-    told: list[tuple[str, str]] = []
+    callbacks: list[tuple[str, str]] = []
     tp = TopicPartition(filled, 0)
 
     class Listener(RebalanceListener):
         def on_partitions_assigned(self, partitions: list[TopicPartition]) -> None:
             consumer.seek(partitions[0], 40)
-            told.append(("assigned", threading.current_thread().name))
+            callbacks.append(("assigned", threading.current_thread().name))
 
         def on_partitions_revoked(self, partitions: list[TopicPartition]) -> None:
             consumer.commit()
-            told.append(("revoked", threading.current_thread().name))
+            callbacks.append(("revoked", threading.current_thread().name))
 
     class Wrong:
         async def on_partitions_lost(self, partitions: list[TopicPartition]) -> None: ...
@@ -223,8 +223,8 @@ def test_listeners_may_wait_and_commit(client: sync.Client, filled: str) -> None
     consumer = client.consumer(filled, group_id=f"{filled}-g", listener=Listener(), **QUICK)
     with consumer:
         assert consumer.getone().offset == 40
-    assert [what for what, _ in told] == ["assigned", "revoked"]
-    assert "flyq-sync" not in {thread for _, thread in told}
+    assert [kind for kind, _ in callbacks] == ["assigned", "revoked"]
+    assert "flyq-sync" not in {thread for _, thread in callbacks}
     assert committed(client, filled, f"{filled}-g") == 41
     assert tp.topic == filled
     with pytest.raises(e.UsageError, match="plain function"):
@@ -232,7 +232,7 @@ def test_listeners_may_wait_and_commit(client: sync.Client, filled: str) -> None
 
 
 def test_run_calls_handlers_in_threads(client: sync.Client, filled: str) -> None:
-    """Side by side, and in order where that is asked for; closing from another thread ends it."""
+    """Concurrently, and in order where that is requested; closing from another thread ends it."""
     names: set[str] = set()
     side_by_side = threading.Barrier(4, timeout=20)
     handled: list[int] = []
@@ -277,7 +277,7 @@ def test_run_calls_handlers_in_threads(client: sync.Client, filled: str) -> None
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_end_a_run_gracefully(client: sync.Client, filled: str, program: Program, number: int) -> None:
-    """What is under way is finished and committed, nothing else."""
+    """Records in flight are finished and committed, nothing else."""
     running = program(
         """
 import time
@@ -320,7 +320,7 @@ had = list(itertools.islice(consumer, 8))
         f"{filled}-g",
     )
     assert (*running.communicate(timeout=60), running.returncode) == ("", "", 0)
-    assert committed(client, filled, f"{filled}-g") == 7  # nobody said that the eighth is done
+    assert committed(client, filled, f"{filled}-g") == 7  # the eighth was never marked as done
 
 
 def test_interrupted_reads_skip_nothing(client: sync.Client, filled: str) -> None:

@@ -32,7 +32,7 @@ def test_connected_by_the_first_use(address: str) -> None:
     assert client.settings.close_timeout_ms == 5000
     assert len(client.admin.describe_cluster().brokers) == 1
     assert client.events.counts["connected"] >= 1
-    with client:  # more than once does no harm
+    with client:  # safe to repeat
         client.start()
     client.close()
     for use in (client.start, client.producer, client.consumer, lambda: client.admin):
@@ -147,17 +147,17 @@ def in_child(work: object) -> str:
             os.close(read_end)
             signal.alarm(30)
             try:
-                told = str(work())  # type: ignore[operator]
+                report = str(work())  # type: ignore[operator]
             except BaseException:
-                told = traceback.format_exc()
-            os.write(write_end, told.encode())
+                report = traceback.format_exc()
+            os.write(write_end, report.encode())
         finally:
             os._exit(0)
     os.close(write_end)
-    with os.fdopen(read_end) as answer:
-        told = answer.read()
+    with os.fdopen(read_end) as pipe:
+        report = pipe.read()
     assert os.waitpid(child, 0)[1] == 0
-    return told
+    return report
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
@@ -226,11 +226,11 @@ def test_forks_while_threads_produce(client: sync.Client, topic: str, address: s
         for thread in threads:
             thread.start()
         cluster = client.admin.describe_cluster().cluster_id
-        told = [in_child(of_child) for _ in range(10)]
+        report = [in_child(of_child) for _ in range(10)]
         stop.set()
         for thread in threads:
             thread.join(30)
-    assert told == [cluster] * 10
+    assert report == [cluster] * 10
     assert end_of(client, topic) == len(sent)
 
 
@@ -275,10 +275,10 @@ print("closed", flush=True)
     assert running.stderr is not None
     out, err = running.stdout.read(), running.stderr.read()
     assert (out, running.wait(20)) == ("closed\n", 0)
-    assert only_told(err), err
+    assert only_delivery_failures(err), err
 
 
-def only_told(err: str) -> bool:
+def only_delivery_failures(err: str) -> bool:
     """Is there nothing but the line about records that were not acknowledged, and how many they are?"""
     return all(
         re.match(r"delivery_failed: 1 records for t-0: the producer closed before", line) for line in err.splitlines()
@@ -329,7 +329,7 @@ atexit.register(at_exit)
 
 
 def test_exit_time_is_bounded(program: Program, silent: sync.Client) -> None:
-    """A broker that never answers: exit takes about close_timeout_ms."""
+    """A broker that never responds: exit takes about close_timeout_ms."""
     running = program(
         f"""
 import atexit, time
@@ -344,7 +344,7 @@ print(time.monotonic(), flush=True)
     )
     out, err = running.communicate(timeout=2 * HANG_SECONDS)
     assert running.returncode == 0
-    assert only_told(err), err
+    assert only_delivery_failures(err), err
     assert time.monotonic() - float(out) < HANG_SECONDS
 
 

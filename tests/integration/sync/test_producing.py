@@ -59,7 +59,7 @@ def test_a_header_list_may_be_used_again(client: sync.Client, topic: str) -> Non
 
 @pytest.mark.parametrize("waits", [True, False])
 def test_eight_threads_at_once(client: sync.Client, topic: str, waits: bool) -> None:
-    """Each thread's records lie in the order of its calls, none is lost, each answer is its record's."""
+    """Each thread's records are stored in call order, none is lost, and each result matches its record."""
     each, wrong = 300, []
 
     def work(number: int) -> None:
@@ -177,7 +177,7 @@ def test_invalid_records(client: sync.Client, topic: str) -> None:
 
 
 def test_each_caller_gets_its_own_exception(client: sync.Client, topic: str) -> None:
-    """Two who ask one delivery get errors of their own, with tracebacks that lead to their lines."""
+    """Two callers that wait on one delivery get errors of their own, with tracebacks that lead to their lines."""
     with client.producer() as producer:
         delivery = producer.send("nowhere", b"v")
         caught: list[BaseException] = []
@@ -198,22 +198,22 @@ def depth(error: BaseException) -> int:
 
 
 def test_callbacks(client: sync.Client, topic: str) -> None:
-    told: list[tuple[sync.Delivery, str]] = []
-    all_told = threading.Event()
+    callbacks: list[tuple[sync.Delivery, str]] = []
+    all_called = threading.Event()
 
     def call_soon(delivery: sync.Delivery) -> None:
-        told.append((delivery, threading.current_thread().name))
-        if len(told) == 2:
-            all_told.set()
+        callbacks.append((delivery, threading.current_thread().name))
+        if len(callbacks) == 2:
+            all_called.set()
 
     with client.producer(linger_ms=50) as producer:
         deliveries = [producer.send(topic, b"v"), producer.send("nowhere", b"v")]
         for delivery in deliveries:
             delivery.add_done_callback(call_soon)
-        assert all_told.wait(10)
-        assert {d for d, _ in told} == set(deliveries)
+        assert all_called.wait(10)
+        assert {d for d, _ in callbacks} == set(deliveries)
         deliveries[0].add_done_callback(call_soon)
-        assert told[-1] == (deliveries[0], threading.current_thread().name)
+        assert callbacks[-1] == (deliveries[0], threading.current_thread().name)
 
 
 def test_a_callback_can_neither_break_nor_block_the_producer(
@@ -231,7 +231,7 @@ def test_a_callback_can_neither_break_nor_block_the_producer(
 
 
 def test_waiting_has_a_timeout(silent: sync.Client) -> None:
-    """A broker that does not answer. Giving up waiting takes nothing back from the buffer."""
+    """A broker that does not respond. A wait that times out removes nothing from the buffer."""
     with silent.producer(delivery_timeout_ms=LONG_MS) as producer:
         delivery = producer.send("t", b"v")
         before = time.monotonic()
