@@ -88,7 +88,7 @@ async def test_whole_handshakes_and_noise(secure: Any) -> None:
         for start in range(0, 200, 50):
             await asyncio.gather(*(unauthenticated_client(start + number) for number in range(50)))
         (await secure.open(secure.admin_login)).abort()
-    found = {snapshot.name: snapshot for snapshot in secure.broker._gateway._numbers()}
+    found = {snapshot.name: snapshot for snapshot in secure.broker._gateway._snapshots()}
     counted = dict(found["flyq_tls_handshakes_total"].samples)
     assert counted[("failed",)] >= 100 and counted[("done",)] >= 100, counted
 
