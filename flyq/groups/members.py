@@ -60,8 +60,8 @@ Output: TypeAlias = MemberResponse | Propose
 class KafkaHeartbeat(GroupHeartbeatRequest):
     """A KIP-848 heartbeat (O8).
 
-    `epoch` is the 32-bit form that `kafka_member_epoch` returns. `owned` is valid only if `reports_owned` is set,
-    because Kafka clients omit the list while it is unchanged.
+    `epoch` is the member epoch in Kafka's 32-bit form (see `kafka_member_epoch`). `owned` is valid only if
+    `reports_owned` is set, because Kafka clients omit the list while it is unchanged.
     """
 
     subscription: Subscription = Subscription()
@@ -87,8 +87,8 @@ class ActiveMember:
     `expires_at` is the end of its session. `owned` is the set of partitions that it has reported in its current
     epoch, or None before the first report. The set only shrinks within an epoch. `left_temporarily` and
     `leaves_temporarily` mark a static member that has left or is about to.
-    `topics` and `subscription` are set when a heartbeat
-    changes them, and override the stored values.
+    `topics` and `subscription` are set when a heartbeat changes them, and override the stored values.
+    `release_deadline` is when the member must have released its revoked partitions.
     """
 
     __slots__ = (

@@ -35,6 +35,7 @@ def normalize_config(configs: Mapping[str, str]) -> dict[str, str]:
     """
     rewritten = {}
     for key, text in configs.items():
+        # A Kafka-only key without a `pattern` of accepted values supports only its default; `error_text` says why.
         if (kafka_key := KAFKA_ONLY_KEYS.get(key)) and not kafka_key.pattern:
             raise InvalidConfig(f"there is no topic configuration {key!r}; {kafka_key.error_text}")
         try:

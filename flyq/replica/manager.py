@@ -203,6 +203,7 @@ class PartitionManager:
         assigned = self._assigned_partitions(image)
         await self._reconcile(image, assigned, deleted)
         opened = {p: log for p, log in self.report.logs.items() if p in assigned and p not in self.offline}
+        # The `unflushed` marker file must list the logs whose flush.policy acknowledges writes before the flush (B3).
         await self._log_dirs.mark_unflushed(opened)
         await self._log_dirs.unmark_flushed(opened)
         for log in opened.values():

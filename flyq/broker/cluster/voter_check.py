@@ -51,6 +51,7 @@ class VoterCheck:
 
     def check_image(self, image: MetadataImage) -> None:
         """Raise `ConfigError` if an unconfirmed list lacks a registered voter."""
+        # The brokers in `roster.added` joined as observers, so the list need not name them.
         if not self.confirmed and image.brokers.keys() - image.roster.added - set(self._voters):
             raise self._mismatch_error(image)
 

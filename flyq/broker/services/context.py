@@ -156,11 +156,11 @@ class AllPartitions:
         return self._topics.partitions
 
     def get(self, partition_id: PartitionId) -> ServedPartition:
-        """Return the offsets log with this id, or else the result of `Partitions.get`."""
+        """Return the offsets log with this id, or else the partition if this broker leads it."""
         return self._offsets.get(partition_id) or self._topics.get(partition_id)
 
     def local(self, partition_id: PartitionId) -> ServedPartition:
-        """Return the offsets log with this id, or else the result of `Partitions.local`."""
+        """Return the offsets log with this id, or else the partition if this broker leads or follows it."""
         return self._offsets.get(partition_id) or self._topics.local(partition_id)
 
     async def wait_applied(self, timeout: float) -> None:
@@ -202,7 +202,7 @@ class ClusterContext(BrokerContext):
     consensus_until: Callable[[float], RequestConsensus] | None = None
 
     def within(self, deadline: float | None) -> RequestConsensus:
-        """Return consensus for a request that ends at `deadline` (event loop time)."""
+        """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""
         return self.consensus if self.consensus_until is None or deadline is None else self.consensus_until(deadline)
 
 
@@ -219,8 +219,8 @@ class LogContext(BrokerContext):
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
     new_replica_problems: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """Returns a reassignment's new replicas outside the ISR, if this broker is the leader."""
+    """On the leader, maps each new replica outside the ISR to why it is stuck, or to an empty string if it is not."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
-    """See `FlushWatch.add`."""
+    """Registers a callback for when a partition is flushed up to an offset; see `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)
     """Runs third-party validators."""

@@ -33,7 +33,8 @@ class CompactionOutcome(msgspec.Struct):
     """The result of a compaction request for one replica.
 
     `attempt` is the sequence number of the requested compaction on that replica. If it is 0, nothing was started and
-    `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass.
+    `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass. A pass
+    reads `pass_bytes` in `pass_segments` segments, of which `cleanable_bytes` are not compacted yet.
     """
 
     broker_id: int

@@ -54,6 +54,7 @@ class GroupSession:
         self.conflict: FlyqError | None = None
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.auto_commits = group.enable_auto_commit
+        # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
         # None are stored if the application chose "latest" and disabled auto-commit: it wants the end on every start.
@@ -233,7 +234,8 @@ class GroupSession:
     def may_finish(self, owned: AssignedPartition) -> bool:
         """Whether the partition is still owned, even if it is being revoked.
 
-        During revocation, records that precede started ones are still handled, so that the commit covers them all.
+        During revocation, a record is still handled if the handling of a later record has started, so that the commit
+        can cover both.
         """
         if not owned.ready or owned.is_removed:
             return False
@@ -289,7 +291,7 @@ class GroupSession:
             if isinstance(error, OffsetConflict):
                 self.conflict = error
                 for owned in list(self.assignments.processing):
-                    owned.close_cursor()  # an open cursor would not check for the conflict
+                    owned.close_cursor()  # an open cursor would keep returning records without raising the conflict
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)

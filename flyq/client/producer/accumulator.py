@@ -47,7 +47,7 @@ PER_RECORD = RECORD_OVERHEAD + 8
 
 _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
-"""Each record header adds at least 11 bytes to `size`, so such a batch cannot have too many headers or records."""
+"""A batch up to this `size` cannot have too many headers or records, because each adds at least 11 bytes."""
 _PER_BATCH_ERRORS = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
 """Errors for which one bad batch fails all of its partition's batches in a request. Each is then retried alone."""
 _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
@@ -293,6 +293,7 @@ class Accumulator:
         """
         batches: list[Batch] = []
         uncompressed_room = MAX_BATCH_BYTES  # a broker may store the batches uncompressed
+        # A broker recognizes only the last `MAX_NUMBERED` batches of an idempotent producer as duplicates.
         max_batches = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
         while (
             queue.batches
@@ -356,8 +357,8 @@ class Accumulator:
     ) -> list[Batch]:
         """Handle the failure of the queue's request in flight, and return the batches that failed permanently.
 
-        The other batches return to the front of the queue. `unknown` means that the request may have been written.
-        With `retry=False`, retriable errors are permanent too.
+        The other batches return to the front of the queue. `unknown` means that the request may have been written;
+        `Batch.unknown` counts such attempts. With `retry=False`, retriable errors are permanent too.
         """
         if isinstance(error, DuplicateSequence) and len(queue.in_flight) == 1:
             self.succeeded(queue, -1)
@@ -594,6 +595,7 @@ def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[
     Returns:
         The new batches, in order within each partition.
     """
+    # `batch.explicit` holds the start and end of each range of records whose partition the caller chose.
     explicit = {index for run in map(range, batch.explicit[::2], batch.explicit[1::2]) for index in run}
     parts: list[Batch] = []
     last: dict[int, Batch] = {}

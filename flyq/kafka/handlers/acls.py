@@ -26,6 +26,7 @@ _PERMISSION_CHECK = s.AlterAclsRequest(validate_only=True)
 async def _existing_acls(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
     found, after = [], None
     while True:
+        # `extended` includes the ACLs for IDEMPOTENT_WRITE and for transactional ids.
         page = await call.run(s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
         found += [(acl, binding) for acl in page.acls if (binding := to_binding(acl))]
         if not page.more:

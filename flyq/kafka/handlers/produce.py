@@ -1,4 +1,4 @@
-"""Produce and InitProducerId. The Produce handler passes batches on synchronously, which preserves their order."""
+"""Produce and InitProducerId. The Produce handler submits batches without awaiting, which preserves their order."""
 
 from __future__ import annotations
 
@@ -83,6 +83,7 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code, write.message = call.missing_topic_error(name), ""
             elif not write.code:
                 writes.append(write)
+                # Only the oldest batch may start at any sequence number if the producer is unknown (P6).
                 wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest))
                 if write.stream is not None:
                     # An idempotent write always waits for all in-sync replicas.
@@ -124,6 +125,7 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
 
 
 def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
+    # If an append timed out, the request's buffer stays in use until `settled` completes.
     call.settled = reply.settled
     for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
@@ -186,9 +188,9 @@ _SUCCESS_END = [_result_end(version, None) for version in range(12)]
 def _error_code(write: _Write, result: m.ProduceResult) -> Code:
     details = result.details or {}
     if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.is_oldest:
-        return _RETRY
+        return _RETRY  # an earlier batch is unacknowledged, and the client must deliver that one first
     if result.error == e.FencedProducer.code and "principal" in details:
-        return Code.CLUSTER_AUTHORIZATION_FAILED
+        return Code.CLUSTER_AUTHORIZATION_FAILED  # the producer id was not issued to this principal
     if result.error == e.InvalidBatch.code and "timestamps" in details:
         return Code.INVALID_TIMESTAMP
     if result.error == e.CorruptBatch.code:

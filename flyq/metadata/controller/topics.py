@@ -60,6 +60,7 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
+    # Groups that consumed an earlier topic of this name get start offsets at the beginning of the new one.
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 
@@ -118,6 +119,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)
+    # Groups that consume the topic get start offsets at the beginning of the new partitions.
     offsets = partitions_added(image, index, topic, command.count_total)
     return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
 

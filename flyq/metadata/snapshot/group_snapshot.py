@@ -10,7 +10,8 @@ member    = [id, epoch, [[topic_id, partition, assigned_epoch] ...], [topic ...]
 entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, member, seq, index, log_offset]
 tombstone = [group, topic_id, partition, log_offset, time_ms]
 
-`assigned_epoch` is the member epoch in which the partition was assigned.
+`assigned_epoch` is the member epoch in which the partition was assigned. `emptied_ms` is when the group's last member
+left, or 0 if it never had one. An `entry` is a committed offset; see `OffsetEntry`.
 
 From feature level 5, a classic group always has [deleted ...], followed by `generation` and `classic_index`. A member
 that is a Kafka client ends with two more fields, `kafka` and `classic`, one of which is null:
@@ -18,6 +19,8 @@ that is a Kafka client ends with two more fields, `kafka` and `classic`, one of 
 generation = [number, phase, protocol type, protocol, leader]
 kafka      = [joined, [[topic ...], pattern]]
 classic    = [[[protocol, metadata] ...], assignment]
+
+`classic_index` is the Raft index of the last `set-classic-group` command, and `joined` is the member's first epoch.
 
 At feature level 6, a group whose emptied_ms is not 0 can lack members, entries and deleted topics.
 """

@@ -168,9 +168,8 @@ class Library:
             connectionTimeout=5 * _NEVER,
             leaderFallbackTimeout=5 * _NEVER,
         )
-        own_node = self._nodes.get(
-            state.config.node_id
-        )  # None makes it a read-only node, which never votes or campaigns
+        # Without an `own_node`, the library runs as a read-only node, which never votes or campaigns.
+        own_node = self._nodes.get(state.config.node_id)
         # The constructor reconfigures PySyncObj's global DNS resolver. Restore its settings afterwards, because an
         # application that embeds the broker may use PySyncObj too.
         dns_settings = vars(globalDnsResolver()).copy()

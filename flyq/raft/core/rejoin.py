@@ -22,6 +22,9 @@ class Rejoin:
     3. after that, a leader has reported its last index;
     4. the durable log matches the leader's up to that index;
     5. the marker file, which makes the node a full member, has then been written durably.
+
+    A `*_seq` value is the number of a write in the queue of `PersistentState`. The write is durable once `done_seq`
+    has reached that number.
     """
 
     def __init__(
@@ -34,7 +37,7 @@ class Rejoin:
         self._vote_seq: int | None = None
         self._target: tuple[int, int] | None = None  # the leader's term and last index
         self.marker_seq: int | None = None
-        """The number of the step that writes the marker file and so completes the rejoin."""
+        """The number of the write that stores the marker file and so completes the rejoin."""
 
     def deadline(self) -> int | None:
         """When `tick` is next due."""

@@ -102,10 +102,11 @@ def drop_files(fs: FileSystem, directory: str, segments: list[str], indexes: lis
 
 
 def finish_reset(fs: FileSystem, directory: str) -> None:
-    """Remove every file of every segment, deleted ones included, and the producer snapshots, durably."""
+    """Empty a log that is being reset: durably remove all segment files, even deleted ones, and producer snapshots."""
     suffixes = (*SEGMENT_SUFFIXES, SNAPSHOT_SUFFIX)
     endings = tuple(suffix + end for suffix in suffixes for end in ("", DELETED_SUFFIX, ".tmp", SWAP_SUFFIX))
     for name in fs.list_dir(directory):
+        # `RESET_FILE` is kept: it holds the producer state with which the emptied log starts.
         if name.endswith(endings) and name != RESET_FILE:
             fs.unlink(f"{directory}/{name}")
     fs.sync_dir(directory)

@@ -144,6 +144,7 @@ class SecurityHandlers:
         """Return one page of ACLs."""
         view = self._controller.view
         message = request.message
+        # Older clients cannot decode extended ACLs, which are those for IDEMPOTENT_WRITE or a transactional id.
         acls = [acl for acl in view.acls if message.extended or not acl.is_extended]
         start = 0 if message.after is None else bisect_right(acls, _acl(message.after))
         page = acls[start : start + PAGE_SIZE]
