@@ -29,6 +29,7 @@ class ClusterSection(msgspec.Struct, frozen=True):
     brokers: tuple[str, ...] = ()
     observer: str = ""
     grown: bool = False
+    """Set by `flyq admin cluster grow`. Raft then rejects peers that have a different set of voters (RF21)."""
 
     def entry(self, broker_id: int) -> Member:
         """Return this broker's own addresses."""

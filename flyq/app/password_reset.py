@@ -1,4 +1,7 @@
-"""The operator's side of a password reset; see `flyq.broker.password_reset`."""
+"""The operator's side of a password reset: write a request file to the data directory and wait for the result file.
+
+The running broker serves the request; see `flyq.broker.password_reset`.
+"""
 
 from __future__ import annotations
 

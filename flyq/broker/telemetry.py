@@ -25,6 +25,7 @@ class TopicCells:
         self.expired_records = 0
         """Records that were older than `retention.ms` when they arrived."""
         self.expired_at_ms = 0
+        """When the latest of those records arrived."""
 
 
 class BrokerMetrics:

@@ -14,7 +14,8 @@ from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
 
 UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
-"""Paths exempt from quotas. Health checks and logins must always work, and native requests are charged later."""
+"""Paths exempt from quotas. Health checks and logins must always work. `/v1/binary` upgrades the connection to the
+native protocol, whose requests are charged individually."""
 
 
 async def metered(

@@ -114,7 +114,7 @@ class Applier:
         self._schedule()
 
     def _apply(self, entries: tuple[Entry, ...], deadline: float) -> bool:
-        """Apply entries in order. Return False if the deadline `deadline` has passed or the applier has stopped."""
+        """Apply entries in order. Return False if `deadline` has passed or the applier has stopped."""
         for entry in entries:
             try:
                 self._apply_entry(entry)

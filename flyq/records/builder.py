@@ -30,7 +30,8 @@ from flyq.records.message import Headers, Message, copy_headers
 
 RECORD_OVERHEAD = 72
 """Bytes counted per record for the CBOR heads of its key and value (at most 10) and for its list entries in memory.
-If those were not counted, a buffer of tiny records could use ten times the memory in `BatchBuilder.size`."""
+If those were not counted, a buffer of tiny records could use ten times as much memory as `BatchBuilder.size`
+reports."""
 BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
 

@@ -69,7 +69,7 @@ def decoded(record: ConsumerRecord) -> OffsetRecord | None:
 
 
 def committed_document(offset: OffsetRecord, names: Mapping[int, str]) -> dict[str, Any]:
-    """Return a commit as JSON values. `offset` is null for a deleted offset, and `topic` for a deleted topic."""
+    """Return a commit as JSON values. The field "offset" or "topic" is null if the offset or topic was deleted."""
     document = offset.as_dict(names.get(offset.topic_id) or None)
     document["group"] = id_text(offset.group)
     if offset.entry is not None:

@@ -104,7 +104,7 @@ async def _follow(
 ) -> None:
     """Print new records from `positions`, the end offsets taken before the backward read.
 
-    That read may have printed records that arrived later, so each partition resumes after its newest written record.
+    That read may have printed records that arrived later, so each partition resumes after its newest printed record.
     """
     for record in written:
         tp = TopicPartition(record.topic, record.partition)
@@ -116,4 +116,5 @@ async def _follow(
         return False
 
     with Progress("consumed", enabled=False) as counter:
+        # There are no stop offsets and no end condition, so this prints until it is interrupted.
         await copy_records(client, consumer, job, {}, never, counter)

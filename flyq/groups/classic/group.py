@@ -68,7 +68,7 @@ class ClassicGroup:
         self.generation = generation
         self.members = {m.member: Member(m, now + m.session_ms / 1000 + FAILOVER_GRACE_SECONDS) for m in members}
         self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
-        """The `stored` part of every member. It is immutable, so a checkpoint need not copy it."""
+        """The `stored` part of every member. It is immutable, so it need not be copied while it is being stored."""
         self.responses: list[HeldResponse] = []
         self.issued_ids: dict[bytes, float] = {}
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}

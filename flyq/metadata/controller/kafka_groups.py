@@ -83,6 +83,7 @@ def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaO
 def _commit(
     image: MetadataImage, draft: PartitionDraft, group: GroupDraft, commit: KafkaCommit, requested: KafkaOffset
 ) -> tuple[int, int]:
+    """Commit one offset. Return an error code or `OK_CODE`, and the Raft index of the stored offset or 0."""
     key = (requested.topic_id, requested.partition)
     if (
         code := _check_coordinator(image, commit)
@@ -90,6 +91,7 @@ def _commit(
         or _check_member(group, commit, key)
     ):
         return code, 0
+    # `seq` orders commits: the coordinator's epoch, followed by the number that it gave this commit on arrival.
     seq = (commit.leader_epoch << COMMIT_NUMBER_BITS | commit.number) % MAX_ID
     current = group.entry(key)
     if current is not None and _is_superseded(seq, current):
@@ -98,6 +100,7 @@ def _commit(
     if requested.offset < 0 and not earliest:
         group.delete_offset(key, commit.time_ms)
         return OK_CODE, 0
+    # The entry has a reserved member id instead of the committer's. A separate id marks a commit of -2 (earliest).
     entry = OffsetEntry(
         0 if earliest else requested.offset,
         requested.leader_epoch,
@@ -112,7 +115,7 @@ def _commit(
         group.write(key, entry)
     except GroupFull:
         return GroupFull.code, 0
-    if group.before is None:
+    if group.before is None:  # the group did not exist before this command
         group.classic = Generation()  # Kafka lists a group that never had members as classic
     return OK_CODE, draft.index
 

@@ -2,8 +2,9 @@
 
     <data>/raft/marker  term  snapshot  journal  hints  copied
 
-Extends `store` with a term file and journal truncation. A node without a marker file must rejoin, whatever other files
-exist. The threading and error rules of `store` apply.
+Extends `RaftStore` with a term file and journal truncation. The marker file shows that the node is a full member.
+Without it, the node must rejoin the cluster before it votes, whatever other files exist. The threading and error rules
+of `flyq.raft.store.store` apply.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ from flyq.raft.store.store import RaftStore, rejoin_advice
 from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term, encode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
-"""Created by an operator to force a rejoin (docs/runbook.md, no-controller). The next start deletes it."""
+"""Created by an operator to let a rejoin finish without the unreachable peers (docs/runbook.md, no-controller).
+The next start deletes it."""
 COPIED_FILE = "copied"
 """A copy of the term file that `cluster grow` wrote. While the term file equals it, the node has not voted (RF22)."""
 
@@ -90,9 +92,11 @@ class MemberStore(RaftStore):
             else:
                 self._create_missing_files()
             state = self._load_term()
+            # The hint is a lower bound on the commit index, used to detect a truncated journal.
             hint = self._hints.load() if full_member else 0  # a rejoining node may lack committed entries
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
+            # A new node has not voted since `cluster init` or `cluster grow` wrote its files. It may yet rejoin (RF22).
             is_new_node = full_member and (state.term == 0 or self._is_unused_copy())
             loss_accepted &= is_new_node or not full_member
             return LoadedState(state.term, state.vote, snapshot, entries, hint, full_member, loss_accepted, is_new_node)

@@ -19,8 +19,9 @@ from flyq.replica.core.tail import Tails
 class Limits(msgspec.Struct, frozen=True):
     """Size and rate limits of replication.
 
-    `push_bytes` limits one push, `queued_bytes` a partition's queued appends, and `held_*` the pushes that a follower
-    has yet to apply. `catch_up_bytes_per_second` limits the total sent to out-of-sync followers; 0 means no limit.
+    `push_bytes` limits one push (a message in which a leader sends batches to a follower), `queued_bytes` a partition's
+    queued appends, and `follower_queue_*` the pushes that a follower has yet to apply. `catch_up_bytes_per_second`
+    limits the total sent to out-of-sync followers; 0 means no limit.
     """
 
     push_bytes: int = 1024 * 1024
@@ -41,6 +42,7 @@ class ReplicationState:
         self.links: dict[int, Link] = {}
         """Keyed by peer id."""
         self.tails = Tails()
+        """Limits the total size of the caches in which leaders keep their latest appends."""
         self.lease = Lease(incarnation)
         self.limits = limits or Limits()
         self.throttle = Throttle(self.limits.catch_up_bytes_per_second or None)

@@ -125,7 +125,6 @@ def _member(image: MetadataImage, classic: Generation | None, member: MemberStat
         member.instance,
         list(member.topics),
         sorted(member.assigned),
-        # Set for a static member that has left temporarily.
         member.left_temporarily,
         member.kafka.subscription if member.kafka else None,
     )
@@ -203,7 +202,7 @@ class GroupAdminHandlers:
     async def alter(self, request: ServiceRequest[AlterGroupRequest]) -> Reply[GroupResult]:
         """Change a group's configuration, and create the group if necessary.
 
-        Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if a broker's release is too old to create a group.
+        Raises `InvalidConfig`, `GroupFull`, or `UnknownGroup` if the group is new and a broker is too old to create it.
         """
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
@@ -215,6 +214,8 @@ class GroupAdminHandlers:
         values = normalize_group_config(message.set_configs)
         command = SetGroup(partition.leader_epoch, message.group, values, list(message.remove_configs))
         dry_run = isinstance(message, AlterGroupConfigsRequest) and message.validate_only
+        # From this feature level on, a group may exist without members or offsets, and a command with `time_ms`
+        # creates the group if it is missing.
         if image.feature_level >= UNUSED_GROUPS_LEVEL:
             await _propose_or_dry_run(
                 self._proposer, replace(command, time_ms=self._context.wall_ms()), deadline, dry_run

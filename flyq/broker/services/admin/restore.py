@@ -87,6 +87,7 @@ class RestoreHandlers:
         if partition_id in self._in_flight or partition.high_watermark < end:
             raise NotReady("earlier restored records are not committed yet; check the in-sync replicas")
         if batches and batches[0][1].base_offset == end:
+            # -1 is acks=all.
             outcome = partition.produce(data, batches, -1, message.leader_epoch, restore=True)
             if isinstance(outcome, asyncio.Future):
                 self._in_flight[partition_id] = outcome
