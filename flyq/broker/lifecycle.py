@@ -134,7 +134,9 @@ class BrokerCore:
         `ConfigError`.
         """
         data_dir = self._settings.data_dir
-        with translate_os_errors(f"opening data directory {data_dir}", data_dir):  # before locking, which writes
+        # Refuse a directory that `cluster grow` has only partly converted, or that was written in the other mode
+        # (standalone or cluster). Check before locking, because locking writes to the directory.
+        with translate_os_errors(f"opening data directory {data_dir}", data_dir):
             await asyncio.to_thread(check_not_growing, self._fs, data_dir)
             await asyncio.to_thread(check_mode, self._fs, data_dir, standalone=self._cluster is None)
         self.cluster_id, self._logs = await asyncio.to_thread(
@@ -186,6 +188,7 @@ class BrokerCore:
         report = await self._partitions.open(control_plane.machine.image)
         control_plane.follow(self._partitions)
         self._security.start(self.registry, control_plane, self.facts)
+        # Refuse to register if the metadata is older than this broker's partitions, as after restoring an old `raft/`.
         async with rollback_check(
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
@@ -196,6 +199,7 @@ class BrokerCore:
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
         await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
+        # The registration has reported the partitions that may have lost data, so their `lossy` marker can go (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()

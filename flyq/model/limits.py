@@ -28,7 +28,7 @@ CONNECTION_BYTE_BUDGET = 40 * MIB
 """Memory for all partly received and in-flight requests. Above it, reading pauses and large frames queue. Together with
 `UNSENT_BYTE_BUDGET`, it keeps the memory that clients can occupy under 64 MiB."""
 UNSENT_BYTE_BUDGET = 12 * MIB
-"""All unsent responses. Near the limit, fetch responses shrink, down to one batch."""
+"""Memory for all unsent responses. Near the limit, fetch responses shrink, down to one batch."""
 WRITE_BUFFER_HIGH = 256 * KIB
 """Unsent bytes at which a connection is paused."""
 HELLO_TIMEOUT_MS = 10_000
@@ -84,7 +84,7 @@ MAX_OPEN_SEGMENT_FILES = 512
 MAX_FETCH_BYTES = 16 * MIB
 """One fetch response."""
 MAX_LOOKUP_HITS = 1_000
-"""Records per lookup response."""
+"""Records per response to a lookup, which is a query of a secondary index."""
 MAX_LOOKUP_BYTES = 8 * MIB
 """Batch bytes per lookup response; a single batch may exceed it."""
 MAX_LOOKUP_VALUE = 32 * KIB

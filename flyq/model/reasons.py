@@ -24,7 +24,7 @@ REASSIGNMENT_STUCK = "reassignment-stuck"
 DAMAGED_DATA = "damaged-data"
 DATA_LOSS = "data-loss"
 PRODUCER_LIMIT = "producer-limit"
-QUARANTINED = "quarantined"
+QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"
 
 BOOTSTRAP_UNREACHABLE = "bootstrap-unreachable"
@@ -33,7 +33,7 @@ ADVERTISED_UNREACHABLE = "advertised-unreachable"
 CLUSTER_ID = "cluster-id"
 VERSIONS = "versions"
 FEATURE_LEVEL = "feature-level"
-ACCELERATOR = "accelerator"
+ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
 PLAIN_TEXT = "plain-text"
 CLOCK = "clock"

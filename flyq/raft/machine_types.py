@@ -1,7 +1,8 @@
 """Inputs and outputs of the Raft machine.
 
 Times are microseconds of a monotonic clock that keeps running while the host is suspended. Indexes start at 1. A node
-that is not in `RaftConfig.voters` is an observer (RF20).
+that is not in `RaftConfig.voters` is an observer (RF20). The writer is the thread that executes the machine's disk
+operations, which are called steps.
 """
 
 from __future__ import annotations
@@ -155,6 +156,9 @@ class Propose(msgspec.Struct, frozen=True):
 
 class StepDone(msgspec.Struct, frozen=True):
     """The writer has made step `seq` and all earlier steps durable (RF1).
+
+    `generation` is copied from the step. The machine increments its generation whenever it removes entries from its
+    log, so that it does not count a write from before the removal as durable.
 
     `refused` means that step `seq` is a `SaveSnapshot` that was skipped for lack of disk space.
     """
@@ -349,6 +353,8 @@ class Status(msgspec.Struct, frozen=True):
     durable: int
     last_index: int
     base_index: int
+    """The index just before the first entry that the log holds in memory."""
     matched: dict[int, int]
+    """On a leader, each follower's match index."""
     pending_proposals: int
     writer_stalled: bool

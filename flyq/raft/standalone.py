@@ -82,7 +82,7 @@ class StandaloneNode(ClusterNode):
         self._restart_index: int | None = None
 
     async def barrier(self) -> int:
-        """See `Consensus.barrier`. Writes nothing: every committed command was proposed here."""
+        """See `Consensus.barrier`. Writes nothing: all commands are proposed here, so it only waits for them."""
         self._check_open()
         await self._tickets.drained()
         if self._failure is not None:
@@ -91,8 +91,8 @@ class StandaloneNode(ClusterNode):
 
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
-        # An engine restarted after a full disk assumes that a snapshot exists at its restart index, and would not write
-        # one there. The barrier moves the applied index past it.
+        # After a full disk, `_admit` restarts Raft as if a snapshot existed at `_restart_index`, so Raft would not
+        # write one at that index. The barrier moves the applied index past it.
         while self._check_open().waiting_for_space or self._applier.index == self._restart_index:
             await super().barrier()  # restarts the engine if there is space again
         await super().take_snapshot()

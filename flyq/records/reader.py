@@ -1,4 +1,8 @@
-"""Decodes records and timestamps from batches."""
+"""Decodes records and timestamps from batches.
+
+A batch whose magic byte is `MAGIC` has FlyQ's own body format, which stores each record field as a column. Other
+batches have Kafka's format.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ def record_timestamps(header: BatchHeader, columns: Columns) -> Iterable[int]:
 
 
 def decode_records(batch: Buffer, header: BatchHeader) -> list[StoredRecord]:
-    """Decode the records of a CRC-verified batch; a hole has none. Raises as `decode_columns`."""
+    """Decode the records of a CRC-verified batch; an empty batch has none. Raises as `decode_columns`."""
     if header.record_count == 0:
         return []
     return stored_records(header, decode_columns(batch, header))

@@ -28,6 +28,8 @@ def check_produced(
 ) -> list[tuple[int, BatchHeader]]:
     """Validate `data`, which must consist only of batches of format `magic`, and return each (position, header).
 
+    `magic` is `MAGIC` for FlyQ's own format, or 2 for Kafka's.
+
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
     batches: list[tuple[int, BatchHeader]] = []

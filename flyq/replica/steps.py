@@ -50,7 +50,7 @@ def perform(log: Log, markers: MarkerStore, step: Step, wall_ms: int) -> Any:
 
 
 def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
-    """Read batches to push, with the producer state before them if they begin at the log start (F6).
+    """Read batches to send to a follower. If they begin at the log start, add the producer state before them (F6).
 
     Check the first batch's base offset, not the requested offset, because that batch may begin before the offset.
     """

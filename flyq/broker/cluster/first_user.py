@@ -32,8 +32,8 @@ _RETRY_SECONDS = 0.2
 async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSystem, clock: Clock) -> str:
     """Wait until access control is set up. Return the first user's name, or "" if there was nothing to do.
 
-    `path` is the file with the user's verifier (see `flyq.security.verifier`), or empty if no first user is configured.
-    Raises `ConfigError` if the file is unusable, and any non-retriable error of the proposal.
+    `path` is the file with the user's name and SCRAM credentials (see `flyq.security.authn.verifier`), or empty if no
+    first user is configured. Raises `ConfigError` if the file is unusable, and any non-retriable error of the proposal.
     """
     if not path or _security_configured(control_plane):
         return ""

@@ -13,7 +13,8 @@ from flyq.replica.manager import PartitionManager
 class Groups:
     """Owns the group driver and the offsets logs.
 
-    Create it after the broker has registered and `PartitionManager.start` has run. A standalone broker has no `lease`.
+    Create it after the broker has registered and `PartitionManager.start` has run. `lease` is the broker's leader
+    lease (L9), or None on a standalone broker.
     """
 
     def __init__(

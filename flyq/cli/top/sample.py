@@ -89,6 +89,7 @@ async def _groups(
             )
             listings = [entry for entry in all_groups if selected is None or entry.group in selected]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
+            # `describe` sizes its requests by each group's number of committed offsets.
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)
     except TimeoutError:

@@ -1,4 +1,7 @@
-"""Handlers for committed offsets, each of which is a compare-and-set register (O1, O4)."""
+"""Handlers for the commands that change committed offsets. Each offset is a compare-and-set register (O1, O4).
+
+A handler collects its changes in drafts: mutable views of one group, or of one partition of `__consumer_offsets`.
+"""
 
 from __future__ import annotations
 

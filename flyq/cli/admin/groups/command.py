@@ -387,6 +387,7 @@ async def _reset(
     if not groups:
         raise UnknownGroup(_NO_MATCH)
     all_topics = await fetch_topics(client)
+    # `for_update` keeps regular expressions from matching internal topics.
     selected = (
         await find_partitions(client, topics, partition_numbers, regex=regex, for_update=True) if topics else None
     )
