@@ -153,7 +153,7 @@ class BrokerConfig(msgspec.Struct, frozen=True):
     kafka: KafkaSection = KafkaSection()
 
     def check(self) -> None:
-        """Raise `ConfigError` for combinations that must not be started."""
+        """Raise `ConfigError` for combinations of settings with which a broker must not start."""
         listen = self.listen
         if bool(listen.certificate) != bool(listen.key):
             raise ConfigError("listen.certificate and listen.key must be set together; omit both for plaintext")
@@ -169,10 +169,11 @@ class BrokerConfig(msgspec.Struct, frozen=True):
 
     def topic_defaults(self) -> dict[str, str]:
         """Return the `log` settings that take effect and differ from the built-in defaults, as topic configuration."""
+        # `broker_defaults` drops the keys that only the cluster as a whole can set.
         return broker_defaults(self._log_overrides())
 
     def warnings(self) -> list[str]:
-        """Return a message for each setting that is accepted, because releases accepted it, but has no effect."""
+        """Return a message for each setting that has no effect and is accepted only for backward compatibility."""
         effective = self.topic_defaults()
         return [
             f"log.{field_name(key)} = {value} has no effect, because all brokers must agree on {key}; remove it, and "

@@ -51,7 +51,10 @@ _PEER_FILES = {"peer.authority": "peer-authority.pem", "peer.certificate": "peer
 
 
 class GrowthResult(NamedTuple):
-    """`action` is `converted`, `created`, `unchanged`, or `elsewhere` for a broker whose files were not given."""
+    """The outcome for one broker. `config` is the path of its configuration file.
+
+    `action` is `converted`, `created`, `unchanged`, or `elsewhere` for a broker whose files were not given.
+    """
 
     broker_id: int
     voter: bool
@@ -231,7 +234,7 @@ class Growth:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
         # When growing from one voter to three, new brokers start from a copy of the original voter's Raft state. Once
         # that voter is converted, create no more: a broker that is created again would not remember the Raft votes that
-        # it has cast since, and could vote twice in one term.
+        # it has cast since, and could vote twice in one term. `VOTER_COUNTS[1]` is three.
         if not self._directory or (sole_voter is None and len(self._voters) == VOTER_COUNTS[1]):
             return {}
         template, new = (sole_voter or self._brokers[0]).after, {}
@@ -306,6 +309,7 @@ class Growth:
                     fs, existing.data_dir, existing.cluster_id, existing.broker_id, GROWN_FORMAT_VERSION
                 )
             elif existing.broker_id in voters:
+                # An observer becomes a voter. It must catch up before it votes (RF18).
                 offline.require_rejoin(fs, existing.raft_dir)
         if sole_voter is not None:
             self._convert_sole_voter(sole_voter, peer_files)

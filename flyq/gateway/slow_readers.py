@@ -58,6 +58,7 @@ class UnreadResponse:
 def check_response_budget(registry: ConnectionRegistry, response: web.StreamResponse) -> web.StreamResponse:
     """Return `response`, or raise `BrokerBusy` if it is large and slow clients have exhausted the response memory."""
     body = response.body if isinstance(response, web.Response) else None
+    # The response size limit shrinks as response memory fills, down to a minimum of 64 KiB.
     if isinstance(body, bytes) and len(body) > _ALWAYS_ALLOWED_BYTES >= registry.response_size_limit():
         raise BrokerBusy("too many responses are buffered for slow clients; retry with backoff")
     return response

@@ -37,9 +37,9 @@ def mark_untrusted_replicas(
 
 
 def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, markers: Markers) -> None:
-    """Mark every replica after the first flush following a crash has failed.
+    """Mark every replica as untrusted, because the flush at startup after a crash failed.
 
-    That flush covers all logs, and none of them is open yet.
+    That flush covers all logs before any of them is open, so it is not known which ones had unflushed data.
     """
     states = {partition: image.partition(partition) for partition in owned}
     _write_markers(

@@ -30,7 +30,7 @@ _log = logging.getLogger("flyq.broker")
 
 VERSION = 1
 DIFFERS_FILE = "metadata-differs"
-"""In the data directory. It holds the reason why the broker stopped, and prevents the next start."""
+"""A file in the data directory. It holds the reason why the broker stopped, and prevents the next start."""
 
 CHECKPOINT_ENTRIES = 256
 """Busy brokers are rarely at the same Raft index, so every broker keeps the metadata image at multiples of this."""

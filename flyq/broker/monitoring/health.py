@@ -47,7 +47,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     warnings: Sequence[str] = ()
     brokers: Sequence[int] = ()
     producer_limits: Sequence[str] = ()
-    """Partitions whose producer limit can fail a send, each with the reason."""
+    """Partitions where the limit on the number of tracked producers can make a send fail, each with the reason."""
     quarantined: Sequence[str] = ()
     """Partition directories that the metadata does not account for."""
     removal_errors: Sequence[str] = ()

@@ -78,7 +78,7 @@ class PartitionCollector:
     # -- at scrape time -----------------------------------------------------------------------------------
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """Yield all metrics. A None after each partition lets the caller yield to other tasks."""
+        """Yield all metrics. The None yielded after each partition is a point where the caller can run other tasks."""
         served = list(self._partitions.partitions)
         yield from self._logs(served)
         yield from self._followers(served)
@@ -128,9 +128,10 @@ class PartitionCollector:
             if not follower_lags:
                 continue
             labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
-            new_replicas = partition.new_replica_problems()
+            new_replicas = partition.new_replica_problems()  # has a key for every new replica outside the ISR
             for follower, (_, lag, lag_seconds) in follower_lags.items():
-                # A new replica of a reassignment is far behind, and must not trigger lag alerts.
+                # A new replica of a reassignment is far behind, and must not trigger lag alerts. A negative lag means
+                # that the follower has not responded in this leader epoch, and counts as the whole log.
                 if follower in new_replicas:
                     remaining += partition.log.size_bytes * (lag if lag >= 0 else offset_range) // max(offset_range, 1)
                     continue

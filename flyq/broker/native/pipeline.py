@@ -1,4 +1,4 @@
-"""Adapts native, REST and forwarded requests to the broker's services, and forwards those for other brokers.
+"""Adapts native, REST and forwarded requests to the broker's services, and forwards any meant for other brokers.
 
 These requests are marked as `metered`, because the listener has already charged them to the client's rate quotas.
 """

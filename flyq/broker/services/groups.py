@@ -41,7 +41,7 @@ from flyq.model.security import Operation, ResourceKind
 
 CREATE_SECONDS = 10.0
 SHORT_METADATA = 1_024
-"""The size limit of offset metadata while the feature level is below `KAFKA_LEVEL`."""
+"""The size limit, in bytes, of a committed offset's metadata while the feature level is below `KAFKA_LEVEL`."""
 
 
 class GroupDirectory:
@@ -245,6 +245,7 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
     if entry is not None:
         result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
         result.time_ms, result.index = entry.time_ms, entry.index
+        # Reserved member ids mark a start offset, and an offset that was moved back because records were lost.
         result.initial = entry.member == START_MEMBER
         result.rewound = entry.member == REWOUND_MEMBER
     return result

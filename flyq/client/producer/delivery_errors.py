@@ -11,6 +11,7 @@ from flyq.client.producer.queues import PartitionQueue
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
     """Report possible duplicates when a non-idempotent write succeeds after attempts with an unknown outcome."""
+    # `unknown` counts a batch's attempts with an unknown outcome.
     maybe_written = [batch for batch in queue.in_flight if batch.unknown]
     if maybe_written:
         records = sum(batch.count for batch in maybe_written)

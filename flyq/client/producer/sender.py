@@ -80,8 +80,8 @@ class Sender:
         self.topics = Topics(cluster, accumulator, settings.partitioner, lambda: self.schedule_send(0.0))
         self.next_send_at = _NEVER
         self.load_check_interval = 0.0
-        """Seconds between the send rate checks of adaptive batching while the producer is busy. 0 means every loop
-        iteration."""
+        """While the producer is busy, adaptive batching checks the send rate at this interval, in seconds. 0 means in
+        every loop iteration."""
         self._busy = False
         self._cluster = cluster
         self._accumulator = accumulator
@@ -330,6 +330,7 @@ class Sender:
             room -= size
             index += 1
         if included:
+            # Without a response by `suspect_at`, the producer starts to look for new leaders.
             suspect_at = now + self._cluster.watch.suspect_seconds
             deadline = now + self._timeout_ms / 1000 + _RESPONSE_GRACE_SECONDS
             request = InFlightProduce(connection, included, epochs, now, suspect_at, deadline)
@@ -412,6 +413,7 @@ class Sender:
         for index, queue, epoch in request.waiting():
             result = response.partitions[index]
             if not result.error:
+                # The write succeeded, so stop any search for a new leader.
                 self._failover.found(queue)
                 if self._identity is None:
                     warn_of_duplicates(self._cluster.events, queue)

@@ -56,6 +56,7 @@ def topic_deleted(image: MetadataImage, index: int, topic: TopicState, time_ms: 
     def change(draft: PartitionDraft, group: GroupDraft) -> None:
         for key in sorted(group.keys_of_topic(topic.topic_id)):
             group.delete_offset(key, time_ms)
+        # `group.before` is the group's state before this command, which still has the offsets deleted above.
         if (
             image.feature_level >= START_OFFSETS_LEVEL
             and group.before

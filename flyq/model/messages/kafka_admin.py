@@ -60,7 +60,10 @@ class KafkaElectLeadersRequest(ElectLeadersRequest):
 
 
 class KafkaUserChange(UserChange):
-    """Changes one SCRAM credential, selected by `only`. The other credential is kept if it was set separately."""
+    """Changes only the SCRAM credential for the hash function `only`.
+
+    The user's credential for the other hash function is kept, unless both were set together from one password.
+    """
 
     only: ScramHash = ScramHash.SHA_256
 

@@ -142,7 +142,7 @@ class Link:
         self._last_retry_at = float("-inf")
 
     def restart_timeout(self, now: float) -> None:
-        """Restart the reachability timeout, because the peer's metadata has changed."""
+        """Restart the reachability timeout, because the peer's entry in the cluster metadata has changed."""
         self.reached_at = max(self.reached_at, now)
 
     def is_reachable(self, now: float) -> bool:

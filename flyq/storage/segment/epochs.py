@@ -23,6 +23,7 @@ NO_END = 2**63 - 1
 UNKNOWN_EPOCH = -1
 """Epoch of offsets below the first entry."""
 WRITE_UNCONFIRMED = -2
+"""Returned in place of the latest epoch while the file may differ from memory, after a failed write."""
 
 
 class EpochEntry(NamedTuple):
