@@ -126,16 +126,16 @@ def _row(replica: BrokerCompaction) -> dict[str, Any]:
     }
 
 
-def _pass_document(finished_pass: CompactionPass | None) -> dict[str, Any] | None:
+def _pass_document(compaction_pass: CompactionPass | None) -> dict[str, Any] | None:
     """Describe a pass, adding reclaimed bytes, removed records and throughput (bytes read and written per second)."""
-    if finished_pass is None:
+    if compaction_pass is None:
         return None
-    io_bytes = finished_pass.read_bytes + finished_pass.written_bytes
+    io_bytes = compaction_pass.read_bytes + compaction_pass.written_bytes
     return {
-        **to_dict(finished_pass),
-        "reclaimed_bytes": finished_pass.size_before - finished_pass.size_after,
-        "removed_records": finished_pass.records_before - finished_pass.records_after,
-        "throughput": round(io_bytes * 1000 / finished_pass.took_ms) if finished_pass.took_ms else None,
+        **to_dict(compaction_pass),
+        "reclaimed_bytes": compaction_pass.size_before - compaction_pass.size_after,
+        "removed_records": compaction_pass.records_before - compaction_pass.records_after,
+        "throughput": round(io_bytes * 1000 / compaction_pass.took_ms) if compaction_pass.took_ms else None,
     }
 
 
