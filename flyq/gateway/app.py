@@ -74,7 +74,11 @@ class Gateway:
         tls: Callable[[], PortTls] | None = None,
         expiry_ms: Callable[[str], int | None] = lambda topic: None,
     ) -> None:
-        """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS."""
+        """`logins=None` disables authentication. `tls` returns the current TLS settings; None disables TLS.
+
+        `facts` returns the broker state that the health checks evaluate. `expiry_ms` returns the age at which retention
+        deletes a topic's records, so that a REST produce request can warn about old timestamps.
+        """
         self._registry = registry
         self._clock = clock or SystemClock()
         self._facts = facts
@@ -103,6 +107,7 @@ class Gateway:
         http = self._runner.server
         assert http is not None
 
+        # `binding` is the type and data of the TLS channel binding, which SCRAM authentication uses.
         def connection(binding: tuple[str, bytes] | None = None) -> GatewayProtocol:
             protocol = GatewayProtocol(http, self.counts, self._registry, timeout=self._request_timeout)
             protocol.binding = binding

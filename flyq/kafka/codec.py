@@ -111,6 +111,7 @@ def _structure(kind: type[Message], version: int, flexible: bool) -> _Codec:
             for tag, name, codec in tagged:
                 if tag in present:
                     inner = Reader(present[tag], flexible)
+                    # The count of array items is shared, because its limit applies to the whole request.
                     inner.items = reader.items
                     values[name] = codec.read(inner)
                     reader.items = inner.items

@@ -1,4 +1,7 @@
-"""A memory-mapped index part. It is verified when mapped, and each block is verified when read."""
+"""A memory-mapped file that holds the secondary index of one range of offsets.
+
+The footer and tables are verified when the file is mapped, and each block is verified when it is read.
+"""
 
 from __future__ import annotations
 

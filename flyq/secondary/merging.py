@@ -18,9 +18,9 @@ from flyq.secondary.part import MAX_SPAN
 
 SMALL_BYTES = 4 * MIB
 SMALL_FILES = 3
-"""At least this many adjacent files are merged if their total size is below `SMALL_BYTES`."""
+"""The minimum number of files in a merge whose total size is below `SMALL_BYTES`."""
 MANY_FILES = 9
-"""At least this many adjacent files are merged if their total size is below `MAX_MERGED_BYTES`."""
+"""The minimum number of files in a larger merge, whose total size must be below `MAX_MERGED_BYTES`."""
 MAX_MERGED_BYTES = 128 * MIB
 
 

@@ -236,7 +236,7 @@ class OffsetsLogs:
         except BaseException:
             self._stale.add(number)  # `rebuilding` stays set, so the partial log is never read
             raise
-        # After `stop`, the flag stays set so that reads keep failing.
+        # After `stop`, which clears `_task`, `rebuilding` stays set so that reads keep failing.
         partition.rebuilding = self._task is None
         partition.advanced()
 

@@ -56,7 +56,7 @@ def list_events(path: str, count: int, events: tuple[str, ...], who: str | None,
                 line = read_line(data)
             except msgspec.MsgspecError:
                 continue  # `verify` reports malformed lines
-            # `who` is a principal: the --who option, and the field of an audit line.
+            # Both `who` (the --who option) and `line.who` are principals. The "User:" prefix is optional.
             user_matches = who is None or line.who.removeprefix("User:") == who.removeprefix("User:")
             if line.at_ms >= start and user_matches and (not events or line.event in events):
                 row = msgspec.structs.asdict(line)

@@ -191,7 +191,11 @@ def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
 
 
 def view(before: Sample | None, current: Sample, *, sort: str, every_partition: bool) -> Row:
-    """Build the sorted document. Healthy partitions are omitted unless `every_partition` is set."""
+    """Build the cluster totals and sorted tables that `flyq top` displays or prints as JSON.
+
+    `every_partition` is set when the user has selected topics. Healthy partitions are then included, and groups without
+    a committed offset in those topics are omitted.
+    """
     rate = rates(before, current)
     partitions = [partition_row(state, rate.get((state.topic_id, state.partition))) for state in current.states]
     by_topic: dict[str, list[Row]] = {}

@@ -27,7 +27,6 @@ class PositionResolver:
 
     `policy` is the `auto_offset_reset` target, or None to raise errors instead. `on_change` is called after each
     iteration of the background task.
-
     """
 
     def __init__(
@@ -90,7 +89,10 @@ class PositionResolver:
             self.recover(state)
 
     def recover(self, state: PartitionState) -> bool:
-        """Apply `auto_offset_reset` once the application reaches the partition's error. Return whether it applied."""
+        """Handle an out-of-range or truncation error once the application has read the records that precede it.
+
+        Returns whether the position was reset, which requires an `auto_offset_reset` policy.
+        """
         # After a truncation, `divergence` is the offset from which the leader's log differs from the records read.
         if self._reset_policy is not None and state.error is not None and "divergence" in state.error.details:
             offset, epoch = state.error.details["divergence"], state.error.details["leader_epoch"]

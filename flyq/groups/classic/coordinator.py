@@ -252,7 +252,8 @@ class ClassicCoordinator:
         if entry.group.members:
             del self._unstored_bytes[entry.group_id]
         elif entry.group.issued_ids:
-            # Keep the key: `_reserve_unstored_bytes` also limits the number of unstored groups.
+            # The group has only member ids that were issued to clients that have not joined with them yet.
+            # Keep its key, because `_reserve_unstored_bytes` also limits the number of unstored groups.
             self._unstored_bytes[entry.group_id] = 0
         else:
             self._forget(entry)

@@ -50,6 +50,7 @@ def checked_configs(configs: Mapping[str, str], level: int = 1, *, for_topic: bo
         if not (value.isascii() and value.isprintable()):
             raise InvalidConfig(f"{key[:100]}: the value must contain only printable ASCII characters")
     native, kafka_only = split_kafka_only(configs) if for_topic and level >= KAFKA_LEVEL else (configs, {})
+    # `RECORD_SETTINGS` are the compression and timestamp settings.
     native = {key: value.strip() if key in RECORD_SETTINGS else value for key, value in native.items()}
     for key, value in native.items():
         if key in RECORD_SETTINGS and level < (needed := required_feature_level({key: value}, for_topic=for_topic)):

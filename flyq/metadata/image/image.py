@@ -29,7 +29,11 @@ class Endpoint(msgspec.Struct, frozen=True):
 
 
 class BrokerState(msgspec.Struct, frozen=True):
-    """A registered broker (M1, M2). `endpoints` is keyed by purpose, such as `client`, `peer` or `raft`."""
+    """A registered broker (M1, M2). `endpoints` is keyed by purpose, such as `client`, `peer` or `raft`.
+
+    `incarnation` and `nonce` together identify the registration. The nonce distinguishes equal incarnation numbers,
+    which can occur after the data directory is replaced.
+    """
 
     broker_id: int
     incarnation: int

@@ -2,7 +2,7 @@
 
 It is the sum of the hashes of the image's parts, as the snapshot stores them, so neither their order nor a restart
 changes it. Offset tombstones are left out, because once they reach their limit, the number retained depends on when the
-broker last loaded a snapshot. The image's index is left out too, because expiring tombstones changes it.
+broker last loaded a snapshot. The image's Raft index is left out too, because it advances when tombstones expire.
 """
 
 from __future__ import annotations

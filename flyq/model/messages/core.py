@@ -260,7 +260,7 @@ class DescribeTopicsResponse(Message):
 class ProducePartition(PartitionRef):
     """One partition's batches, which are the next `size` bytes of the payload, in list order.
 
-    With `resume`, a producer for which the partition has no state may start at any sequence (P6).
+    With `resume`, a producer may start at any sequence number if the partition has no state for it (P6).
     """
 
     size: Size = 0
@@ -436,8 +436,8 @@ class DescribeLogsRequest(Message):
 class SegmentInfo(Message):
     """One segment file. `max_timestamp` is -1 if it is empty.
 
-    `stale` means that it was indexed with a strategy other than the topic's current one. The fields after `stale` are
-    set only if `details` was requested, and -1 means unknown.
+    `stale` means that it was indexed with a strategy other than the topic's current one, or that its index must be
+    rebuilt for another reason. The fields after `stale` are set only if `details` was requested, and -1 means unknown.
     """
 
     base_offset: int
@@ -460,8 +460,8 @@ class SegmentInfo(Message):
 class LogInfo(PartitionResult):
     """The state of a partition's log.
 
-    `index_stale_bytes` and `index_stale_segments` count data that is written but not yet indexed. Compaction has
-    processed all offsets below `compacted_to`.
+    `index_stale_bytes` is the size of the segments whose index is stale (see `SegmentInfo`), and `index_stale_segments`
+    counts the sealed ones among them. Compaction has processed all offsets below `compacted_to`.
     """
 
     topic: str = ""

@@ -3,7 +3,7 @@
 The caller must:
 - pass `now` in microseconds of a monotonic clock that keeps running while the host is suspended;
 - call `ready` after each batch of events and act on it before the next, and send a `Tick` by `deadline`;
-- run the steps (disk writes) in order on one thread, and report the last of each batch with `StepDone`;
+- run the steps (disk writes) in order on one thread, and report the last step of each batch with `StepDone`;
 - report a lost connection before the one that replaces it;
 - after a pause of more than 200 ms, send `Stalled` before any message that arrived meanwhile (RF10);
 - stop the process on a failed step or any exception from the machine (RF2).
@@ -49,7 +49,11 @@ _TERM_NOT_ADOPTED = (
 
 
 class Machine:
-    """One node's Raft state machine. `loaded` is the state loaded from disk. `random` returns numbers in [0, 1)."""
+    """One node's Raft state machine. `loaded` is the state loaded from disk. `random` returns numbers in [0, 1).
+
+    `_library` wraps PySyncObj. `_rejoin` is set while a voter is not a full member (RF18). `set_marker` writes or
+    removes the file that records full membership.
+    """
 
     def __init__(self, config: RaftConfig, loaded: LoadedState, now: int, random: Callable[[], float]) -> None:
         self.config, self.id = config.validate(), config.node_id

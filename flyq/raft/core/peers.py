@@ -15,7 +15,9 @@ class Peer(msgspec.Struct):
     process_id: bytes | None = None
     last_process_id: bytes | None = None
     incarnation: int = 0
+    """The highest incarnation number seen for the peer, on a connection or in the metadata."""
     incarnation_process_id: bytes | None = None
+    """The process that connected with `incarnation`, or None if the number is known only from the metadata."""
     rejoined_process_id: bytes | None = None
     """The peer's process id when it last began to rejoin. That process is not sent a `RejoinDemand`."""
 

@@ -1,7 +1,7 @@
 """Cache a leader's latest appends, so that followers that keep up are served without reading the log.
 
 Invariants: the cache equals the end of the log, so any change other than an append must clear it. A broker's caches
-together hold only the newest `MAX_BYTES` and `MAX_APPENDS`.
+together hold at most `MAX_BYTES` bytes and `MAX_APPENDS` appends; the oldest appends are evicted first.
 """
 
 from __future__ import annotations

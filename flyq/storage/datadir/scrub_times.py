@@ -1,6 +1,7 @@
 """Records when each sealed segment was last verified, and selects those due for a scrub (S5).
 
-The times are saved so that scrubbing resumes after a restart. Unlisted segments use their file's modification time.
+The times are saved so that scrubbing resumes after a restart. A segment without a saved time counts as verified when
+its file was last modified.
 """
 
 from __future__ import annotations

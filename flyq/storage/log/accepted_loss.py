@@ -93,6 +93,7 @@ def _lower_recovery_point(fs: FileSystem, directory: str, state: LogState, bases
         recovery_offset=min(state.recovery_offset, last),
         active_base=last,
         compacted_to=min(state.compacted_to, last),
+        # Each mark is (end offset, the time at which that range was first compacted).
         marks=tuple(mark for mark in state.marks if mark[0] <= last),
     )
     if first > state.log_start_offset:

@@ -48,7 +48,11 @@ START = ScanStart(0, 0, None)
 
 
 class ActiveIndex:
-    """A segment's index in memory. The predicate `wants` selects the batches that get an entry."""
+    """A segment's index in memory. The predicate `wants` selects the batches that get an entry.
+
+    `tag` identifies the index strategy and its settings. Arguments named `relative` are offsets relative to the
+    segment's base offset.
+    """
 
     __slots__ = (
         "_last_position",
