@@ -250,8 +250,9 @@ class Client:
             auto_commit_interval_ms: The interval between automatic commits.
             listener: A `RebalanceListener`, or an object with some of its methods.
             auto_offset_reset: Where to read without a valid offset: `"earliest"`, `"latest"` or `"none"` (raise).
-                `None` is like `"latest"`, except that an existing group does not skip records. For a group with
-                `pattern` or `wait_for_topics`, `None` means `"earliest"`.
+                `None` is like `"latest"`, except that a group does not skip records written after it first subscribed:
+                if retention has removed its offset, it continues at the log start. For a group with `pattern` or
+                `wait_for_topics`, `None` means `"earliest"`.
             fetch_max_wait_ms: How long the broker waits for `fetch_min_bytes`.
             fetch_min_bytes: The amount of data that completes a fetch early.
             fetch_max_bytes: The size limit of a fetch response.

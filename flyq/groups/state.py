@@ -18,7 +18,7 @@ def group_state(image: MetadataImage, group: GroupState) -> str:
     """
     if not len(group.members):
         return "empty"
-    if group.classic is not None:
+    if group.classic is not None:  # the members use Kafka's classic rebalance protocol
         return "stable" if group.classic.phase == "stable" else "rebalancing"
     if (
         any(member.left_temporarily for member in group.members.values())

@@ -21,6 +21,7 @@ _DENY, _ALLOW = 2, 3
 _ANONYMOUS, _CLUSTER = "User:ANONYMOUS", "kafka-cluster"
 _KINDS = {2: ResourceKind.TOPIC, 3: ResourceKind.GROUP, 4: ResourceKind.CLUSTER, 5: ResourceKind.TRANSACTIONAL_ID}
 _ESCAPED_KINDS = (ResourceKind.GROUP, ResourceKind.TRANSACTIONAL_ID)
+"""The kinds whose names may contain any bytes, which FlyQ's ACLs store in escaped form."""
 _KIND_CODES = {kind: code for code, kind in _KINDS.items()}
 _OPERATION_CODES = {operation: code for code, operation in OPERATIONS.items()}
 
@@ -55,7 +56,7 @@ def to_acl(binding: AclBinding) -> AclInfo:
 
 
 def to_binding(acl: AclInfo) -> AclBinding | None:
-    """Convert a FlyQ ACL to a Kafka binding. Return None if Kafka lacks its resource kind (users, or all kinds)."""
+    """Convert a FlyQ ACL to a Kafka binding. Return None for an ACL on users or on every resource kind."""
     if acl.resource_kind not in _KIND_CODES:
         return None
     name = _CLUSTER if acl.resource_kind is ResourceKind.CLUSTER else acl.pattern

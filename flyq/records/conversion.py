@@ -32,7 +32,7 @@ if accelerator.ENABLED:
     from flyq.records import _transcode
 
 RUN_BYTES = 8 * MIB
-"""The output size at which `convert` may stop early. A batch can grow a lot, because its parts compress worse."""
+"""The output size at which `convert` may stop early. A batch can grow a lot when split: parts compress worse."""
 _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
@@ -80,7 +80,7 @@ def convert(
         if accelerator.ENABLED and (part := _convert_whole(batch, header, target)) and len(part.data) <= limit:
             return [part]
         with open_slices(batch, header) as slices:
-            if slices.layout is None:
+            if slices.layout is None:  # the batch was small enough to decode whole
                 return _encode_parts(target, slices[0].columns, codec, limit)
             return _convert_slices(slices, target, codec, limit, start, descending)
     except (CorruptBatch, UnsupportedCodec) as error:
@@ -88,7 +88,7 @@ def convert(
 
 
 def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> Part | None:
-    """Convert a batch in one step. Return None if that fails, or the memory budget has no room for a second body."""
+    """Convert a batch in one step. Return None if that fails, or a compressed batch is too large to hold twice."""
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:

@@ -137,6 +137,7 @@ class RecordCheck:
                     remaining_bytes -= max(len(body), _MIN_COST_BYTES)
                     parts.append(self._check_batch(batch, header, body))
             except CorruptBatch as error:
+                # The traceback's stack frames would keep the decompressed body in memory.
                 budget.release_frames(error)
                 raise undecodable_error(header, error) from None
         checked, position = [], 0
@@ -161,7 +162,7 @@ class RecordCheck:
             raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
         if largest < 0:
             largest = self._now_ms
-        if scan.sequential:
+        if scan.sequential:  # the offset deltas are 0, 1, 2, ... and need no correction
             if largest != header.max_timestamp:
                 _set_max_timestamp(batch, header, largest)
             return batch

@@ -19,4 +19,4 @@ from flyq.sync.producer import Producer
 
 __all__ = ["Admin", "Client", "Consumer", "ConsumerBatch", "Delivery", "Producer", "connect", "timeout"]
 
-forward_released_names(__name__)
+forward_released_names(__name__)  # keeps the attribute names of earlier releases working

@@ -121,6 +121,8 @@ class Producer(Generic[K, V]):
         """
         if self._background.forked:
             self._reopen()
+        # `handoff` is the compiled fast path. It accepts records only during the millisecond `now_ms`, and returns
+        # None for a record that the Python code below must handle.
         handoff = self._inbox.handoff
         if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
@@ -167,6 +169,7 @@ class Producer(Generic[K, V]):
         """
         if self._background.forked:
             self._reopen()
+        # `handoff` is the compiled fast path; see `send_nowait`.
         handoff = self._inbox.handoff
         if handoff is not None and _get_running_loop() is None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
@@ -233,6 +236,7 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery:
+        # `EMPTY_SIZE` is the size of a batch without records: the record may need a batch of its own.
         size = record_size(key, value, None) + EMPTY_SIZE
         encoded, header_size = encode_headers(headers) if headers else (b"", 0)
         stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)

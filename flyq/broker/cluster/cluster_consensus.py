@@ -3,8 +3,8 @@
 A command that was certainly not proposed is retried. If it may have been proposed, `OutcomeUnknown` is raised (R6).
 If there is no leader for several seconds, `NotAvailable` is raised and nothing was done.
 
-PROPOSE: body `[1]`, with the command as payload; response `[index, payload, code, message, details]`. BARRIER: body
-`[1]`; response `[index]`, which covers everything committed before the call.
+Two calls are sent to the leader, both with the body `[VERSION]`. PROPOSE has the command as its payload, and returns
+`[index, payload, code, message, details]`. BARRIER returns `[index]`, which covers everything committed before it.
 """
 
 from __future__ import annotations

@@ -147,10 +147,12 @@ class ClusterControlPlane(ControlPlane):
     async def start(self) -> None:
         """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
-        # The only voter has partitions on disk, so it has run before and must have a journal.
+        # If this broker is the only voter and has partitions on disk, it has run before and must have a Raft journal.
         if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
+        # Refuse to start if an earlier run found that this broker's metadata differs from the voters'.
         await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
+        # Refuse a voter list that was edited by hand (RF21).
         await asyncio.to_thread(self._voter_check.check_directory)
         await super().start()
         self._started = True
@@ -302,7 +304,7 @@ class ClusterControlPlane(ControlPlane):
         return self._in_majority() and bool(live)
 
     async def leave(self, timeout: float) -> None:
-        """Fence this broker, so that its in-sync replicas do not delay acknowledgements for a session timeout."""
+        """Fence this broker, so that leaders need not wait a session timeout for its replicas to acknowledge."""
         if not self._joined:
             return
         self._membership.stop_heartbeats()

@@ -44,7 +44,7 @@ class DiskMonitor:
         self.detector = StallDetector()
         self._node, self._clock, self._image, self._propose = node, clock, image, propose
         self._reporter = DiskReporter(node.node_id)
-        # Probes get their own thread, because a hung disk also blocks the shared worker threads.
+        # Probes (small test writes) get their own thread, because a hung disk also blocks the shared worker threads.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-disk-probe")
         self._probe_result: asyncio.Future[tuple[float, bool]] | None = None
         self._task: asyncio.Task[None] | None = None
@@ -80,6 +80,7 @@ class DiskMonitor:
             self._probe_result = None
             detector.probe_finished(finished_at, failed=failed)
         oldest_write_age = replicas.oldest_write_age()
+        # Count a stalled Raft write as a write of `SUSPECT_SECONDS`, the age at which the detector starts probes.
         if self._node.status().writer_stalled and not self._node.driver.waiting_for_space:
             oldest_write_age = max(oldest_write_age, SUSPECT_SECONDS)
         if detector.tick(now, oldest_write_age):

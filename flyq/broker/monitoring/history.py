@@ -89,6 +89,7 @@ class History:
     async def _take_trends(self) -> None:
         while True:
             await asyncio.sleep((TREND_MS - self._wall_ms() % TREND_MS) / 1000)
+            # Record a deletion event if log start offsets have advanced.
             self._events.log_starts(self._log_starts())
             with contextlib.suppress(FlyqError):
                 self.record_lags(await self._lag.lags_of_in_sync_replicas())

@@ -64,7 +64,7 @@ class BrokerServices:
             request: The client and the arguments, which the adapter has checked against the limits of their types.
             forward: Receives the authorized part of the request instead of the handler, and passes it to `execute`
                 on the brokers that it concerns.
-            remote: `forward` sends the whole request to one named broker.
+            remote: True if `forward` sends the whole request to one other broker, which then authorizes its items.
 
         Returns:
             The reply, None if there is none (acks=0), or an awaitable of either, which must be awaited.
@@ -78,6 +78,7 @@ class BrokerServices:
             operation, handler = self._handlers[type(request.message)]
         except KeyError:
             raise UnknownApi(f"this broker has no operation for {type(request.message).__name__}") from None
+        # `metered` means that the listener charges the rate quotas itself.
         if request.metered or not self._quotas.is_set:
             return self._authorizer.authorize(operation, request, forward or handler, remote)
         authorized = partial(self._authorizer.authorize, operation, handle=forward or handler, remote=remote)

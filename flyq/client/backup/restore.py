@@ -1,4 +1,4 @@
-"""Carries out a restore plan. Every step can be repeated, and clients can use the topics only at the end (M11)."""
+"""Carries out a restore plan. Steps can be repeated, and clients can use the topics only once it has ended (M11)."""
 
 from __future__ import annotations
 
@@ -124,6 +124,7 @@ class RestoreRun:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
             await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets))
             if starts:
+                # `START_MEMBER` is the reserved member ID that marks a commit as a starting position.
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
                 # These two errors are ignored: a group of Kafka clients rejects starting positions.

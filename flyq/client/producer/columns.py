@@ -22,7 +22,7 @@ class _HeaderNameCache(dict[str, tuple[bytes, int]]):
     """Caches, by name, the CBOR encoding of a header up to its value, and the bytes it adds to `record_size`."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
-        size = 11 + len(name.encode())
+        size = 11 + len(name.encode())  # 11: the overhead that `record_size` counts for each header
         entry = (_ARRAY_HEADS[2] + encode(name), size)
         if size < 256 and len(self) < 1000:
             self[name] = entry
@@ -34,7 +34,7 @@ _HEADER_NAMES = _HeaderNameCache()
 
 def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
     """Return a record's entry in the headers column and the bytes it adds to `record_size`. Raises `InvalidRecord`."""
-    size = 5
+    size = 5  # the overhead that `record_size` counts for the list of headers
     try:
         count = len(headers)
         if count > MAX_HEADERS_PER_RECORD:
@@ -85,7 +85,7 @@ def python_encode_columns(
         deltas = timestamp_deltas(timestamps, list(map(sub, [*run_starts[1:], count], run_starts)))
     all_keys = keys + [None] * (count - len(keys)) if keys else None
     rest = (item_head(ARRAY, count), headers, NULL) if headers else (NULL, NULL)
-    # Both encodings end with two null columns, which `rest` replaces.
+    # Both branches encode the last two columns, headers and offsets, as null. `rest` replaces those two.
     if has_large_values(values):
         batch = bytearray().join([bytes(HEADER_SIZE), *body_parts(deltas, all_keys, values, None)[:-1], *rest])
     else:

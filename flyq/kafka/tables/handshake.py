@@ -1,4 +1,4 @@
-"""ApiVersions, SaslHandshake and SaslAuthenticate."""
+"""ApiVersions, SaslHandshake and SaslAuthenticate. `V(n)` marks a field that exists from version n."""
 
 from __future__ import annotations
 

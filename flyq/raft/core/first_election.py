@@ -1,7 +1,7 @@
-"""Guard the first election of a new node, whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
+"""Guard the first election of a new node: one whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
 
-Such a directory may be an unused copy that replaces a lost disk. The node may then have voted and stored entries
-before, without any record of it.
+Such a directory may be an unused copy that replaces a lost disk. The node may then have voted and stored entries on
+the lost disk, and has no record of that.
 """
 
 from __future__ import annotations

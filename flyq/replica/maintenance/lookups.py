@@ -31,6 +31,7 @@ MAPPED_FILES = 256
 SLICE_SECONDS = 0.002
 """Work time between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05
+"""The most work time that counts towards the length of one sleep."""
 CHECK_SECONDS = 5.0
 """Approximate time limit for one verification request."""
 

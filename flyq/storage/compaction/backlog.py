@@ -36,6 +36,8 @@ class CompactionBacklog(NamedTuple):
         pass_bytes: The size of all segments that a pass would read.
         segments: The number of those segments.
         ratio: The value that is compared with min.cleanable.dirty.ratio.
+        compacted_to: The first offset that has not been compacted.
+        tombstones_due: Whether any tombstones have expired.
         held: The segments that cannot be compacted yet, grouped by reason.
         due: Whether the topic's strategy would start a pass now.
         next_eligible_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting.
