@@ -125,7 +125,7 @@ def test_plaintext_is_configured_on_request(tmp_path: Path) -> None:
     ("host", "peer_tls", "told"), [("10.0.0", False, 1), ("127.0.0", False, 0), ("10.0.0", True, 0)]
 )
 async def test_health_pages_warn_of_unauthenticated_peers(tmp_path: Path, host: str, peer_tls: bool, told: int) -> None:
-    """Clients that must log in are no use where the peer ports believe everybody."""
+    """Client authentication is useless if the peer ports accept unauthenticated connections."""
     directory = made(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     fs, clock = OsFileSystem(), SystemClock()

@@ -37,7 +37,7 @@ class Rig:
         return reply.message.data
 
     def begin(self, password: str) -> tuple[Peer, bytes]:
-        """Whoever has sent the first half, and his second one."""
+        """A client that has sent the first login message, and its second message."""
         peer, client = Peer(remote=HERE), ScramClient("anna", password, NONCE)
         return peer, client.final(self.say(peer, client.first()))
 

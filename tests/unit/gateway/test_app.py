@@ -182,6 +182,6 @@ async def test_connections_beyond_the_limit_get_an_error(door: Any) -> None:
     assert json.loads(received.partition(b"\r\n\r\n")[2])["error"]["name"] == "BrokerBusy"
     first.close()
     async with asyncio.timeout(10):
-        while door.counts.open:  # noqa: ASYNC110 (the server hears of the close in its own time)
+        while door.counts.open:  # noqa: ASYNC110 (the server detects the close later)
             await asyncio.sleep(0.01)
     assert (await door.get("/livez"))[0] == 200

@@ -146,7 +146,7 @@ async def test_a_partition_that_is_not_there_is_unknown(door: Any, path: str) ->
 
 
 async def test_an_offset_that_is_not_there_counts_as_the_nearest(door: Any) -> None:
-    """The dashboard asks all partitions from one offset on, however long they are, and from 0 on what begins later."""
+    """The dashboard reads all partitions from one offset, whatever their length, and from 0 if they start later."""
     log = Log(door, 2, 1, 5)
     log.low = 2
     assert [record["offset"] for record in (await read(door, partition=0, **{"from": 0}))["records"]] == [2, 3, 4]

@@ -20,13 +20,13 @@ def much(request: Request) -> Reply:
 
 
 async def slow_reader(door: Any) -> asyncio.StreamWriter:
-    """It has asked, and the broker has its answer at hand."""
+    """A client that has sent a request whose response the broker has ready."""
     _, writer = await door.connect()
     writer.transport.pause_reading()
     before = door.registry.unsent
     writer.write(ASK)
     async with asyncio.timeout(20):
-        while door.registry.unsent <= before:  # noqa: ASYNC110 (the broker tells nobody)
+        while door.registry.unsent <= before:  # noqa: ASYNC110 (there is no event to wait for)
             await asyncio.sleep(0.001)
     return writer  # type: ignore[no-any-return]
 

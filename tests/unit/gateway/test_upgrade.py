@@ -29,7 +29,7 @@ async def read_frame(reader: asyncio.StreamReader) -> tuple[Any, bytes]:
 
 async def until(condition: Any) -> None:
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 (aiohttp tells nobody when its task is over)
+        while not condition():  # noqa: ASYNC110 (aiohttp does not signal the end of its task)
             await asyncio.sleep(0.01)
 
 
@@ -154,7 +154,7 @@ async def test_a_bad_frame_gets_an_error_frame_then_the_end(door: Any) -> None:
 
 
 async def test_no_connection_state_is_left_behind(door: Any) -> None:
-    """Neither tasks, nor aiohttp's protocol objects, nor counts, whoever closes the connection."""
+    """No tasks, aiohttp protocol objects or counts remain, whichever side closes the connection."""
     tasks = len(asyncio.all_tasks())
     for how in ("close", "abort", "bad frame", "server"):
         connections = [await ClientConnection.open("127.0.0.1", door.port) for _ in range(5)]

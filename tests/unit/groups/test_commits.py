@@ -83,7 +83,7 @@ def test_bounds() -> None:
     ],
 )
 def test_an_oversized_commit_is_refused_alone(bad: CommittedOffset) -> None:
-    """The protocol allows these values. In a shared command they would be everybody's refusal."""
+    """The protocol allows these values. In a shared command they would cause every commit to be refused."""
     committing = CommitQueue()
     committing.add("good", commit(), 1.0)
     with pytest.raises(InvalidRequest, match="out of range"):

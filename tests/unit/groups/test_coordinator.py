@@ -119,7 +119,7 @@ class Bench:
         raise AssertionError("it does not come to rest")
 
     def beat(self, member: bytes, epoch: int = 0, owned: Any = (), **more: Any) -> GroupHeartbeatResponse | None:
-        """Send a heartbeat; the answer, if it came at once."""
+        """Send a heartbeat; return the response if it came at once."""
         assert self.coordinator is not None
         self.seq += 1
         more.setdefault("topics", ["t"] if epoch == 0 else None)
@@ -147,7 +147,7 @@ class Bench:
         return {number for _, number in self.state(member).assigned}
 
     def well(self, member: bytes, *partitions: int) -> GroupHeartbeatResponse:
-        """A heartbeat in the current epoch that owns these, answered well."""
+        """Send a heartbeat in the current epoch that owns these partitions, and expect success."""
         owned = [(self.topic, p) for p in partitions]
         answer = self.beat(member, self.state(member).epoch, owned)
         assert answer is not None
@@ -219,7 +219,7 @@ def test_o4_a_slow_release_is_fenced_and_removed_a_session_later() -> None:
     bench.joined(b"m2")
     bench.well(b"m1", 0, 1, 2, 3)
     bench.settle(9)
-    bench.well(b"m1", 0, 1, 2, 3)  # the last good answer
+    bench.well(b"m1", 0, 1, 2, 3)  # the last successful response
     bench.well(b"m2")
     bench.settle(2)
     assert bench.error(b"m1", bench.state(b"m1").epoch) is FencedMember

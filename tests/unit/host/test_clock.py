@@ -20,5 +20,5 @@ def test_a_manual_clock_moves_only_when_advanced() -> None:
     assert (clock.wall_ms(), clock.monotonic()) == (1000, 5.0)
     clock.advance(1.5)
     assert (clock.wall_ms(), clock.monotonic()) == (2500, 6.5)
-    clock.step_wall(-2000)  # somebody set the time back; measuring goes on
+    clock.step_wall(-2000)  # the wall clock was set back; measuring continues
     assert (clock.wall_ms(), clock.monotonic()) == (500, 6.5)

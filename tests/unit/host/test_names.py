@@ -39,7 +39,7 @@ print("ended")
 
 
 class NameServer:
-    """Answers for every name but `gone`, about which it says nothing until `answer` is set."""
+    """Resolves every name but `gone`, whose lookup blocks until `answer` is set."""
 
     def __init__(self) -> None:
         self.answer = threading.Event()
@@ -97,7 +97,7 @@ async def test_an_invalid_name_is_a_resolution_error() -> None:
 
 
 def test_exit_does_not_wait_for_a_lookup() -> None:
-    """Event loops do, for all that were asked for: a broker's clean stop took more than a minute."""
+    """Event loops wait for all pending lookups, which can delay a clean stop by more than a minute."""
     done = subprocess.run(
         [sys.executable, "-c", HANGS], env=environment(), capture_output=True, text=True, timeout=30, check=False
     )

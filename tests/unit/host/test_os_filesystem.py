@@ -159,7 +159,7 @@ def test_a_failing_sync_of_everything_is_reported(tmp_path: Path, monkeypatch: p
 
 
 def test_the_boot_identity_holds_boot_and_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """B3: another boot or another mount of the folder is another identity."""
+    """B3: another boot or another mount of the directory is another identity."""
     fs = OsFileSystem()
     boot, mount = fs.boot_identity(str(tmp_path)).split(":")
     assert boot == Path("/proc/sys/kernel/random/boot_id").read_text().strip()

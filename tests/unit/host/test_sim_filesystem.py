@@ -15,7 +15,7 @@ SEEDS = range(200)
 
 
 def disk(seed: int = 0) -> SimFileSystem:
-    """An empty folder /d, durable."""
+    """An empty directory /d, durable."""
     fs = SimFileSystem(seed)
     fs.make_dirs("/d")
     return fs
@@ -127,7 +127,7 @@ def test_a_rename_between_directories_is_one_step() -> None:
         )
     }
     assert places == {(True, False), (False, True)}
-    fs.sync_dir("/aside")  # settles the other folder's half too
+    fs.sync_dir("/aside")  # settles the other directory's half too
     assert set(outcomes(fs, lambda t: (t.exists("/d/f"), t.exists("/aside/f")))) == {(False, True)}
 
 

@@ -15,4 +15,4 @@ def test_it_is_removed_with_its_contents() -> None:
         (directory / "data" / "file").write_text("x")
     assert not directory.exists()
     with temporary_directory("flyq-test-") as name:
-        Path(name).rmdir()  # somebody was faster
+        Path(name).rmdir()  # another caller was first

@@ -151,7 +151,7 @@ def test_a_command_over_the_limit_is_not_encoded() -> None:
 
 
 def test_running_out_of_memory_does_not_reject_a_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It raises, which ends the broker (R6); a refusal would let it go on in another state than theirs."""
+    """It raises, which stops the broker (R6); after a refusal its state would differ from the other brokers'."""
 
     class Starved:
         def __init__(self, *_: object, **__: object) -> None:
@@ -212,7 +212,7 @@ def check_image(image: MetadataImage) -> None:
     for topic in image.topics_by_id.values():
         for number, p in enumerate(topic.partitions):
             assert p.id == (topic.topic_id, number)
-            # I11: a leader stands in the ISR and is not fenced; ISR and ELR share nobody; an ELR only while ISR < M
+            # I11: a leader is in the ISR and is not fenced; ISR and ELR are disjoint; an ELR only while ISR < M
             assert p.leader is None or (p.leader in p.isr and p.leader not in image.fenced)
             assert set(p.isr) | set(p.elr) <= set(p.replicas) <= set(image.brokers)
             assert not set(p.isr) & set(p.elr)

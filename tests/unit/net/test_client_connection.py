@@ -22,7 +22,7 @@ HELLO = encode_message(ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1)
 
 @asynccontextmanager
 async def server(answer: bytes, frames: list[bytes] | None = None) -> AsyncIterator[int]:
-    """Answers the upgrade request with `answer`, then each frame with the next of `frames`, then says nothing."""
+    """Responds to the upgrade with `answer`, then to each frame with the next of `frames`, then stays silent."""
     done = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

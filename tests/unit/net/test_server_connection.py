@@ -44,7 +44,7 @@ EMPTY_METADATA = MetadataResponse("c", 0, None, [], [])
 
 
 class Broker:
-    """Answers with what a test put in; produce echoes its size, fetch gives `answer`."""
+    """Returns the responses that a test sets; produce echoes its size, fetch calls `answer`."""
 
     def __init__(self) -> None:
         self.registry = ConnectionRegistry(self.handle)
@@ -75,7 +75,7 @@ async def served() -> AsyncIterator[tuple[Broker, ClientConnection, int]]:
 
 
 async def raw(port: int, data: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A connection that has passed the door and sends `data`."""
+    """A connection that the listener has accepted and that sends `data`."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"GET /v1/binary HTTP/1.1\r\n\r\n")
     await reader.readuntil(b"\r\n\r\n")
@@ -449,7 +449,7 @@ async def test_bytes_that_came_early_wait_for_memory_too() -> None:
 
 
 async def test_a_request_is_counted_until_its_background_work_ends() -> None:
-    """An answer in time does not mean that the request's bytes are free."""
+    """A timely response does not mean that the request's bytes are released."""
     async with served() as (broker, client, _):
         settled = asyncio.get_running_loop().create_future()
         broker.answer = lambda _: Reply(EMPTY_METADATA, (), settled)
@@ -467,7 +467,7 @@ async def test_a_request_is_counted_until_its_background_work_ends() -> None:
 
 
 async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() -> None:
-    """B4: nobody waits for the whole shutdown time, and what was taken from the socket is answered."""
+    """B4: shutdown does not wait for its full timeout, and requests already read get a response."""
     async with served() as (broker, _, port):
         gate = asyncio.get_running_loop().create_future()
         broker.answer = lambda _: asyncio.shield(gate)

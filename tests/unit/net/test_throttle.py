@@ -1,4 +1,4 @@
-"""Quota throttling on connections: a client over its quota is told how long to wait and delays no others."""
+"""Quota throttling on connections: a client over its quota receives a throttle time and delays no others."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ANSWERS = {
 
 
 class Broker:
-    """Everybody comes from this machine: one quota is everybody's."""
+    """All clients connect from this machine, so they share one quota."""
 
     def __init__(self, **limits: int) -> None:
         self.served: list[str] = []

@@ -135,7 +135,7 @@ def test_a_request_larger_than_the_budget_is_served_alone() -> None:
 
 
 def test_whole_frames_in_front_of_garbage_leave_nothing_in_the_budget() -> None:
-    """They are lost with the connection; what they took of everybody's budget is not."""
+    """They are lost with the connection, but their share of the common budget is released."""
     budget = ByteBudget()
     assembler = FrameAssembler(bytearray(RECEIVE_BUFFER), budget)
     stream = frame_bytes(b"m" * 100, b"p" * 5000) * 3 + b"garbage" * 10

@@ -15,7 +15,7 @@ from flyq.protocol.frame import Kind, pack_frame
 
 
 class Sender:
-    """A connection whose peer sends one frame as fast as it is read; the request is answered when a test says so."""
+    """A connection whose peer sends one frame as fast as it is read; the test decides when to respond."""
 
     def __init__(self, budget: ByteBudget, shared: bytearray, size: int) -> None:
         self.budget = budget
@@ -52,7 +52,7 @@ class Sender:
     st.lists(st.integers(0, 29), min_size=1, max_size=50),
 )
 def test_every_request_is_served_and_memory_stays_bounded(sizes: list[int], turns: list[int]) -> None:
-    """Whatever the order in which sockets are read, and although answers come only when nothing else moves."""
+    """This holds for any order of socket reads, even if responses are sent only when nothing else progresses."""
     budget = ByteBudget(2 * MIB)
     shared = bytearray(RECEIVE_BUFFER)
     senders = [Sender(budget, shared, size) for size in sizes]

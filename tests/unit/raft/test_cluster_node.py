@@ -158,7 +158,7 @@ async def test_ten_thousand_proposals_without_a_leader_fail_at_once(group: Group
 
 
 async def test_proposals_of_an_isolated_leader_end_once_as_unknown(group: Group) -> None:
-    """RF13: on step-down each is answered; the room that they took is free again."""
+    """RF13: on step-down each proposal gets a result, and its capacity is released."""
     await group.start()
     old = await group.leader()
     await old.propose(b"before")
@@ -256,7 +256,7 @@ async def test_one_copy_suffices_when_an_operator_accepts_the_loss(
 
 
 async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: Group) -> None:
-    """RF19: a folder that was restored or copied."""
+    """RF19: a directory that was restored or copied."""
     await group.start()
     leader = await group.leader()
     victim = group.follower(leader).node_id
@@ -310,7 +310,7 @@ async def test_malformed_messages_are_refused_and_change_nothing(group: Group) -
 async def test_any_exception_in_raft_stops_the_node_once(
     group: Group, where: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """RF2; the others go on, and nobody takes it for alive."""
+    """RF2; the other nodes continue, and none considers it alive."""
     await group.start()
     leader = await group.leader()
     pending = asyncio.ensure_future(leader.propose(b"x"))
@@ -421,7 +421,7 @@ async def test_a_completely_full_disk_neither_stops_a_node_nor_blocks_a_restart(
 
 
 async def test_frequent_restarts_do_not_let_the_journal_grow_without_bound() -> None:
-    """What a life has written counts in the next: else no life would see a snapshot due, until no node could start."""
+    """Writes count across restarts; otherwise a snapshot would never be due, until no node could start."""
     group = Group(size=1)
     times = {"tail_bytes": 1_000, "election_min_ms": 100, "election_max_ms": 120, "lease_ms": 80}
     for life in range(10):
@@ -431,7 +431,7 @@ async def test_frequent_restarts_do_not_let_the_journal_grow_without_bound() -> 
             await leader.propose(b"%d" % life * 1_000)
         await leader.stop()
     size = len(group.disks[0].read_bytes("/data/raft/journal", limit=10**6))
-    assert size < 20_000 + 2 * 11_000, size  # a snapshot when it is due, and at most one life behind it
+    assert size < 20_000 + 2 * 11_000, size  # a snapshot when it is due, at most one restart late
 
 
 async def test_a_snapshot_that_finds_the_disk_full_is_abandoned(group: Group) -> None:
@@ -476,7 +476,7 @@ async def an_append_that_waits_for_room(group: Group, leader: ClusterNode) -> as
 
 
 async def test_a_snapshot_behind_an_append_that_waits_for_room_is_abandoned(group: Group) -> None:
-    """Steps keep their order, so the writer cannot come to the snapshot: its caller hears at once all the same."""
+    """Steps run in order, so the writer cannot reach the snapshot; its caller still gets the error at once."""
     await group.start(times={"writer_stall_ms": 60_000})
     leader = await group.leader()
     await leader.propose(b"x")
@@ -516,7 +516,7 @@ async def test_a_stop_does_not_wait_for_room(group: Group) -> None:
 async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops_nothing(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """When it is asked from the loop; where the writer asks, a failure is the end (RF2)."""
+    """This applies to calls from the loop; in the writer, a failure is fatal (RF2)."""
     await group.start(snapshot_bytes=2000)
     leader = await group.leader()
     follower = group.follower(leader)

@@ -291,7 +291,7 @@ def forgotten_majority() -> Cluster:
 
 
 def test_a_wiped_node_does_not_help_an_old_leader_to_forget() -> None:
-    """RF18: it asks all others, and not only those whom it meets."""
+    """RF18: it queries all other nodes, not only those it can reach."""
     c = forgotten_majority()
     c.heal()
 
@@ -357,7 +357,7 @@ def test_a_directory_from_a_backup_is_sent_into_rejoin() -> None:
     c.stop(node, power=False)
     node.fs, node.incarnation = backup, incarnation - 1  # a start makes it the old one again
     node.fs.kill()
-    node.full_on_disk = False  # the checker is told that this disk has gone back
+    node.full_on_disk = False  # notify the checker that this disk was rolled back
     c.checker.wiped[node.number] = [copy.deepcopy(node.disk)]  # it counts until the leader sees the restart
     seen_in_rejoin = False
     for _ in range(1000):

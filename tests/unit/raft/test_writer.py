@@ -29,7 +29,7 @@ TIMEOUT = 10
 
 
 class Disk:
-    """Executes steps; can be held, and told to fail."""
+    """Executes steps; can be paused, and made to fail."""
 
     def __init__(self) -> None:
         self.steps: list[Step] = []

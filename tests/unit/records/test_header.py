@@ -28,7 +28,7 @@ def small_batch(count: int = 3, base_offset: int = 0) -> bytearray:
 
 
 def changed(batch: bytearray, code: str, at: int, value: int, *, seal: bool = True) -> bytearray:
-    """`batch` with one header field changed and, unless told otherwise, a checksum that fits again."""
+    """`batch` with one header field changed and, by default, a recomputed checksum."""
     copy = bytearray(batch)
     struct.pack_into(code, copy, at, value)
     if seal:

@@ -118,7 +118,7 @@ def test_any_bytes_raise_only_typed_errors(data: bytes) -> None:
 @given(st.data())
 @settings(deadline=None, max_examples=300)
 def test_a_resealed_change_is_found_or_harmless(data: st.DataObject) -> None:
-    """Any header byte may be anything behind a valid checksum: the answer is a typed error or a batch in order."""
+    """Any header byte may have any value under a valid checksum: the result is a typed error or a valid batch."""
     bad = batch()
     at = data.draw(st.integers(0, 60))
     bad[at] = data.draw(st.integers(0, 255))

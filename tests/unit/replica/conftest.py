@@ -30,7 +30,7 @@ CLUSTER = "test-cluster"
 
 
 class HeldFlusher:
-    """Flushes when told to."""
+    """Flushes only on request."""
 
     def __init__(self) -> None:
         self.waiting: list[tuple[object, Callable[[int], None]]] = []

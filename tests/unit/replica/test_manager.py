@@ -295,11 +295,11 @@ async def test_every_start_leads_in_a_new_epoch(tmp_path: Path) -> None:
     assert epochs[0] < epochs[1]
 
 
-# -- S3, S5: what an earlier life has said of its copies --------------------------------------------------
+# -- S3, S5: what an earlier incarnation recorded about its replicas ---------------------------------------
 
 
 def begin_life(cluster: Cluster) -> MetadataImage:
-    """Register, with what the markers in the folder say."""
+    """Register with the contents of the marker files in the data directory."""
     life = 1 + cluster.image.brokers[BROKER].incarnation
     told = {name: Marker(OsFileSystem(), str(cluster.directory), name, []).partitions for name in ("damaged", "lossy")}
     known = cluster.image.brokers[BROKER]
@@ -399,7 +399,7 @@ async def test_the_last_flush_of_a_clean_stop_fails(
 async def test_the_first_flush_after_a_crash_fails(
     of_two: tuple[Cluster, PartitionId], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No later one would tell: every copy is doubtful, and an only one is lossy, since it is all there is."""
+    """No later start could detect it: every replica is suspect, and a sole replica is marked lossy."""
     cluster, partition = of_two
     topic = cluster.create("alone", 2)
     [alone] = [s.id for s in cluster.image.topics_by_id[topic].partitions if s.replicas == (BROKER,)]

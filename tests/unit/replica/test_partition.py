@@ -330,7 +330,7 @@ async def test_a_failed_roll_fails_one_append_and_not_the_partition(bench: Bench
 
 
 async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_frees_it(bench: Bench) -> None:
-    """L2, S7: nothing is written in dribs and drabs, and what gives space back gets the ballast's."""
+    """L2, S7: there are no piecemeal writes, and operations that free space may use the disk reserve."""
     freed: list[bool] = []
 
     class Room:

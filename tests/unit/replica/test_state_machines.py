@@ -93,7 +93,7 @@ def test_frames_sent_together_are_confirmed_separately() -> None:
 
 
 def test_an_older_echo_does_not_shorten_the_reachability_deadline() -> None:
-    """L8: it has the whole time to be reached, whatever was under way before."""
+    """L8: it gets the full timeout to be reached, whatever was in flight before."""
     link = Link(1, 1, 0.0)
     [frame] = link.frames([], [], 1.0)
     link.restart_timeout(4.0)

@@ -30,7 +30,7 @@ def new_log(root: Any, settings: TopicConfig | None = None, epoch: int = 1) -> L
 
 
 def reopen(log: Log, *, clean: bool = False, point: RecoveryPoint | None = None, **kw: Any) -> Log:
-    """Open the same folder again, as after a kill, or after a clean stop."""
+    """Open the same directory again, as after a kill, or after a clean stop."""
     if clean:
         log.close(True)
         point = log.recovery_point

@@ -129,7 +129,7 @@ def test_a_high_watermark_beyond_a_lost_tail_does_not_come_back(fs: SimFileSyste
 
 
 def test_unsynced_names_are_made_durable_before_use(fs: SimFileSystem) -> None:
-    """A kill between making a segment and syncing the folder, then a power cut after more was flushed."""
+    """A kill between making a segment and syncing the directory, then a power cut after more was flushed."""
     for step in range(1, 20):
         for seed in range(5):
             twin = SimFileSystem(seed)

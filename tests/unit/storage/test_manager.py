@@ -50,7 +50,7 @@ def identity(topic: str, topic_id: int, number: int = 0, cluster: str = "c1") ->
 
 
 def started(fs: SimFileSystem) -> tuple[LogManager, OpenReport]:
-    """Locked and opened with one thread, so that a seed tells the whole story."""
+    """Locked and opened with one thread, so that the seed determines the whole run."""
     logs = manager(fs)
     logs.lock()
     return logs, logs.open_logs(WANTED, threads=1)
@@ -307,7 +307,7 @@ def test_a_recreated_topic_gets_an_empty_log_despite_the_old_directory() -> None
     log = logs.create(identity("orders", 9), CONFIG)
     assert log.log_end_offset == 0
     assert fs.list_dir("/data/set-aside") == ["orders-0.1"]  # its records are kept
-    logs.remove(ORDERS)  # only the manifest still knows it; the new folder stays
+    logs.remove(ORDERS)  # only the manifest still knows it; the new directory stays
     assert records(logs.logs[PartitionId(9, 0)]) == 0
     assert fs.exists("/data/orders-0")
 
@@ -354,7 +354,7 @@ def test_no_room_for_a_log_is_reported_and_can_be_retried() -> None:
 
 
 def test_an_owned_partition_without_its_directory_is_missing_never_new() -> None:
-    """B1: damage, told in Register."""
+    """B1: damage is reported in Register."""
     fs = SimFileSystem()
     with_two_logs(fs)
     fs.crash("keep")
@@ -462,7 +462,7 @@ def test_an_accepted_loss_keeps_intact_segments(lost: str, served: tuple[int, in
     fs = SimFileSystem()
     last = damaged_and_closed(fs, start=9 if lost == "deleted part" else 0)
     middle = f"/data/orders-0/{5:020d}"
-    if lost.endswith("part"):  # and its index with it: else it is believed, and whoever reads meets the damage
+    if lost.endswith("part"):  # its index too: otherwise the index is trusted, and a read hits the damage
         fs.overwrite(middle + ".log", fs.file_size(middle + ".log") // 5 * 3 - 2, b"\xff\xff")
         fs.unlink(middle + ".index")
     else:

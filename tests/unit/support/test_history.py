@@ -250,7 +250,7 @@ def acknowledged(events: list[AnyEvent]) -> list[Ok]:
 
 
 def without(events: list[AnyEvent], partition: int, gone: Callable[[int], bool]) -> list[AnyEvent]:
-    """As if nobody had been given these offsets."""
+    """As if these offsets had never been assigned."""
     return [
         Poll(e.process, e.topic, e.partition, [r for r in e.records if not gone(r[0])])
         if isinstance(e, Poll) and e.partition == partition

@@ -66,7 +66,7 @@ def test_a_result_at_the_deadline_counts(loop_thread: Background) -> None:
     unwanted: list[str] = []
     with pytest.raises(TimeoutError), timeout(0.05):
         loop_thread.run_cancellable(stubborn, unwanted.append)
-    assert unwanted == ["done all the same"]  # given back, since the caller is told that it was not
+    assert unwanted == ["done all the same"]  # returned, since the caller sees the call fail
 
     late = Call(stubborn)
     late._result.append("there")

@@ -65,7 +65,7 @@ def test_a_name_is_taken_once() -> None:
 
 
 async def test_a_scrape_yields_to_other_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However much there is to tell: the loop has its turn whenever a slice of time is used up."""
+    """However many metrics there are, the loop runs whenever a time slice is used up."""
     now = 0.0
 
     def clock() -> float:

@@ -100,7 +100,7 @@ class FakeNode:
 
 
 class FakeCalls:
-    """Asks the other brokers' consensus directly, or ends as `script` says."""
+    """Calls the other brokers' consensus directly, or ends as `script` says."""
 
     def __init__(self) -> None:
         self.others: dict[int, ClusterConsensus] = {}
@@ -127,7 +127,7 @@ class FakeCalls:
 
 
 class Pair:
-    """Broker 1 asks; broker 2 leads."""
+    """Broker 1 sends the requests; broker 2 leads."""
 
     def __init__(self) -> None:
         self.node, self.other = FakeNode(1, 2), FakeNode(2, 2)

@@ -21,7 +21,7 @@ from flyq.raft.interfaces import Applied, Consensus
 
 
 class FullDisk:
-    """A node whose disk has room only once the ballast is gone, if there is one."""
+    """A node whose disk has room only after its disk reserve, if any, is released."""
 
     def __init__(self, ballast: bool = True) -> None:
         self.ballast, self.room, self.freed = ballast, False, 0

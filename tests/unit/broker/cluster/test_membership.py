@@ -158,7 +158,7 @@ async def test_a_stalled_controller_reads_heartbeats_first_and_extends_every_ses
     world = World(1, 2, 3)
     world.live(1, 2, 3)
     await world.run(2)
-    # the leader's process stands still for 5 s, and so nobody's heartbeat is heard
+    # the leader's process pauses for 5 s, so it receives no heartbeats
     world.clock.advance(5)
     world.tick(1)
     assert world.proposed == []

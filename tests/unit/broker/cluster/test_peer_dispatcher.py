@@ -36,7 +36,7 @@ async def test_messages_are_routed_to_their_handlers() -> None:
     refused: list[int] = []
     door, partitions, frame = PeerDispatcher(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
     door.peer_connected(2)
-    door.peer_frame(2, frame)  # B1: nobody is there yet
+    door.peer_frame(2, frame)  # B1: no handler is attached yet
     door.peer_lost(2)
     door.partitions = partitions
     door.peer_frame(2, frame)

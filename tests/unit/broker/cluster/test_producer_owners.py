@@ -42,7 +42,7 @@ def test_an_id_is_valid_only_for_its_owner() -> None:
 
 
 def test_the_id_format_is_stable() -> None:
-    """Producers keep theirs over an upgrade of the brokers."""
+    """Producers keep their ids across a broker upgrade."""
     assert id_for(7, "User:ann", SECURE) == 4518372390723387399
     assert max(id_for(n, "User:ann", SECURE) for n in range(100)) < 2**62, "what requests may have"
 

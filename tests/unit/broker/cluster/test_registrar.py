@@ -34,7 +34,7 @@ ENDPOINTS = {"client": BrokerEndpoint("h", 1)}
 
 
 class World:
-    """A data folder and the metadata. `script`: what becomes of the next proposals before one is applied."""
+    """A data directory and the metadata. `script`: the outcomes of the next proposals before one is applied."""
 
     def __init__(self) -> None:
         self.fs = SimFileSystem(1)
@@ -175,7 +175,7 @@ async def test_recording_the_incarnation_waits_for_space_unless_standalone() -> 
     """Chaos found it: a broker that started on a full disk ended once it was registered."""
 
     def full(world: World) -> BrokerRegistrar:
-        """Until somebody has asked for room five times."""
+        """The disk stays full until the fifth attempt to free space."""
         world.apply(encode_command(RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])))
         joining = world.joining(world.logs())
         world.fs.limit_space(0)

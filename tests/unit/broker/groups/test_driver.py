@@ -30,7 +30,7 @@ from tests.support.clock import ManualClock
 
 
 class FakeConsensus:
-    """Answers what it is told to, when it is told to."""
+    """The test controls each response and its timing."""
 
     def __init__(self) -> None:
         self.commands: list[CommitOffsets] = []
@@ -104,7 +104,7 @@ async def test_a_timeout_is_an_unknown_outcome(driver: GroupDriver, consensus: F
     late = driver.commit(commit(), whole, 0.02)
     with pytest.raises(OutcomeUnknown):
         await late
-    consensus.gate.set()  # and the answer that comes after all hurts nobody
+    consensus.gate.set()  # a late response has no effect
     assert (await driver.commit(commit(2), whole, 5)).outcomes[0].error is None
 
 
@@ -131,7 +131,7 @@ async def test_stopping_completes_all_pending_requests(driver: GroupDriver, cons
 
 
 async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
-    """One proposal of a kind for each member, however long nobody answers; and another when that one has failed."""
+    """Each member has at most one pending proposal of a kind; another is sent only after that one fails."""
     machine = MetadataMachine("c")
     setup: list[Command] = [
         RegisterBroker(1, 1, b"n" * 16, {"client": BrokerEndpoint("h", 1)}),

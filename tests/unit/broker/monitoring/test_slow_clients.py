@@ -43,7 +43,7 @@ def test_the_largest_stalled_clients_are_closed_until_half_is_free() -> None:
     registry = Registry()
     small, large, middle = (Connection(registry, size) for size in (10, 80, 30))
     registry.connections.remove(large)
-    registry.slow_readers.add(large)  # an answer over HTTP
+    registry.slow_readers.add(large)  # an HTTP response
     pressure = SlowClientEvictor(registry, 100)  # type: ignore[arg-type]
     assert pressure.evict_stalled(0.0) == 0
     assert pressure.evict_stalled(STALL_SECONDS - 0.1) == 0

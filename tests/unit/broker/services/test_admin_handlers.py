@@ -66,7 +66,7 @@ def told(reply: Any) -> Any:
 
 
 def lost(cluster: MetadataCluster) -> tuple[int, int]:
-    """`orders` loses every complete copy; returns its old leader (live again, copy incomplete) and one left behind."""
+    """`orders` loses all complete replicas; returns its old leader (live again, incomplete) and a lagging one."""
     leader, second, third = cluster.state().replicas
     cluster.set_isr([leader, second])
     for broker in (second, leader):

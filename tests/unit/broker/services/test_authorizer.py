@@ -179,7 +179,7 @@ def allow(operation: Operation, kind: ResourceKind, pattern: str, principal: str
 
 
 def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None) -> bool:
-    """Was it refused whole, or every item of it, and no handler asked?"""
+    """Whether the request, or every item of it, was refused without calling a handler."""
     try:
         reply = world.ask(api, message, peer)
     except NotAuthorized:
@@ -266,7 +266,7 @@ def test_a_produce_to_two_topics_may_be_allowed_for_one() -> None:
 
 
 def test_a_request_without_a_response_is_refused_whole() -> None:
-    """acks=0: nobody could be told which partition was not allowed."""
+    """With acks=0 there is no response that could name the denied partition."""
     world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
     message = m.ProduceRequest([m.ProducePartition(ORDERS, 0), m.ProducePartition(SECRETS, 0)], acks=0)
     with pytest.raises(NotAuthorized):
@@ -327,7 +327,7 @@ def test_the_existence_of_a_hidden_topic_is_not_revealed() -> None:
 
 
 def test_topic_ids_do_not_reveal_hidden_names() -> None:
-    """Ids are small numbers, and a refusal by id told the name that belongs to it."""
+    """Ids are small and easy to guess, so a refusal by id must not reveal the name."""
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     asked = m.FetchRequest([m.FetchPartition(topic_id, 0) for topic_id in (SECRETS, OFFSETS)])
     reply = world.ask(apis.FETCH, asked)
@@ -339,7 +339,7 @@ def test_topic_ids_do_not_reveal_hidden_names() -> None:
         )
     with pytest.raises(NotAuthorized, match="of id 2"):
         world.ask(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(SECRETS, 0)]))
-    with pytest.raises(NotAuthorized, match="write topic orders"):  # who may see it is told its name
+    with pytest.raises(NotAuthorized, match="write topic orders"):  # a principal that may see the topic gets its name
         world.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(ORDERS, 0)], acks=0))
 
 
@@ -382,7 +382,7 @@ def test_a_refusal_caused_by_the_token_says_so() -> None:
 
 
 def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
-    """It knows the principal and not the token's scopes, so these must not matter for what it answers."""
+    """The handler knows the principal but not the token's scopes, so scopes must not affect its response."""
     for api in APIS.values():
         if api.key in NAMED_BROKER_APIS:
             assert {operation for operation, *_ in CASES[api].rules} == {OP.DESCRIBE}

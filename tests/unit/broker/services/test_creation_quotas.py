@@ -26,7 +26,7 @@ PEER = Peer(remote="10.0.0.1:5", principal="User:ann")
 
 
 class Rig:
-    """Handlers that answer what a test says."""
+    """Handlers whose responses the test sets."""
 
     def __init__(self, **limits: int) -> None:
         self.quotas = Quotas()

@@ -166,7 +166,7 @@ async def test_a_cancelled_fetch_leaves_no_state(partition: Any, handler: Any, f
 
 
 async def test_many_parked_fetches_read_in_turns(partition: Any, fetch: Any) -> None:
-    """Woken together, they do not read together: answers of one turn leave before the next ones are read."""
+    """Fetches that wake together do not read together: one turn's responses are sent before the next reads."""
     futures = [fetch(wanted(), max_wait_ms=10_000) for _ in range(50)]
     partition.append(b"x" * 500_000)
     most = done = 0

@@ -74,7 +74,7 @@ async def test_acks_0_has_no_response_and_errors_are_dropped(partition: Any, pro
     partition.answers_later = True
     nothing = produce(batch(b"a"), acks=0)
     partition.pending[0].set_exception(StorageFull("full"))
-    assert await nothing is None  # an error that nobody fetched would be reported here
+    assert await nothing is None  # an exception that was never retrieved would be reported here
     assert [acks for _, acks in partition.produced] == [0, 0]
 
 

@@ -22,7 +22,7 @@ MakeRequest = Callable[..., Request]
 
 
 class Consensus:
-    """Applies at once, after the errors that it is told to raise."""
+    """Raises the configured errors first, then applies at once."""
 
     def __init__(self) -> None:
         self.machine = MetadataMachine("c")

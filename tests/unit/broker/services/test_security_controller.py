@@ -28,7 +28,7 @@ def controller(world: Any, cluster: MetadataCluster) -> SecurityController:
 
 
 async def test_a_dry_run_does_not_raise_the_feature_level(world: Any) -> None:
-    """Who only asks can still go back to an older version (M9)."""
+    """Read-only requests do not prevent a downgrade (M9)."""
     cluster = MetadataCluster(0)
     for broker in (1, 2, 3):
         cluster.register(broker, level=SECURITY_LEVEL)
@@ -64,7 +64,7 @@ def ask_access(world: Any, make_request: Any, principal: str) -> s.CheckAccessRe
 
 
 def test_a_check_reports_a_mistyped_name(world: Any, make_request: Any) -> None:
-    """What `User:*` may is no good to somebody who cannot log in."""
+    """Permissions of `User:*` are useless to a client that cannot log in."""
     assert "no user" not in ask_access(world, make_request, "User:ann").reason
     assert "there is no user amn" in ask_access(world, make_request, "User:amn").reason
     assert ask_access(world, make_request, "User:*").allowed

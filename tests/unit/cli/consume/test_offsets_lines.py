@@ -26,7 +26,7 @@ def lines(form: str) -> RecordPrinter:
 
 
 class PlayedClient:
-    """Knows one topic, and counts how often it is asked."""
+    """Knows one topic, and counts the requests."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -42,7 +42,7 @@ async def test_a_commit_and_its_tombstone() -> None:
     records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
     for _ in range(3):
         await found.fetch_topic_names(cast(Any, client), records)
-    assert client.asked == 1  # a topic that is gone is not asked for again
+    assert client.asked == 1  # a deleted topic is not requested again
     shown = json.loads(found.format_record(records[0]))
     assert shown == {
         "group": "g\\x00", "topic": "orders", "topic_id": 4, "partition": 1, "offset": 42, "leader_epoch": 3,

@@ -47,7 +47,7 @@ OTHER = records(SourceFile(b"b.py", b"x"))
 NAMELESS = ConsumerRecord("t", 0, 0, 0, b"a.py", b"1\n", (("line", None),))
 DAMAGES = {
     # what came: (missing, duplicates, out of order, foreign)
-    "lost": (LINES[:1] + LINES[2:], (1, 0, 0, 0)),  # the same bytes as the line before: only its number tells
+    "lost": (LINES[:1] + LINES[2:], (1, 0, 0, 0)),  # the same bytes as the line before: only the line number differs
     "the first lost": (LINES[1:], (1, 0, 0, 0)),
     "cut": (LINES[:-1], (1, 0, 0, 0)),
     "twice": (LINES[:2] + LINES[1:], (0, 1, 0, 0)),

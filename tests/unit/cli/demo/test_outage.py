@@ -37,7 +37,7 @@ def test_other_partitions_do_not_count() -> None:
 
 async def test_the_outage_ends_when_every_partition_has_served_a_new_request() -> None:
     made, clock = outage(1, 2)
-    made.record_response(1)  # was under way
+    made.record_response(1)  # was in flight
     waiting = asyncio.ensure_future(made.wait_recovered())
     await asyncio.sleep(0)
     made.record_response(2)

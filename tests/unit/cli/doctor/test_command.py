@@ -237,7 +237,7 @@ def test_partitions_by_kind() -> None:
     assert new.code in CODES
     [fine] = doctor_cluster.partitions(Facts(cluster=cluster(at(1))))
     assert fine.severity == OK
-    # without a controller metadata is old: nothing is said to be fine
+    # without a controller the metadata is stale, so no check is reported as passed
     assert list(doctor_cluster.partitions(Facts(cluster=cluster(at(1), controller=None)))) == []
 
 
@@ -270,7 +270,7 @@ def test_risky_configurations() -> None:
         (WARNING, "topic one"), (WARNING, "topic alone"), (WARNING, "topic loose"), (INFO, "topic os"),
     ]  # fmt: skip
     assert found[0].advice == "run flyq admin topics alter TOPIC --replication-factor 3"
-    # one broker has one copy of everything: that is known
+    # a single broker is expected to have one replica of each partition
     assert wrong(doctor_cluster.configurations(Facts(cluster=cluster(at(1)), topics=[topics[1]]))) == []
 
 

@@ -25,7 +25,7 @@ def state(partition: int, leader: int | None, isr: list[int]) -> PartitionDescri
 
 
 def look(*positions: Position) -> ClusterSnapshot:
-    """Broker 2 is fenced, 3 silent, 4 never came. Nobody leads partition 1."""
+    """Broker 2 is fenced, 3 does not respond, 4 never registered. Partition 1 has no leader."""
     brokers = [BrokerDescription(n, "h", 7171, fenced=n == 2) for n in (1, 2, 3)] + [BrokerDescription(4, "", 0)]
     cluster = DescribeClusterResponse("c", 1, 1, brokers, 1, 1, 2, leaderless=1, under_min_isr=1, under_replicated=2)
     states = [state(0, 2, [1, 2, 3]), state(1, None, [])]

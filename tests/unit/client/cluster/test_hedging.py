@@ -12,7 +12,7 @@ from flyq.model.errors import BrokerUnreachable
 
 
 class Ways:
-    """Numbered; what each does is told by its letter: ok, fails, silent, a bug."""
+    """Numbered; a letter selects the behaviour of each: ok, fails, silent, a bug."""
 
     def __init__(self, kinds: str) -> None:
         self.begun: list[int] = []

@@ -20,7 +20,7 @@ TP = TopicPartition("t", 0)
 
 
 class Cluster:
-    """Answers of a script; the last one stays."""
+    """Returns scripted responses, and repeats the last one."""
 
     def __init__(self, *leaders: tuple[int | None, int] | None) -> None:
         self.cache = MetadataCache()
@@ -118,7 +118,7 @@ def test_errors_that_a_leader_change_cannot_fix(error: type[e.FlyqError]) -> Non
 
 
 def test_a_broker_that_is_behind_is_retried_soon() -> None:
-    """The next leader may hear of it after everybody else."""
+    """The next leader may be the last broker to learn of the change."""
     behind = NewLeaderBackoff()
     stale = e.NotLeader(details={"leader": 1, "leader_epoch": 4})
     delays = [behind.delay("q", stale, 5) for _ in range(20)]

@@ -16,7 +16,7 @@ HERE, THERE = Address("a", 1), Address("b", 1)
 
 
 class Broker:
-    """Answers as it is told, and notes when it was asked."""
+    """Responds as configured, and records the time of each attempt."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -54,7 +54,7 @@ async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() ->
     broker.now, broker.gate = 5.0, asyncio.Event()
     tries = [asyncio.create_task(connect(HERE)) for _ in range(5)]
     await asyncio.wait(tries, return_when=asyncio.FIRST_COMPLETED)
-    tries[0].cancel()  # whoever gives up leaves the way free
+    tries[0].cancel()  # a caller that abandons its attempt does not block the others
     await asyncio.wait(tries)
     broker.gate.set()
     assert len(broker.asked) == 2

@@ -333,7 +333,7 @@ def test_delivered_records_have_no_gaps_for_any_history(history: list[tuple[str,
         elif kind == "answer" and plans:
             plan = plans.pop(number % len(plans))
             offset = plan.request.partitions[0].offset
-            first = offset - offset % 3  # batches of 3; some answers start before the offset
+            first = offset - offset % 3  # batches of 3; some responses start before the offset
             answer(fetch, plan, b"".join(batch(first + 3 * i, 3) for i in range(number)))
         elif kind == "take" and state.ready:
             header = take(fetch, state)

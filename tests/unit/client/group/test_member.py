@@ -192,7 +192,7 @@ def test_leaving_the_group() -> None:
     bench.member.leave(bench.now, static=True)
     request = bench.sent()
     assert (request.epoch, request.instance) == (-2, b"i")
-    assert bench.sent(1.5).epoch == -2  # until it is answered
+    assert bench.sent(1.5).epoch == -2  # until the response arrives
     assert bench.answer(request, -2) == []
     assert bench.member.state is State.LEFT
     assert bench.tick(100) == []

@@ -178,7 +178,7 @@ def test_a_final_refusal_with_an_unknown_outcome(rig: Rig) -> None:
 
 
 def test_timeout_while_the_request_is_in_flight(rig: Rig) -> None:
-    """The late answer decides what became of the numbers."""
+    """The late response decides whether the sequence numbers were used."""
     for answer, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
         rig = Rig()
         rig.sequencer.set_identity(Identity(7, 0))
@@ -211,7 +211,7 @@ def test_a_forgotten_partition_needs_a_new_producer_id(rig: Rig) -> None:
 
 @pytest.mark.parametrize("error", [UnknownProducer("gone"), OutOfOrderSequence("gap"), FencedProducer("newer")])
 def test_a_broken_sequence(rig: Rig, error: FlyqError) -> None:
-    """What was never sent before is sent under a newer identity, at once and without anybody noticing."""
+    """A batch that was never sent goes out at once under a newer identity, with no visible error."""
     batches = rig.put(b"a", b"b")
     rig.take()
     assert rig.fail(error) == []
@@ -386,7 +386,7 @@ class Run:
 @pytest.mark.parametrize("forgetful", [False, True])
 @pytest.mark.parametrize("seed", range(100))
 def test_once_and_in_order_whatever_is_lost(seed: int, forgetful: bool) -> None:
-    """I12, P5: frames, answers and old frames that come late; brokers that forget a producer that is idle."""
+    """I12, P5: delayed frames, responses and old frames; brokers that forget an idle producer."""
     run = Run(seed, forgetful=forgetful)
     run.run(150)
     assert run.broker.batches

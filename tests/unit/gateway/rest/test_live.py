@@ -68,7 +68,7 @@ async def test_responses_are_streamed_when_they_change(door: Any) -> None:
     assert {name: len(said["topics"]) for name, said in first.items()} == {"0": 1, "1": 1}
     asked = len(door.requests)
     async with asyncio.timeout(20):
-        while len(door.requests) < asked + 4:  # noqa: ASYNC110 (it is asked again, and nothing has changed)
+        while len(door.requests) < asked + 4:  # noqa: ASYNC110 (polled again, with no change)
             await asyncio.sleep(0.05)
     count = 2
     assert len((await reader.event())[1]["topics"]) == 2
@@ -93,13 +93,13 @@ async def test_only_paths_below_v1_can_be_streamed(door: Any, query: str) -> Non
 
 async def test_streams_are_bounded(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "MAX_STREAMS", 1)
-    monkeypatch.setattr(live, "HEARTBEAT_SECONDS", 0.1)  # with the next one it notices that nobody is there
+    monkeypatch.setattr(live, "HEARTBEAT_SECONDS", 0.1)  # the next write detects that the client has disconnected
     reader = await Reader.open(door, "path=/v1/topics")
     status, body = await door.get("/v1/live?path=/v1/topics")
     assert (status, json.loads(body)["error"]["name"]) == (503, "BrokerBusy")
     reader.writer.close()
     async with asyncio.timeout(20):
-        while door.gateway.live.streams:  # noqa: ASYNC110 (the server hears of the close in its own time)
+        while door.gateway.live.streams:  # noqa: ASYNC110 (the server detects the close later)
             await asyncio.sleep(0.02)
 
 

@@ -90,7 +90,7 @@ class Cluster:
         return self.do(command).unwrap()
 
     def refused(self, command: Command, error: type[FlyqError]) -> str:
-        """What is told."""
+        """The error messages."""
         before = self.machine.image
         reply = self.do(command)
         assert reply.code == error.code, self.last

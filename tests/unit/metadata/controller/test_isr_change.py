@@ -80,7 +80,7 @@ def test_settle_follows_the_isr_rule(
     changed = (after.isr, after.elr, after.leader) != (before.isr, before.elr, before.leader)
     assert after.partition_epoch - before.partition_epoch == changed
     assert after is before or changed
-    # I11, and nobody outside ISR and ELR is ever elected
+    # I11, and no broker outside ISR and ELR is ever elected
     assert after.leader is None or after.leader in after.isr
     assert not set(after.isr) & set(after.elr)
     assert len(after.isr) < min(m, size) or not after.elr

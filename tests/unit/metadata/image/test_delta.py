@@ -22,7 +22,7 @@ deltas = st.builds(
 
 
 def folded(found: list[Delta]) -> list[tuple[str, str]]:
-    """What happens to folders, in order: within one delta what vanishes goes first."""
+    """The directory changes in order: within one delta, removals come first."""
     return [
         (what, each.topic.name)
         for delta in found

@@ -76,7 +76,7 @@ def no_pickle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("no_pickle")
 def test_nothing_pickles_listens_dials_or_opens(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A life of proposals, ticks and messages, with every door of the library watched."""
+    """Run proposals, ticks and messages while watching the library's calls to the outside."""
     import socket
     import threading
 

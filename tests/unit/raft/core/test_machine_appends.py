@@ -107,7 +107,7 @@ def test_a_follower_whose_disk_does_not_follow_takes_no_more() -> None:
 
 
 def test_while_a_term_is_being_written_only_the_newest_response_waits() -> None:
-    """RF4: a full disk may take hours for it, and the leader goes on asking ten times a second."""
+    """RF4: on a full disk this may take hours, while the leader retries ten times a second."""
     bench = follower(1)
     for _ in range(100):
         bench.sleep(100)

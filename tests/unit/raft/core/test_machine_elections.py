@@ -274,7 +274,7 @@ def test_a_leader_that_is_not_deposed_steps_down_all_the_same() -> None:
 
 
 def test_a_lost_successor_is_not_waited_for() -> None:
-    """All brokers of a cluster are stopped at once: the last one has nobody to wait for."""
+    """All brokers of a cluster are stopped at once: the last one has no peer to wait for."""
     bench = Bench()
     term = bench.lead()
     bench.write()

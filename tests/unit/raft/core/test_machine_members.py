@@ -58,7 +58,7 @@ def test_proposals_that_cannot_commit_are_bounded_by_bytes_and_each_ends_once() 
 
 
 def test_abandoned_proposals_count_until_they_are_committed() -> None:
-    """Followers that answer and cannot write: proposals expire, and their entries stay in log and journal."""
+    """Followers that respond but cannot write: proposals expire, and their entries stay in log and journal."""
     bench = Bench(max_pending_bytes=10 * 612)
     bench.lead()
     bench.write()
@@ -234,7 +234,7 @@ def test_a_demand_to_rejoin_takes_the_marker_away() -> None:
 
 
 def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
-    """RF19: not before that one had time to answer, and with a vote spent beyond all terms it may have voted in."""
+    """RF19: only after that node had time to respond, and with its vote used up for all terms it may have voted in."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
     tell(bench, 1, 6)
@@ -251,7 +251,7 @@ def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
 
 
 def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
-    """With nobody, or only with others that lost theirs, a new cluster would begin in the place of the old one."""
+    """Alone, or only with other nodes that lost their state, it would start a new cluster in place of the old one."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(FORCED_REJOIN_DELAY_MS + 1000)
     tell(bench, 1, 6, rejoin=True)

@@ -256,7 +256,7 @@ def test_a_flip_of_any_byte_is_refused_or_harmless(name: str) -> None:
             assert "move /data/raft away" in error.message or "start the version" in error.message
             refused += 1
         else:
-            # the last group cannot be told from a torn tail; what was committed is vouched for by the hint
+            # the last group is indistinguishable from a torn tail; the hint confirms the committed entries
             assert name == "journal" and image(boot)[:3] == good[:3]
             assert boot.entries[:2] == entries(4, 5, 2)
     assert refused >= 25

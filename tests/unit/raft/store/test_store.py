@@ -326,7 +326,7 @@ def test_a_read_only_directory_is_named() -> None:
 
 
 class Story:
-    """A node's life in fixed steps. `acked` is the last index that was confirmed, `proposed` the last one tried."""
+    """A node's run in fixed steps. `acked` is the last index that was confirmed, `proposed` the last one tried."""
 
     def __init__(self, fs: SimFileSystem) -> None:
         fs.make_dirs("/data")

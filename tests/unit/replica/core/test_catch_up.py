@@ -131,7 +131,7 @@ def spend(bench: Bench, size: int) -> None:
 
 
 def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
-    """It answers in time, by its own measure: what it has said counts, whatever was asked again meanwhile."""
+    """The follower responds in time by its own measure: its response counts, even if the request was resent."""
     bench = lagging(0)
     coming = deque(bench.pushes(3))
     have = turns = 0
@@ -158,7 +158,7 @@ def test_a_slow_follower_is_not_sent_the_same_data_repeatedly() -> None:
 
 
 def test_a_follower_is_probed_only_after_it_has_processed_earlier_pushes() -> None:
-    """Over TCP nothing is lost but with the connection: what is not answered yet waits its turn there."""
+    """TCP loses data only with the connection: an unacknowledged request is still queued there."""
     bench = lagging(0)
     link = bench.shared.links[3] = Link(1, 1, 0.0)
     bench.ack(3, -1, -1, code=GAP, hint=0, round=1)
@@ -224,7 +224,7 @@ def test_an_unreachable_follower_is_checked_only_occasionally(monkeypatch: pytes
 
 
 def test_partitions_waiting_for_a_peer_retry_at_staggered_times() -> None:
-    """It may never answer, and thousands may wait for it."""
+    """It may never respond, and thousands may wait for it."""
     link = Link(1, 1, 0.0)
     turns = [link.next_retry_at(5.0) for _ in range(3_000)]
     assert turns[0] == 5.0 + BACKLOG_RETRY_SECONDS and turns[-1] == pytest.approx(
@@ -250,7 +250,7 @@ def test_partitions_waiting_for_the_throttle_retry_at_staggered_times() -> None:
 
 
 def test_data_that_a_worker_is_deleting_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    """L10, F6: whoever is behind the new start begins anew there, and is told of the producers before it."""
+    """L10, F6: a follower behind the new log start restarts there, and receives the earlier producer state."""
     bench = Bench(1, "os")
     bench.apply_state(isr=(1, 2), partition_epoch=9)
     bench.ack(2, 0)

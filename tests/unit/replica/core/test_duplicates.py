@@ -66,7 +66,7 @@ async def test_a_repeated_batch_is_not_appended_again(bench: Bench) -> None:
 
 
 async def test_a_duplicate_is_acknowledged_like_the_original(bench: Bench) -> None:
-    """L6: not before the copy is as safe as it must be; and before what was appended after it."""
+    """L6: acknowledged only once the original is sufficiently replicated, and before later appends."""
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0)))
     bench.flusher.holding = True
@@ -111,7 +111,7 @@ async def test_an_old_duplicate_is_acknowledged_when_it_is_safe(bench: Bench) ->
 
 
 async def test_a_request_that_is_partly_known(bench: Bench) -> None:
-    """Only what is new is written; the answer has an offset for each batch when they do not follow one another."""
+    """Only new batches are written; the response has an offset for each batch if they are not contiguous."""
     partition = await bench.partition()
     await outcome(produce(partition, numbered(0, 2), numbered(2)))
     assert await outcome(produce(partition, numbered(0, 2), numbered(2), numbered(3))) == at(0, 4)

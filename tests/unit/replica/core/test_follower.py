@@ -273,7 +273,7 @@ def test_a_flush_from_before_a_truncation_is_ignored() -> None:
     [(_, sync)] = bench.out.steps
     assert isinstance(sync, Sync)
     bench.out.steps.clear()
-    end = bench.log.sync()  # done, but not told yet
+    end = bench.log.sync()  # done, but not reported yet
     bench.apply_state(leader_epoch=2)
     bench.push(batch(1, 2, 2), prev=(0, 1), epoch=2, epoch_start=1)
     while not isinstance(bench.step(), BeginEpoch):
@@ -344,14 +344,14 @@ def test_a_queued_push_does_not_retain_its_whole_frame(bench: Bench) -> None:
         del view, push
     assert isinstance(bench.replica.store.busy, BeginEpoch)
     for payload in payloads:
-        payload.clear()  # a buffer that somebody looks at cannot shrink
+        payload.clear()  # a buffer with an exported view cannot shrink
     bench.run()
     assert bench.log.log_end_offset == 8
 
 
 @pytest.mark.parametrize(("epoch", "code"), [(1, OK), (0, FENCED), (2, NOT_READY)])
 def test_a_push_that_precedes_its_log_is_handled_once_the_log_is_open(bench: Bench, epoch: int, code: int) -> None:
-    """The leader of a new topic may know of it first; its first records do not wait until it asks again."""
+    """The leader may learn of a new topic first; its first records do not wait for a retry."""
     engine = ReplicationEngine(bench.shared, bench.now)
     push = PartitionPush(*TP, epoch, 0, -1, -1, 0, 0, 0, 0, 0)
     engine.received(PeerFrame(1, 1, 1, 0, (push,)), bench.now)
@@ -373,7 +373,7 @@ def test_few_and_small_early_pushes_are_kept_and_not_for_long(bench: Bench) -> N
     push(TP.topic_id, size=10)
     for topic_id in range(100, 100 + MAX_EARLY_PUSHES):
         push(topic_id)
-    payload.append(0)  # a buffer that somebody looks at cannot grow
+    payload.append(0)  # a buffer with an exported view cannot grow
     push(TP.topic_id)
     engine.add(bench.log, bench.state, 2, bench.now)
     assert not bench.acks()

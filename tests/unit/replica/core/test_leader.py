@@ -87,7 +87,7 @@ def test_p3_a_new_leader_acknowledges_a_duplicate_only_once_committed(bench: Ben
 
 
 def test_acks_zero_is_settled_when_the_bytes_are_free(bench: Bench) -> None:
-    """Whoever sent it hears nothing (L6); whoever holds its bytes does."""
+    """The sender gets no response (L6); the owner of its bytes is notified."""
     bench.produce("a", 0)
     assert bench.outcomes() == {}, "the active file is not open yet"
     bench.run()
@@ -145,7 +145,7 @@ def test_l3_a_settled_partition_is_silent(bench: Bench) -> None:
     for peer in (2, 3):
         bench.ack(peer, 1)
     for peer in (2, 3):
-        assert bench.pushes(peer)[-1].high_watermark == 1  # a moved high watermark is told at once
+        assert bench.pushes(peer)[-1].high_watermark == 1  # a new high watermark is sent at once
         bench.ack(peer, 1, high_watermark=1)
     for _ in range(100):
         bench.advance(0.1)
@@ -186,7 +186,7 @@ def test_l3_a_fresh_append_is_pushed_unchanged(bench: Bench) -> None:
     bench.run()
     [two], [three] = bench.pushes(2), bench.pushes(3)
     assert two.data is three.data and len(two.data)
-    assert bench.shared.tails.size == 0  # everybody was sent it
+    assert bench.shared.tails.size == 0  # it was sent to all followers
     bench.ack(2, -1, -1, code=GAP, hint=0)
     [again] = bench.pushes(2)
     assert bytes(again.data) == bytes(two.data) and again.data is not two.data
@@ -322,7 +322,7 @@ def test_l6_after_a_change_to_group_flushes_are_requested() -> None:
 
 
 def test_l6_a_duplicate_is_acknowledged_only_while_m_are_in_sync() -> None:
-    """I9: M was raised after the record was committed; its copy was admitted before."""
+    """I9: M was raised after the record was committed; its duplicate was admitted before."""
     bench = Bench(1, "os")
     bench.apply_state(isr=(1, 2), partition_epoch=5)
     bench.produce("a", producer=(7, 0, 0))
@@ -362,7 +362,7 @@ def test_f6_a_push_from_the_log_start_carries_producer_state(bench: Bench) -> No
 
 
 def test_f6_every_push_from_the_log_start_carries_producer_state(bench: Bench) -> None:
-    """P5: also to a follower of which nothing is asked anew, with and without records."""
+    """P5: also to a follower that gets no new request, with and without records."""
     bench.commit(FenceBroker(2, 1))  # so that it does not join
     bench.shared.image = bench.machine.image
     bench.apply_state(isr=(1, 3), partition_epoch=5)
@@ -464,7 +464,7 @@ def test_a_failed_flush_ends_the_process(bench: Bench) -> None:
 
 
 def test_pushes_sent_before_a_follower_was_ready_are_resent_at_first_contact() -> None:
-    """B1: until then it drops everything; the leader has known of its new life for longer."""
+    """B1: until then it drops everything; the leader learned of its new incarnation earlier."""
     bench = Bench(1)
     engine = ReplicationEngine(bench.shared, bench.now)
     bench.replica = engine.add(bench.log, bench.state, 2, bench.now)

@@ -38,7 +38,7 @@ SETTINGS = {"segment.bytes": "4096", "cleanup.policy": "compact", "min.cleanable
 
 
 class Broker:
-    """Partitions of one broker over a real folder; metadata is applied by hand."""
+    """Partitions of one broker over a real directory; metadata is applied by hand."""
 
     def __init__(self, directory: Path) -> None:
         self.fs, self.clock = OsFileSystem(), ManualClock()
@@ -330,7 +330,7 @@ async def test_a_failure_has_its_reason_until_a_pass_succeeds(broker: Broker, mo
         found = compactor.history.of(partition.id)
         assert (found.failed, found.failures, found.attempts) == ("no room", 1, 1)
         assert compactor.retry_seconds(partition.id) > 50
-        assert compactor.run(partition) == 2  # who asks does not wait
+        assert compactor.run(partition) == 2  # the caller does not wait
         await compactor.idle()
         found = compactor.history.of(partition.id)
         assert (found.failed, found.passes) == ("", 1)

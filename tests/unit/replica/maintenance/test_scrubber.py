@@ -70,7 +70,7 @@ async def test_a_flipped_bit_is_found_without_any_reader(sim: Bench, fs: SimFile
 async def test_scrubbing_resumes_after_a_restart(
     sim: Bench, fs: SimFileSystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scrubber, "ROUND_SECONDS", 0.0)  # one segment a life
+    monkeypatch.setattr(scrubber, "ROUND_SECONDS", 0.0)  # one segment per restart
     partition = await filled(sim)
     read = 0
     for _ in partition.log.segments[:-1]:
@@ -131,7 +131,7 @@ async def test_the_bandwidth_holds(sim: Bench, fs: SimFileSystem) -> None:
 
 
 class Stopping(threading.Event):
-    """Tells when somebody would wait for it for long."""
+    """Reports when a caller would have to wait long for it."""
 
     def __init__(self) -> None:
         super().__init__()

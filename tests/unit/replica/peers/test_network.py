@@ -32,7 +32,7 @@ Served = tuple[bytes, Sequence[Buffer]]
 
 
 class Broker:
-    """Writes down what a network tells, and serves calls as the test says."""
+    """Records a network's notifications, and serves calls as the test specifies."""
 
     def __init__(self, network: PeerNetwork) -> None:
         self.network = network

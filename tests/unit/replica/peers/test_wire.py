@@ -93,7 +93,7 @@ def test_the_largest_message_goes_and_a_larger_one_does_not() -> None:
 
 
 def test_the_largest_batch_fits_with_all_producers_before_it() -> None:
-    """F6: so begins whoever copies a log whose start lies there."""
+    """F6: the initial state of a follower that replicates a log starting there."""
     row = (2**62, 2**15 - 1, 2**62, bytes(WINDOW * ENTRY_SIZE))
     push = PartitionPush(
         *[2**30] * 11,

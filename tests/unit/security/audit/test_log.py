@@ -31,7 +31,7 @@ LOGIN_OF_ANN = Event(LOGIN, "ann", "10.0.0.1:5000")
 
 
 class Hand(Executor):
-    """A thread that works when it is told to."""
+    """A thread that runs only on request."""
 
     def __init__(self) -> None:
         self.work: list[Any] = []
@@ -175,7 +175,7 @@ def test_a_flood_of_refusals_is_two_lines() -> None:
 
 
 def test_a_flood_of_other_names_does_not_fill_the_log() -> None:
-    """Whoever wants to hide what he did before tries names that nobody has, each once."""
+    """An attacker who wants to hide earlier activity tries many unknown names, each once."""
     rig = Rig()
     for number in range(2_000):
         rig.note(Event(LOGIN, f"nobody{number}", f"10.0.0.9:{number}", outcome="refused"))
@@ -183,7 +183,7 @@ def test_a_flood_of_other_names_does_not_fill_the_log() -> None:
     lines = rig.lines()
     assert len(lines) == MAX_DISTINCT_REFUSALS + 3
     assert "different ones within a minute" in lines[MAX_DISTINCT_REFUSALS].outcome
-    assert [line.who for line in lines[-2:]] == ["ann", "bob"]  # who got in, and others, are told as ever
+    assert [line.who for line in lines[-2:]] == ["ann", "bob"]  # successful logins and other events are still logged
     rig.now += DEDUPLICATION_MS
     rig.note(Event(LOGIN, "eve", "10.0.0.9:7", outcome="refused"))
     counted, eve = rig.lines()[-2:]

@@ -160,7 +160,7 @@ def test_access_to_cluster_status(cluster: Cluster) -> None:
 
 
 def test_a_starting_broker_does_not_treat_unloaded_acls_as_none(cluster: Cluster) -> None:
-    """Metrics and reasons were told to everybody until the metadata was there; valid tokens were called false."""
+    """Before the metadata is loaded, metrics and reasons must stay private, and valid tokens not be called invalid."""
     known, cluster.view = cluster.view, NO_SECURITY
     starting = True
     logins = [
@@ -229,7 +229,7 @@ def test_a_client_that_repeats_an_old_password_never_pauses_logins() -> None:
 
 
 def test_users_behind_a_proxy_cannot_be_locked_out() -> None:
-    """All have its address. A stranger behind it who fails now and then shut everybody out."""
+    """All clients share its address, so occasional failures of one must not lock out the others."""
     attempts = LoginBackoff()
     attempts.succeeded("10.0.0.9:1", "anna")
     for number in range(2 * ADDRESS_BURST):
@@ -259,7 +259,7 @@ def test_failures_take_a_bounded_amount_of_memory() -> None:
 
 
 def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
-    """Strangers choose them, and ten thousand of 4,000 characters are a lot of memory."""
+    """Unauthenticated clients choose them, and ten thousand of 4,000 characters use a lot of memory."""
     for _ in range(BURST):
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
     with pytest.raises(BrokerBusy):

@@ -22,7 +22,7 @@ FIRST = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO"
 
 @dataclasses.dataclass
 class Login:
-    """Both sides of one login, and what they said."""
+    """Both sides of one login, and their messages."""
 
     client: ScramClient
     server: ScramServer
@@ -88,7 +88,7 @@ def test_logins_are_bound_to_their_tls_connection() -> None:
 
 
 def test_an_offer_of_binding_that_was_taken_away_is_noticed() -> None:
-    """`y`: the client could bind, and somebody told it that the server cannot."""
+    """`y`: the client supports channel binding but believes that the server does not."""
     with pytest.raises(AuthenticationFailed, match="downgrade detected"):
         login(at_server=TLS).server.first(b"y" + FIRST[1:])
     assert login().server.first(b"y" + FIRST[1:])

@@ -41,7 +41,7 @@ def test_no_reserve_creates_no_file() -> None:
 
 
 def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
-    """Also in a new life, after the ballast was used: what it had held is not for appends."""
+    """Also after a restart that follows use of the disk reserve: its space is not available for appends."""
     fs = directory(50 * MIB)
     fill(fs, 3 * MIB - 1)
     room = DiskReserve(fs, "/d", 64 * MIB)

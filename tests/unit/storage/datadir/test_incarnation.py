@@ -49,7 +49,7 @@ def test_a_clean_stop_loses_nothing_even_over_a_power_cut() -> None:
 
 
 def cleanly_stopped() -> SimFileSystem:
-    """A folder after a stop in order and a reboot."""
+    """A data directory after a clean stop and a reboot."""
     fs = directory()
     life = begin(fs)
     life.unflushed.add([A])
@@ -89,7 +89,7 @@ def test_the_clean_file_counts_once() -> None:
     life.record_clean_shutdown()
     begin(fs)
     assert not fs.exists(f"/d/{CLEAN_FILE}")
-    fs.crash("lose")  # the second life dies
+    fs.crash("lose")  # the second incarnation crashes
     life = begin(fs)
     assert not life.was_clean and life.lossy.partitions == {A}
 
@@ -182,7 +182,7 @@ def test_a_damaged_marker_makes_every_partition_suspect() -> None:
 
 
 def test_every_incarnation_since_the_last_register_is_named_with_its_nonce() -> None:
-    """B1: Register names all lives that may be the one the cluster knows."""
+    """B1: Register lists every incarnation that may be the one the cluster knows."""
     fs = directory()
     life = begin(fs)
     first = (1, life.nonce)

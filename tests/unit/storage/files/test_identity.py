@@ -56,7 +56,7 @@ def test_a_checked_file_is_whole_or_refused(content: dict[str, int], data: st.Da
     at = data.draw(st.integers(0, len(good) - 1))
     flipped = bytearray(good)
     flipped[at] ^= 1 << data.draw(st.integers(0, 7))
-    with pytest.raises(CorruptState, match="damaged"):  # in whatever field: nobody looks for another version then
+    with pytest.raises(CorruptState, match="damaged"):  # in any field: it is then not treated as another version
         decode_checked(bytes(flipped), b"TEST", "x")
     for bad in (good[:at], good + b"\0"):
         with pytest.raises(CorruptState, match=r"^x "):

@@ -169,7 +169,7 @@ def test_sequential_reads_follow_over_segments(tmp_path: Any) -> None:
 
 
 def test_cached_only_never_opens_a_file(tmp_path_factory: pytest.TempPathFactory) -> None:
-    log = new_log(tmp_path_factory.mktemp("log"))  # in memory there is no cache to ask
+    log = new_log(tmp_path_factory.mktemp("log"))  # in memory there is no cache to query
     fill(log, 200)
     assert log.read(199, 10, FAR, cached_only=True) is not None  # the active file is open
     assert log.read(0, 10, FAR, cached_only=True) is None
@@ -375,7 +375,7 @@ def test_high_watermark_only_rises(tmp_path: Any) -> None:
     with pytest.raises(OffsetOutOfRange):
         log.high_watermark = 11
     assert reopen(log, clean=True).high_watermark == 7
-    assert reopen(log).high_watermark == 0  # neither the broker nor the folder remembers
+    assert reopen(log).high_watermark == 0  # neither the broker nor the directory remembers
     other = reopen(log, point=RecoveryPoint(0, 99, 4))
     assert other.high_watermark == 10  # I7
 
@@ -445,7 +445,7 @@ def test_readers_run_beside_appends_rolls_and_deletions(tmp_path: Any) -> None:
                 try:
                     records = everything(log)
                 except OffsetOutOfRange:
-                    continue  # the start moved between asking for it and reading
+                    continue  # the log start moved between querying it and reading
                 for offset, value in records:
                     assert value is not None and value.startswith(b"o%d-" % offset)
         except BaseException as error:

@@ -324,7 +324,7 @@ def test_producer_state_of_a_reset_waits_for_space_too() -> None:
     log = Log.create(fs, "/data/p-0", IDENTITY, config(), ManualClock(NOW))
     told = ProducerTable()
     told.appended(7, 0, 5, 0, 399, 0)
-    fill_up(fs, 2, for_long=True)  # what is told and the decision fit
+    fill_up(fs, 2, for_long=True)  # the reported result matches the decision
     log.reset_to(400, producers=told.rows(0))
     assert log.producer_rows(400) == told.rows(0)
     with pytest.raises(StorageFull):

@@ -186,7 +186,7 @@ def test_a_producers_last_five_batches_stay(log: Log) -> None:
 
 
 def test_the_high_watermark_covers_the_compacted_part_at_start(log: Log, fs: SimFileSystem) -> None:
-    """S4: no checkpoint has told of it."""
+    """S4: no checkpoint has recorded it."""
     fill(log)
     compact(log)
     fs.crash(unsynced="lose")

@@ -119,7 +119,7 @@ def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
 
 
 def told(log: Log) -> tuple[int, int, int]:
-    """Stale segments by each of the ways in which a log tells of them."""
+    """The stale segments according to each way in which a log reports them."""
     described = log.describe()
     flags = sum(segment.stale for segment in described.segments)
     return len(log.index_state().gaps), described.stale_segments, flags

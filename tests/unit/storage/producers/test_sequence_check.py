@@ -126,7 +126,7 @@ def test_one_bad_batch_refuses_all(table: ProducerTable, headers: list[BatchHead
 
 
 def test_producers_are_bounded(table: ProducerTable) -> None:
-    """Expired ones make room; nobody else is forgotten for a newcomer."""
+    """Expired producers make room; no other producer is evicted for a new one."""
     table.appended(2, 0, 0, 0, 200, 1000)
     assert ask(table, header(7, 0), now_ms=1000) is None
     with pytest.raises(TooManyProducers):

@@ -70,7 +70,7 @@ def test_a_flipped_bit_is_damage_where_it_is(tmp_path: Any) -> None:
         with pytest.raises(Damage) as error:
             walk(tmp_path, bytes(data))
         assert error.value.position == max(start for start in STARTS if start <= at)
-        if not any(start <= at < start + 61 for start in STARTS):  # a body: only the checksum tells
+        if not any(start <= at < start + 61 for start in STARTS):  # a body: only the checksum detects it
             assert len(walk(tmp_path, bytes(data), verify=False)) == 5
 
 
@@ -124,7 +124,7 @@ def test_a_flipped_bit_is_never_sent(at: int, bit: int, offset: int) -> None:
         except Damage as damage:
             assert damage.position == max(start for start in STARTS if start <= at)
             return
-        if found.needed_bytes:  # a changed length: more bytes are asked for than the file has
+        if found.needed_bytes:  # a changed length: it claims more bytes than the file has
             return
         sent = GOOD[position + found.start : position + found.stop]
         assert bytes(data[position + found.start : position + found.stop]) == sent

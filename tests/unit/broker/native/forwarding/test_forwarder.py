@@ -85,7 +85,7 @@ class Calls:
 
 
 class Cluster:
-    """Partition n of the one topic is led by `leaders[n]`; None = by nobody."""
+    """Partition n of the one topic is led by `leaders[n]`; None means no leader."""
 
     def __init__(self, worlds: dict[int, Any], make_partition: Callable[..., Any], leaders: list[int | None]) -> None:
         self.leaders = leaders
@@ -226,7 +226,7 @@ async def test_a_smart_client_gets_a_leader_hint(cluster: Cluster) -> None:
 
 
 async def test_no_request_is_forwarded_twice(cluster: Cluster) -> None:
-    """The broker that was asked sees another leader by now."""
+    """The broker that received the request sees another leader by now."""
     cluster.pipelines[1].forwarding._leader_of = lambda *_: 2  # type: ignore[union-attr,method-assign]
     cluster.leaders[1] = 3
     (result,) = (await cluster.produce(1)).message.partitions
@@ -452,7 +452,7 @@ async def test_records_are_deleted_by_their_leader(cluster: Cluster) -> None:
 
 
 async def test_logs_are_described_by_their_leaders(cluster: Cluster, fake_partition: Any) -> None:
-    """A page has the order of names and numbers; smart clients see this broker's own copies."""
+    """A page is ordered by topic name and partition number; smart clients see this broker's own replicas."""
     for n in (0, 1, 2):
         end = 10 + n
         cluster.partitions[n].describe = lambda end=end: LogDescription(0, end, end, end, 1, 0, 0, 0, 0, ())
