@@ -76,7 +76,7 @@ def test_there_is_a_broker_wide_default_for_every_topic_configuration() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         ("[listen]\nprot = 1\n", "unknown setting 'listen.prot'; did you mean 'port'?"),
         ("[lisen]\nport = 1\n", "unknown setting 'lisen.port'; sections are broker, listen"),
@@ -97,14 +97,14 @@ def test_there_is_a_broker_wide_default_for_every_topic_configuration() -> None:
         ("a" * 30 + "\x00", "is not valid TOML"),
     ],
 )
-def test_an_invalid_file_is_refused_with_advice(tmp_path: Path, text: str, told: str | None) -> None:
+def test_an_invalid_file_is_refused_with_advice(tmp_path: Path, text: str, expected_message: str | None) -> None:
     file = write(tmp_path, text)
-    if told is None:
+    if expected_message is None:
         load_config(file, {}, {})
         return
     with pytest.raises(ConfigError) as caught:
         load_config(file, {}, {})
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
     assert file in caught.value.message
 
 

@@ -51,7 +51,7 @@ def test_an_invalid_member_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         (cluster(THREE[:2]), "a cluster must have 1, 3 or 5 brokers, but cluster.brokers names 2"),
         (cluster([*THREE[1:], "4@h:1:2"]), "but not this broker: broker.id is 1"),
@@ -69,10 +69,10 @@ def test_an_invalid_member_is_refused(text: str) -> None:
         ("[cluster]\nbrokers = ['1@h']\n", "use id@host:peer_port:raft_port"),
     ],
 )
-def test_an_invalid_cluster_is_refused(tmp_path: Path, text: str, told: str) -> None:
+def test_an_invalid_cluster_is_refused(tmp_path: Path, text: str, expected_message: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 def test_plaintext_beyond_loopback_must_be_enabled_explicitly(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ LOCAL = ["1@127.0.0.1:7171:7172:7173", "2@127.0.0.1:7271:7272:7273", "3@127.0.0.
 NOW = datetime.datetime.now(datetime.UTC)
 
 
-def made(tmp_path: Path, plan: Plan) -> Path:
+def make_cluster(tmp_path: Path, plan: Plan) -> Path:
     directory = tmp_path / "cluster"
     write_cluster(OsFileSystem(), str(directory), plan, NOW)
     return directory
@@ -43,7 +43,7 @@ def test_an_invalid_broker_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("brokers", "cluster_id", "told"),
+    ("brokers", "cluster_id", "expected_message"),
     [
         ([], "", "no brokers are given"),
         (["1@127.0.0.1", "2@127.0.0.2"], "", "a cluster must have 1, 3 or 5 brokers"),
@@ -54,10 +54,10 @@ def test_an_invalid_broker_is_refused(text: str) -> None:
         (LOCAL, "a b", "cannot be used"),
     ],
 )
-def test_an_invalid_cluster_is_refused(brokers: list[str], cluster_id: str, told: str) -> None:
+def test_an_invalid_cluster_is_refused(brokers: list[str], cluster_id: str, expected_message: str) -> None:
     with pytest.raises((UsageError, ConfigError)) as caught:
         make_plan(brokers, cluster_id)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 def test_disabling_security_on_a_reachable_address_must_be_explicit() -> None:
@@ -68,7 +68,7 @@ def test_disabling_security_on_a_reachable_address_must_be_explicit() -> None:
 
 def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
     plan = make_plan(LOCAL, "blue")
-    directory = made(tmp_path, plan)
+    directory = make_cluster(tmp_path, plan)
     assert sorted(p.name for p in directory.iterdir()) == [
         "1",
         "2",
@@ -78,16 +78,16 @@ def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
         "client.toml",
     ]
     for broker_id in (1, 2, 3):
-        mine = directory / str(broker_id)
-        names = sorted(p.name for p in mine.iterdir())
+        broker_directory = directory / str(broker_id)
+        names = sorted(p.name for p in broker_directory.iterdir())
         assert names == ["authority.pem", "data", "first-user", "flyq.toml", "node.key", "node.pem"]
-        config, _ = load_config(str(mine / "flyq.toml"), {}, {})
+        config, _ = load_config(str(broker_directory / "flyq.toml"), {}, {})
         assert config.broker.id == broker_id
-        assert config.broker.data_dir == str(mine / "data")
+        assert config.broker.data_dir == str(broker_directory / "data")
         setup = peer_setup(config, OsFileSystem(), SystemClock())
         assert setup is not None and setup.tls is not None
         assert setup.voters == (1, 2, 3)
-        boot = MemberStore(OsFileSystem(), str(mine / "data/raft"), "blue", broker_id).load_member()
+        boot = MemberStore(OsFileSystem(), str(broker_directory / "data/raft"), "blue", broker_id).load_member()
         assert boot.full_member and boot.term == 0
     for key in (
         directory / "authority.key",
@@ -105,7 +105,7 @@ def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
 
 
 def test_the_directory_of_a_broker_can_be_moved(tmp_path: Path) -> None:
-    moved = made(tmp_path, make_plan(LOCAL)).joinpath("2").rename(tmp_path / "elsewhere")
+    moved = make_cluster(tmp_path, make_plan(LOCAL)).joinpath("2").rename(tmp_path / "elsewhere")
     config, _ = load_config(str(moved / "flyq.toml"), {}, {})
     assert peer_setup(config, OsFileSystem(), SystemClock()) is not None
     assert config.broker.data_dir == str(moved / "data")
@@ -113,7 +113,7 @@ def test_the_directory_of_a_broker_can_be_moved(tmp_path: Path) -> None:
 
 def test_plaintext_is_configured_on_request(tmp_path: Path) -> None:
     brokers = [f"{n}@10.0.0.{n}" for n in (1, 2, 3)]
-    directory = made(tmp_path, make_plan(brokers, peer_tls=False, security=False, insecure=True))
+    directory = make_cluster(tmp_path, make_plan(brokers, peer_tls=False, security=False, insecure=True))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     assert (config.listen.insecure, config.peer.tls, config.peer.insecure) == (True, False, True)
     assert not (directory / "1/node.key").exists() and not (directory / "1/first-user").exists()
@@ -122,22 +122,24 @@ def test_plaintext_is_configured_on_request(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("host", "peer_tls", "told"), [("10.0.0", False, 1), ("127.0.0", False, 0), ("10.0.0", True, 0)]
+    ("host", "peer_tls", "expected_warnings"), [("10.0.0", False, 1), ("127.0.0", False, 0), ("10.0.0", True, 0)]
 )
-async def test_health_pages_warn_of_unauthenticated_peers(tmp_path: Path, host: str, peer_tls: bool, told: int) -> None:
+async def test_health_pages_warn_of_unauthenticated_peers(
+    tmp_path: Path, host: str, peer_tls: bool, expected_warnings: int
+) -> None:
     """Client authentication is useless if the peer ports accept unauthenticated connections."""
-    directory = made(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
+    directory = make_cluster(tmp_path, make_plan([f"{n}@{host}.{n}" for n in (1, 2, 3)], peer_tls=peer_tls))
     config, _ = load_config(str(directory / "1/flyq.toml"), {}, {})
     fs, clock = OsFileSystem(), SystemClock()
     core = BrokerCore(fs, clock, Broker(config)._settings(peer_setup(config, fs, clock)))
-    assert sum("peer.insecure" in warning for warning in core.facts().warnings) == told
+    assert sum("peer.insecure" in warning for warning in core.facts().warnings) == expected_warnings
 
 
 def test_nothing_is_ever_overwritten(tmp_path: Path) -> None:
-    directory = made(tmp_path, make_plan(LOCAL, "blue"))
+    directory = make_cluster(tmp_path, make_plan(LOCAL, "blue"))
     before = {p: p.read_bytes() for p in directory.rglob("*") if p.is_file()}
     with pytest.raises(UsageError, match=r"authority\.pem, authority\.key, client\.toml, 1, 2, 3; nothing was changed"):
-        made(tmp_path, make_plan(LOCAL, "green"))
+        make_cluster(tmp_path, make_plan(LOCAL, "green"))
     assert {p: p.read_bytes() for p in directory.rglob("*") if p.is_file()} == before
     with pytest.raises(UsageError):
         check_no_existing_files(OsFileSystem(), str(directory), make_plan(["9@127.0.0.1"]))

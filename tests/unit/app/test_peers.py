@@ -43,26 +43,26 @@ def test_a_standalone_broker_has_no_peers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("certificate_of", "cluster_id", "told"),
+    ("certificate_of", "cluster_id", "expected_message"),
     [
         (2, "cluster-1", "is for flyq://cluster-1/node/2, this broker is flyq://cluster-1/node/1"),
         (1, "other", "is for flyq://other/node/1"),
     ],
 )
 def test_another_brokers_certificate_is_refused(
-    tmp_path: Path, certificate_of: int, cluster_id: str, told: str
+    tmp_path: Path, certificate_of: int, cluster_id: str, expected_message: str
 ) -> None:
     wrong = config(tmp_path, certificate_of=certificate_of, cluster_id=cluster_id)
     with pytest.raises(ConfigError) as caught:
         peer_setup(wrong, OsFileSystem(), SystemClock())
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
     assert wrong.peer.certificate in caught.value.message
 
 
-@pytest.mark.parametrize(("days", "told"), [(11 * 365, "expired on"), (-400, "is not valid before")])
-def test_a_certificate_outside_its_validity_period_is_refused(tmp_path: Path, days: int, told: str) -> None:
+@pytest.mark.parametrize(("days", "expected_message"), [(11 * 365, "expired on"), (-400, "is not valid before")])
+def test_a_certificate_outside_its_validity_period_is_refused(tmp_path: Path, days: int, expected_message: str) -> None:
     clock = ManualClock(wall_ms=SystemClock().wall_ms() + days * DAY)
-    with pytest.raises(ConfigError, match=told):
+    with pytest.raises(ConfigError, match=expected_message):
         peer_setup(config(tmp_path), OsFileSystem(), clock)
 
 

@@ -48,7 +48,7 @@ class FakePartition:
         self.log_start_offset = 0
         self.produced: list[tuple[bytes, int]] = []
         self.pending: list[asyncio.Future[Any]] = []
-        self.answers_later = False
+        self.responds_later = False
         self.cold: asyncio.Future[Any] | None = None
         self.reads: list[tuple[int, int]] = []
         self.watches: dict[int, tuple[int, Callable[[], None]]] = {}
@@ -64,7 +64,7 @@ class FakePartition:
         base = len(self.produced)
         self.produced.append((bytes(data), acks))
         outcome = Outcome(base, base + 1)
-        if not self.answers_later:
+        if not self.responds_later:
             return outcome
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self.pending.append(future)

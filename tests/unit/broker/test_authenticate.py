@@ -30,7 +30,7 @@ class Rig:
         self.view = SecurityView(True, b"c" * 32, {"anna": anna}, index=9)
         self.logins = Logins(lambda: self.view, lambda: 1_700_000_000_000, lambda: 100.0)
 
-    def say(self, peer: Peer, data: bytes) -> bytes:
+    def send(self, peer: Peer, data: bytes) -> bytes:
         message = AuthenticateRequest(SCRAM, data)
         reply: Reply = authenticate(self.logins, Request(apis.AUTHENTICATE, 1, 1, message, memoryview(b""), peer))
         assert isinstance(reply.message, AuthenticateResponse)
@@ -39,7 +39,7 @@ class Rig:
     def begin(self, password: str) -> tuple[Peer, bytes]:
         """A client that has sent the first login message, and its second message."""
         peer, client = Peer(remote=HERE), ScramClient("anna", password, NONCE)
-        return peer, client.final(self.say(peer, client.first()))
+        return peer, client.final(self.send(peer, client.first()))
 
     def new_password(self) -> None:
         changed = msgspec.structs.replace(
@@ -54,7 +54,7 @@ def test_a_login_begun_with_the_old_password_fails() -> None:
     peer, final = rig.begin("pencil")
     rig.new_password()
     with pytest.raises(AuthenticationFailed, match="password changed during login"):
-        rig.say(peer, final)
+        rig.send(peer, final)
     assert peer.session is None
 
 
@@ -64,7 +64,7 @@ def test_concurrent_logins_do_not_bypass_the_failure_delay() -> None:
     outcomes = []
     for peer, final in begun:
         with pytest.raises((AuthenticationFailed, BrokerBusy)) as caught:
-            rig.say(peer, final)
+            rig.send(peer, final)
         outcomes.append(caught.type)
     assert outcomes == [AuthenticationFailed] * BURST + [BrokerBusy] * 2 * BURST
 

@@ -38,17 +38,17 @@ def test_a_produce_is_split_and_its_response_merged_losslessly(partitions: list[
     check_sizes(message, memoryview(data))
     pieces = group_by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
     assert sorted(at for places in pieces.values() for at in places) == list(range(len(partitions)))
-    answers = []
+    responses = []
     for broker, places in pieces.items():
         part = select_partitions(message, places)
         assert [p.partition for p in part.partitions] == places
         assert all(partitions[at][0] == broker for at in places)
         payload = b"".join(select_payload(message, memoryview(data), places))
         assert payload == b"".join(bytes([at]) * partitions[at][1] for at in places)
-        answers.append(
+        responses.append(
             (places, PartialResponse([m.ProduceResult(topic_id=7, partition=at, base_offset=at) for at in places]))
         )
-    response: Any = merge(apis.PRODUCE, len(partitions), answers)[0]
+    response: Any = merge(apis.PRODUCE, len(partitions), responses)[0]
     assert [r.base_offset for r in response.partitions] == list(range(len(partitions)))
 
 
@@ -57,15 +57,15 @@ def test_a_produce_is_split_and_its_response_merged_losslessly(partitions: list[
 def test_a_fetch_payload_lies_in_the_order_of_the_results(partitions: list[tuple[int, int]], chunk: int) -> None:
     message = m.FetchRequest([m.FetchPartition(7, at) for at in range(len(partitions))])
     pieces = group_by_leader(message.partitions, lambda topic, partition: partitions[partition][0])
-    answers = []
+    responses = []
     for places in pieces.values():
         data = b"".join(bytes([at]) * partitions[at][1] for at in places)
         buffers = [data[i : i + chunk] for i in range(0, len(data), chunk)]
         results = [m.FetchResult(topic_id=7, partition=at, size=partitions[at][1]) for at in places]
-        answer = PartialResponse(results, buffers)
-        assert check_response(apis.FETCH, message, places, answer, 2) is answer
-        answers.append((places, answer))
-    response, payload = merge(apis.FETCH, len(partitions), answers)
+        partial_response = PartialResponse(results, buffers)
+        assert check_response(apis.FETCH, message, places, partial_response, 2) is partial_response
+        responses.append((places, partial_response))
+    response, payload = merge(apis.FETCH, len(partitions), responses)
     assert b"".join(payload) == b"".join(bytes([at]) * size for at, (_, size) in enumerate(partitions))
     assert [r.partition for r in response.partitions] == list(range(len(partitions)))  # type: ignore[attr-defined]
 
@@ -77,7 +77,7 @@ def test_buffers_stay_whole_where_they_can() -> None:
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "partial_response",
     [
         PartialResponse([]),
         PartialResponse([m.FetchResult(topic_id=7, partition=1), m.FetchResult(topic_id=7, partition=0)]),
@@ -87,11 +87,11 @@ def test_buffers_stay_whole_where_they_can() -> None:
         PartialResponse([m.FetchResult(topic_id=8, partition=0), m.FetchResult(topic_id=7, partition=1)]),
     ],
 )
-def test_a_mismatched_response_is_rejected(answer: PartialResponse) -> None:
+def test_a_mismatched_response_is_rejected(partial_response: PartialResponse) -> None:
     message = m.FetchRequest([m.FetchPartition(7, 0), m.FetchPartition(7, 1)])
-    told = check_response(apis.FETCH, message, [0, 1], answer, 3)
-    assert [(r.partition, r.error) for r in told.results] == [(0, NotAvailable.code), (1, NotAvailable.code)]
-    assert "broker 3" in told.results[0].message
+    checked = check_response(apis.FETCH, message, [0, 1], partial_response, 3)
+    assert [(r.partition, r.error) for r in checked.results] == [(0, NotAvailable.code), (1, NotAvailable.code)]
+    assert "broker 3" in checked.results[0].message
 
 
 def test_sizes_that_disagree_are_reported() -> None:
@@ -101,8 +101,8 @@ def test_sizes_that_disagree_are_reported() -> None:
 
 def test_a_failure_applies_to_each_partition() -> None:
     message = lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(1, n) for n in range(3)])
-    told = error_response(apis.DELETE_RECORDS, message, [0, 2], NotAvailable("gone"))
-    assert [(r.topic_id, r.partition, r.message) for r in told.results] == [(1, 0, "gone"), (1, 2, "gone")]
+    checked = error_response(apis.DELETE_RECORDS, message, [0, 2], NotAvailable("gone"))
+    assert [(r.topic_id, r.partition, r.message) for r in checked.results] == [(1, 0, "gone"), (1, 2, "gone")]
 
 
 # -- the codec --------------------------------------------------------------------------------------------

@@ -40,14 +40,14 @@ class Rig:
         self.registry = ConnectionRegistry(lambda _: None)
         self.damaged: list[str] = []
         self.image = MetadataImage("c")
-        self.told: Any = None
+        self.listener: Any = None
         clock = ManualClock()
         settings, metrics = BrokerSettings(self.directory), BrokerMetrics(Metrics())
         self.guards = SecurityServices(OsFileSystem(), clock, settings, metrics, lambda: self.image.security)
-        self.guards.start(self.registry, SimpleNamespace(machine=self, add_listener=self._tell), self.facts)  # type: ignore[arg-type]
+        self.guards.start(self.registry, SimpleNamespace(machine=self, add_listener=self._add_listener), self.facts)  # type: ignore[arg-type]
 
-    def _tell(self, told: Any) -> None:
-        self.told = told
+    def _add_listener(self, listener: Any) -> None:
+        self.listener = listener
 
     def facts(self) -> HealthFacts:
         return HealthFacts(damaged=list(self.damaged))
@@ -57,7 +57,7 @@ class Rig:
         quotas = {PEER.principal: Quota(PEER.principal, limits)} if limits else {}
         view = SecurityView(quotas=quotas)
         self.image = MetadataImage("c", security=view)
-        self.told(before, self.image, None)
+        self.listener(before, self.image, None)
 
     async def events(self) -> list[tuple[str, str, str, str]]:
         """(event, who, about, outcome) of all but the first and the last."""

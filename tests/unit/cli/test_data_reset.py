@@ -11,7 +11,7 @@ from flyq.cli.dev import LOCK, META_FILE, empty_data_directory
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import DataFolderLocked, UsageError
 from flyq.raft.store.store import STANDALONE_FILE
-from flyq.storage.datadir import disk_reserve as ballast
+from flyq.storage.datadir import disk_reserve as disk_reserve
 from flyq.storage.datadir.checkpoint import CHECKPOINT_FILE
 from flyq.storage.datadir.directory import DIRECTORY_META
 from flyq.storage.datadir.incarnation import CLEAN_FILE, INCARNATION_FILE
@@ -56,7 +56,7 @@ def test_unknown_entries_are_named_and_nothing_is_removed(tmp_path: Path) -> Non
 
 
 def test_names_are_those_of_the_storage() -> None:
-    written = {ballast.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
+    written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
     written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
     assert written == dev._FILES

@@ -101,7 +101,7 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "told"),
+    ("arguments", "code", "expected_message"),
     [
         (["prodcue"], 2, "unknown command 'prodcue'; did you mean 'produce'?"),
         (["produce"], 2, "Missing argument 'TOPIC'"),
@@ -133,11 +133,11 @@ def test_the_short_help_of_the_table_is_that_of_the_command() -> None:
         ),
     ],
 )
-def test_errors_are_one_clear_line(arguments: list[str], code: int, told: str) -> None:
+def test_errors_are_one_clear_line(arguments: list[str], code: int, expected_message: str) -> None:
     done = flyq(*arguments)
     assert done.returncode == code, done.stderr
     [line] = done.stderr.splitlines()
-    assert any(text in line for text in told.split("|")), line
+    assert any(text in line for text in expected_message.split("|")), line
     assert done.stdout == ""
     assert code == 0 or line.startswith("flyq: error: ")
 
@@ -156,7 +156,7 @@ def failing(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
 
 
 @pytest.mark.parametrize(
-    ("error", "code", "told"),
+    ("error", "code", "expected_message"),
     [
         (UnknownTopic("no topic 'x'"), 4, "flyq: error: no topic 'x'\n"),
         (BrokerUnreachable("nobody\nthere"), 5, "flyq: error: nobody there\n"),
@@ -175,12 +175,16 @@ def failing(monkeypatch: pytest.MonkeyPatch, error: BaseException) -> None:
     ],
 )
 def test_how_commands_end(
-    error: BaseException, code: int, told: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    error: BaseException,
+    code: int,
+    expected_message: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     failing(monkeypatch, error)
     monkeypatch.setattr("flyq.cli.root._silence_stdout", lambda: None)
     assert run(["x"]) == code
-    assert capsys.readouterr().err == told
+    assert capsys.readouterr().err == expected_message
 
 
 def test_a_reader_that_goes_away_ends_the_command_quietly() -> None:

@@ -16,7 +16,7 @@ def load(placement):
     return Counter(broker for replicas in placement.values() for broker in replicas)
 
 
-def copies(before, after):
+def new_replicas(before, after):
     return sum(len(set(after[tp]) - set(before[tp])) for tp in before)
 
 
@@ -25,13 +25,13 @@ def test_three_to_six_to_four_brokers_with_the_fewest_moves(racks):
     before = {TopicPartition(t, p): [(p + n) % 3 + 1 for n in range(3)] for t in "ab" for p in range(12)}
     grown = Planner(racks, range(1, 7), before)
     grown.rebalance()
-    assert copies(before, grown.replicas) == 36
+    assert new_replicas(before, grown.replicas) == 36
     for topic in "ab":
         assert set(load({tp: r for tp, r in grown.replicas.items() if tp.topic == topic}).values()) == {6}
     assert set(Counter(replicas[0] for replicas in grown.replicas.values()).values()) == {4}
     shrunk = Planner(racks, range(1, 5), grown.replicas)
     shrunk.drain(before, {5, 6})
-    assert copies(grown.replicas, shrunk.replicas) == 24 and set(load(shrunk.replicas)) == {1, 2, 3, 4}
+    assert new_replicas(grown.replicas, shrunk.replicas) == 24 and set(load(shrunk.replicas)) == {1, 2, 3, 4}
     assert all(len({racks.get(b, b) for b in replicas}) == 3 for replicas in shrunk.replicas.values())
 
 

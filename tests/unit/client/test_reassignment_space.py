@@ -25,7 +25,7 @@ class Cluster:
     async def write(self, api, request, timeout_ms):
         return api.response([True])
 
-    async def ask_brokers(self, ask, brokers):
+    async def ask_brokers(self, call, brokers):
         return {broker: SimpleNamespace(disk_total=1000, disk_free=self.free) for broker in brokers}
 
     async def describe_partitions(self, topics, unhealthy_only):

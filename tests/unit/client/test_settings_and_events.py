@@ -134,13 +134,15 @@ def test_settings_errors_are_flyq_errors() -> None:
 
 
 @pytest.mark.parametrize(
-    ("acks", "asked", "idempotent"),
+    ("acks", "requested", "idempotent"),
     [("all", None, True), (-1, None, True), (1, None, False), (0, None, False), ("all", False, False),
      ("all", True, True), (1, False, False)],
 )  # fmt: skip
-def test_producers_are_idempotent_with_all_acknowledgements(acks: Any, asked: bool | None, idempotent: bool) -> None:
+def test_producers_are_idempotent_with_all_acknowledgements(
+    acks: Any, requested: bool | None, idempotent: bool
+) -> None:
     """P1: by default, and never with fewer."""
-    assert ProducerSettings(acks=acks, enable_idempotence=asked).idempotent == idempotent
+    assert ProducerSettings(acks=acks, enable_idempotence=requested).idempotent == idempotent
 
 
 @pytest.mark.parametrize(

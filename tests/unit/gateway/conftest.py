@@ -25,7 +25,7 @@ def pytest_asyncio_loop_factories(
     return FACTORIES
 
 
-class Door:
+class GatewayServer:
     """What tests look at."""
 
     def __init__(self) -> None:
@@ -42,12 +42,12 @@ class Door:
             counts=self.counts,
             request_timeout=0.3,
         )
-        self.answer: Callable[[Request], Reply] | None = None
+        self.respond: Callable[[Request], Reply] | None = None
 
     def handle(self, request: Request) -> Reply:
         self.requests.append(request)
-        if self.answer is not None:
-            return self.answer(request)
+        if self.respond is not None:
+            return self.respond(request)
         if request.api is API_VERSIONS:
             return Reply(m.ApiVersionsResponse(api_ranges(), "test", "cluster", 1, 1 << 18, 1 << 20))
         if request.api is METADATA:
@@ -79,10 +79,10 @@ class Door:
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Door]:
-    door = Door()
-    await door.gateway.listen("127.0.0.1", 0)
-    yield door
-    await door.gateway.stop_accepting()
-    await door.registry.close(1.0)
-    await door.gateway.close()
+async def server() -> AsyncIterator[GatewayServer]:
+    server = GatewayServer()
+    await server.gateway.listen("127.0.0.1", 0)
+    yield server
+    await server.gateway.stop_accepting()
+    await server.registry.close(1.0)
+    await server.gateway.close()

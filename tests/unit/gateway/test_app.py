@@ -30,26 +30,26 @@ def frames_in(data: bytes) -> list[Any]:
     return assembler.received(len(data))
 
 
-async def test_health_has_reasons_and_a_status(door: Any) -> None:
-    status, body = await door.get("/healthz")
+async def test_health_has_reasons_and_a_status(server: Any) -> None:
+    status, body = await server.get("/healthz")
     assert (status, json.loads(body)["status"]) == (200, "ok")
-    door.facts = msgspec.structs.replace(door.facts, started=False)
-    assert (await door.get("/livez"))[0] == 200
+    server.facts = msgspec.structs.replace(server.facts, started=False)
+    assert (await server.get("/livez"))[0] == 200
     for path in ("/readyz", "/healthz"):
-        status, body = await door.get(path)
+        status, body = await server.get(path)
         assert status == 503
         assert "recovered" in json.loads(body)["reasons"][0]
 
 
-async def test_metrics_are_prometheus_text(door: Any) -> None:
-    door.metrics.counter("flyq_things_total", "Things", ("kind",)).cell('a"b\n').value += 3
-    status, body = await door.get("/metrics")
+async def test_metrics_are_prometheus_text(server: Any) -> None:
+    server.metrics.counter("flyq_things_total", "Things", ("kind",)).cell('a"b\n').value += 3
+    status, body = await server.get("/metrics")
     assert status == 200
     assert 'flyq_things_total{kind="a\\"b\\n"} 3.0' in body.decode()
 
 
-async def test_topics_come_through_the_handler(door: Any) -> None:
-    status, body = await door.get("/v1/topics?after=abc")
+async def test_topics_come_through_the_handler(server: Any) -> None:
+    status, body = await server.get("/v1/topics?after=abc")
     assert status == 200
     assert json.loads(body) == {
         "topics": [
@@ -57,50 +57,50 @@ async def test_topics_come_through_the_handler(door: Any) -> None:
         ],
         "next_page": "",
     }
-    assert door.requests[-1].message.after == "abc"
-    assert door.requests[-1].peer.principal == "anonymous"
-    assert door.requests[-1].peer.host == "localhost"
+    assert server.requests[-1].message.after == "abc"
+    assert server.requests[-1].peer.principal == "anonymous"
+    assert server.requests[-1].peer.host == "localhost"
 
 
-async def test_a_missing_topic_is_404_with_its_error(door: Any) -> None:
-    def answer(request: Request) -> Reply:
+async def test_a_missing_topic_is_404_with_its_error(server: Any) -> None:
+    def respond(request: Request) -> Reply:
         error = UnknownTopic("there is no topic 'x'")
         return Reply(m.DescribeTopicsResponse([m.TopicDescription(error=error.code, message=error.message, name="x")]))
 
-    door.answer = answer
-    status, body = await door.get("/v1/topics/x")
+    server.respond = respond
+    status, body = await server.get("/v1/topics/x")
     assert status == 404
     assert json.loads(body)["error"]["name"] == "UnknownTopic"
 
 
-async def test_errors_of_handlers_have_their_status(door: Any) -> None:
-    def answer(request: Request) -> Reply:
+async def test_errors_of_handlers_have_their_status(server: Any) -> None:
+    def respond(request: Request) -> Reply:
         raise OffsetOutOfRange("no", {"start": 1})
 
-    door.answer = answer
-    status, body = await door.get("/v1/partitions")
+    server.respond = respond
+    status, body = await server.get("/v1/partitions")
     assert status == 416
     error = json.loads(body)["error"]
     assert type(error_from_code(error["code"], error["message"])) is OffsetOutOfRange
     assert error["details"] == {"start": 1}
 
 
-async def test_partitions_group_watermarks_and_index(door: Any) -> None:
+async def test_partitions_group_watermarks_and_index(server: Any) -> None:
     info = m.LogInfo(topic_id=7, topic="orders", log_start_offset=1, high_watermark=5, log_end_offset=6, size=10)
-    door.answer = lambda request: Reply(m.DescribeLogsResponse([info], ["orders", 0]))
-    status, body = await door.get("/v1/topics/orders/partitions?after=orders:0&segments=1")
+    server.respond = lambda request: Reply(m.DescribeLogsResponse([info], ["orders", 0]))
+    status, body = await server.get("/v1/topics/orders/partitions?after=orders:0&segments=1")
     assert status == 200
     found = json.loads(body)
     assert found["partitions"][0]["watermarks"] == {"low": 1, "high": 5, "log_end": 6, "flushed": -1}
     assert found["partitions"][0]["index"]["stale_bytes"] == 0
     assert found["next_page"] == "orders:0"
-    message = door.requests[-1].message
+    message = server.requests[-1].message
     assert (message.topics, message.after, message.segments) == (["orders"], ["orders", 0], True)
 
 
 @pytest.mark.parametrize("query", ["partitions?after=x", "partitions?after=x:y", "topics?after=" + "a" * 300])
-async def test_bad_query_values_are_named(door: Any, query: str) -> None:
-    status, body = await door.get(f"/v1/{query}")
+async def test_bad_query_values_are_named(server: Any, query: str) -> None:
+    status, body = await server.get(f"/v1/{query}")
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
 
 
@@ -114,16 +114,16 @@ async def test_bad_query_values_are_named(door: Any, query: str) -> None:
     ],
 )
 @pytest.mark.parametrize("path", ["/v1/topics", "/v1/binary", "/metrics", "/nothing"])
-async def test_cross_origin_pages_are_refused(door: Any, host: str, headers: str, path: str) -> None:
-    status, body = await door.get(path, headers, host)
+async def test_cross_origin_pages_are_refused(server: Any, host: str, headers: str, path: str) -> None:
+    status, body = await server.get(path, headers, host)
     assert (status, json.loads(body)["error"]["name"]) == (403, "NotAuthorized")
-    assert not door.requests
+    assert not server.requests
 
 
-async def test_unknown_paths_and_methods_are_json(door: Any) -> None:
-    status, body = await door.get("/v2/x")
+async def test_unknown_paths_and_methods_are_json(server: Any) -> None:
+    status, body = await server.get("/v2/x")
     assert (status, json.loads(body)["error"]["name"]) == (404, "UnknownApi")
-    received = await door.send(b"DELETE /v1/topics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+    received = await server.send(b"DELETE /v1/topics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
     assert received.startswith(b"HTTP/1.1 405 ")
 
 
@@ -153,16 +153,16 @@ async def test_a_closed_gateway_is_not_kept() -> None:
         b"GET / HTTP/1.1\r\nHost: localhost\r\nA: " + b"b" * 20_000 + b"\r\n\r\n",
     ],
 )
-async def test_non_http_input_gets_400_in_json(door: Any, garbage: bytes) -> None:
-    received = await door.send(garbage)
+async def test_non_http_input_gets_400_in_json(server: Any, garbage: bytes) -> None:
+    received = await server.send(garbage)
     head, _, body = received.partition(b"\r\n\r\n")
     assert head.split(b" ")[1] == b"400"
     assert json.loads(body)["error"]["name"] == "InvalidRequest"
-    assert door.counts.bad_requests
+    assert server.counts.bad_requests
 
 
-async def test_frames_without_the_upgrade_get_an_error_frame(door: Any) -> None:
-    (frame,) = frames_in(await door.send(MAGIC + b"\x01\x01" + b"\x00" * 22))
+async def test_frames_without_the_upgrade_get_an_error_frame(server: Any) -> None:
+    (frame,) = frames_in(await server.send(MAGIC + b"\x01\x01" + b"\x00" * 22))
     assert frame.header.kind == Kind.ERROR
     error = decode_error(frame.metadata)
     assert type(error).__name__ == "NotUpgraded"
@@ -170,18 +170,18 @@ async def test_frames_without_the_upgrade_get_an_error_frame(door: Any) -> None:
 
 
 @pytest.mark.parametrize("start", [b"", b"GET /v1/topics HTTP/1.1\r\nHost: loc"])
-async def test_a_silent_or_slow_unauthenticated_client_is_closed(door: Any, start: bytes) -> None:
-    assert await door.send(start) == b""
+async def test_a_silent_or_slow_unauthenticated_client_is_closed(server: Any, start: bytes) -> None:
+    assert await server.send(start) == b""
 
 
-async def test_connections_beyond_the_limit_get_an_error(door: Any) -> None:
-    door.counts.limit = 1
-    _, first = await door.connect()
-    received = await door.send(b"")
+async def test_connections_beyond_the_limit_get_an_error(server: Any) -> None:
+    server.counts.limit = 1
+    _, first = await server.connect()
+    received = await server.send(b"")
     assert received.startswith(b"HTTP/1.1 503 ")
     assert json.loads(received.partition(b"\r\n\r\n")[2])["error"]["name"] == "BrokerBusy"
     first.close()
     async with asyncio.timeout(10):
-        while door.counts.open:  # noqa: ASYNC110 (the server detects the close later)
+        while server.counts.open:  # noqa: ASYNC110 (the server detects the close later)
             await asyncio.sleep(0.01)
-    assert (await door.get("/livez"))[0] == 200
+    assert (await server.get("/livez"))[0] == 200

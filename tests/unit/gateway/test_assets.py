@@ -14,15 +14,15 @@ UI = Path(DIRECTORY)
 SCRIPTS = sorted(UI.rglob("*.js"))
 
 
-async def answer(door: Any, path: str, headers: str = "") -> tuple[int, dict[str, str], bytes]:
+async def fetch_asset(server: Any, path: str, headers: str = "") -> tuple[int, dict[str, str], bytes]:
     request = f"GET {path} HTTP/1.1\r\nHost: localhost:7171\r\nConnection: close\r\n{headers}\r\n"
-    head, _, body = (await door.send(request.encode())).partition(b"\r\n\r\n")
+    head, _, body = (await server.send(request.encode())).partition(b"\r\n\r\n")
     first, *lines = head.decode().split("\r\n")
     return int(first.split()[1]), {k.lower(): v for k, v in (line.split(": ", 1) for line in lines)}, body
 
 
-async def test_the_page_may_load_only_local_resources(door: Any) -> None:
-    status, headers, body = await answer(door, "/ui/")
+async def test_the_page_may_load_only_local_resources(server: Any) -> None:
+    status, headers, body = await fetch_asset(server, "/ui/")
     assert (status, headers["content-type"]) == (200, "text/html; charset=utf-8")
     policy = headers["content-security-policy"]
     assert "default-src 'self'" in policy
@@ -30,33 +30,33 @@ async def test_the_page_may_load_only_local_resources(door: Any) -> None:
     assert "unsafe" not in policy
     assert headers["x-frame-options"] == "DENY"
     for name in re.findall(r'(?:src|href)="([^"#/][^"]*)"', body.decode()):
-        assert (await answer(door, f"/ui/{name}"))[0] == 200, name
+        assert (await fetch_asset(server, f"/ui/{name}"))[0] == 200, name
 
 
-async def test_cached_assets_are_not_sent_again(door: Any) -> None:
-    _, headers, _ = await answer(door, "/ui/app.js")
-    status, _, body = await answer(door, "/ui/app.js", f"If-None-Match: {headers['etag']}\r\n")
+async def test_cached_assets_are_not_sent_again(server: Any) -> None:
+    _, headers, _ = await fetch_asset(server, "/ui/app.js")
+    status, _, body = await fetch_asset(server, "/ui/app.js", f"If-None-Match: {headers['etag']}\r\n")
     assert (status, body) == (304, b"")
 
 
 @pytest.mark.parametrize("path", ["/", "/ui"])
-async def test_short_addresses_lead_to_the_page(door: Any, path: str) -> None:
-    status, headers, _ = await answer(door, path)
+async def test_short_addresses_lead_to_the_page(server: Any, path: str) -> None:
+    status, headers, _ = await fetch_asset(server, path)
     assert (status, headers["location"]) == (302, "/ui/")
 
 
 @pytest.mark.parametrize(
     "path", ["/ui/nothing.js", "/ui/../app.py", "/ui/%2e%2e/app.py", "/ui//etc/passwd", "/ui/pages"]
 )
-async def test_nothing_else_is_served(door: Any, path: str) -> None:
-    assert (await answer(door, path))[0] == 404
+async def test_nothing_else_is_served(server: Any, path: str) -> None:
+    assert (await fetch_asset(server, path))[0] == 404
 
 
-async def test_links_of_other_sites_lead_to_the_page_and_to_nothing_else(door: Any) -> None:
+async def test_links_of_other_sites_lead_to_the_page_and_to_nothing_else(server: Any) -> None:
     visit = "Sec-Fetch-Site: cross-site\r\nSec-Fetch-Mode: navigate\r\nSec-Fetch-Dest: document\r\n"
-    assert (await answer(door, "/ui/", visit))[0] == 200
-    assert (await answer(door, "/v1/topics", visit))[0] == 403
-    assert (await answer(door, "/ui/", visit.replace("document", "iframe")))[0] == 403
+    assert (await fetch_asset(server, "/ui/", visit))[0] == 200
+    assert (await fetch_asset(server, "/v1/topics", visit))[0] == 403
+    assert (await fetch_asset(server, "/ui/", visit.replace("document", "iframe")))[0] == 403
 
 
 def test_every_file_has_a_type_and_every_import_a_file() -> None:

@@ -16,39 +16,39 @@ from flyq.protocol.request import Reply, Request
 from flyq.records.builder import hole_batch
 
 
-async def test_a_partition_without_a_leader_is_not_one_without_lag(door: Any) -> None:
+async def test_a_partition_without_a_leader_is_not_one_without_lag(server: Any) -> None:
     """The lag of a group fell when a leader died, and so did its trend."""
-    told = {
+    reported = {
         1: [GroupTrend(b"g", 2, 30, 4_000, trend=[10, 20, 30])],
         2: [GroupTrend(b"g", 1, 7, 9_000, trend=[7])],
     }
 
-    def answer(request: Request) -> Reply:
+    def respond(request: Request) -> Reply:
         if request.api is apis.LIST_GROUPS:
             return Reply(o.ListGroupsResponse([o.GroupListing(b"g", "stable", 1, 3), o.GroupListing(b"new")]))
         if request.api is apis.METADATA:
             return Reply(m.MetadataResponse("c", 1, 1, [m.BrokerInfo(n, "localhost", 7171) for n in (1, 2)], []))
         assert request.api is apis.DESCRIBE_HISTORY and request.broker is not None
-        if request.broker not in told:
+        if request.broker not in reported:
             raise BrokerUnreachable("it has just died")
-        return Reply(DescribeHistoryResponse(request.broker, 2_000, 20_000, groups=told[request.broker]))
+        return Reply(DescribeHistoryResponse(request.broker, 2_000, 20_000, groups=reported[request.broker]))
 
     async def groups() -> list[Any]:
-        status, body = await door.get("/v1/groups?lag=1")
+        status, body = await server.get("/v1/groups?lag=1")
         assert status == 200
         return [(row["lag"], row["lag_seconds"], row["trend"]) for row in json.loads(body)["groups"]]
 
-    door.answer = answer
+    server.respond = respond
     assert await groups() == [(37, 9.0, [17, 27, 37]), (0, 0.0, [])]
-    del told[2]
+    del reported[2]
     assert await groups() == [(None, None, []), (0, 0.0, [])]
-    told[1] = [GroupTrend(b"g", 3, 37, 9_000, trend=[17, 27, 37])]
+    reported[1] = [GroupTrend(b"g", 3, 37, 9_000, trend=[17, 27, 37])]
     assert await groups() == [(37, 9.0, [17, 27, 37]), (0, 0.0, [])]
 
 
 @pytest.mark.parametrize(("end", "lag"), [(10, 0), (12, 7)])
-async def test_lag_is_zero_only_if_the_whole_tail_is_compacted(door: Any, end: int, lag: int) -> None:
-    def answer(request: Request) -> Reply:
+async def test_lag_is_zero_only_if_the_whole_tail_is_compacted(server: Any, end: int, lag: int) -> None:
+    def respond(request: Request) -> Reply:
         if request.api is apis.DESCRIBE_GROUPS:
             offsets = [o.CommittedPartition(topic_id=1, offset=5)]
             return Reply(o.DescribeGroupsResponse([o.GroupInfo(group=b"g", offsets=offsets)]))
@@ -59,6 +59,6 @@ async def test_lag_is_zero_only_if_the_whole_tail_is_compacted(door: Any, end: i
         result = m.FetchResult(topic_id=1, partition=0, size=len(data), high_watermark=end)
         return Reply(m.FetchResponse([result]), [data])
 
-    door.answer = answer
-    status, body = await door.get("/v1/groups/g")
+    server.respond = respond
+    status, body = await server.get("/v1/groups/g")
     assert (status, json.loads(body)["lag"]) == (200, lag)

@@ -35,11 +35,11 @@ def mutated(chance: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_mutated_conversations(door: Any, seed: int) -> None:
+async def test_mutated_conversations(server: Any, seed: int) -> None:
     chance = random.Random(seed)
 
-    async def talk(data: bytes, cut: int) -> None:
-        reader, writer = await door.connect()
+    async def exchange(data: bytes, cut: int) -> None:
+        reader, writer = await server.connect()
         try:
             writer.write(data[:cut])
             await asyncio.sleep(0)
@@ -54,14 +54,14 @@ async def test_mutated_conversations(door: Any, seed: int) -> None:
 
     for _ in range(10):
         batch = [mutated(chance) for _ in range(4)]
-        await asyncio.gather(*[talk(data, chance.randrange(len(data) + 1)) for data in batch])
-    assert (await door.get("/livez"))[0] == 200
+        await asyncio.gather(*[exchange(data, chance.randrange(len(data) + 1)) for data in batch])
+    assert (await server.get("/livez"))[0] == 200
 
 
-async def test_the_upgrade_may_be_split_anywhere(door: Any) -> None:
+async def test_the_upgrade_may_be_split_anywhere(server: Any) -> None:
     data = UPGRADE + HELLO
     for cut in range(1, len(data), 3):
-        reader, writer = await door.connect()
+        reader, writer = await server.connect()
         writer.write(data[:cut])
         await asyncio.sleep(0)
         writer.write(data[cut:])

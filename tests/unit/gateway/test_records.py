@@ -35,15 +35,15 @@ def batch(base: int, values: list[bytes], key: bytes | None = None, at: int = 0)
 class Log:
     """A topic of some partitions behind a gateway."""
 
-    def __init__(self, door: Any, partitions: int, batches: int, each: int) -> None:
+    def __init__(self, server: Any, partitions: int, batches: int, each: int) -> None:
         self.batches = {
             p: [batch(n * each, [b"p%d-%d" % (p, n * each + i) for i in range(each)]) for n in range(batches)]
             for p in range(partitions)
         }
         self.each, self.high, self.low = each, batches * each, 0
-        door.answer = self.answer
+        server.respond = self.respond
 
-    def answer(self, request: Request) -> Reply:
+    def respond(self, request: Request) -> Reply:
         message: Any = request.message
         if request.api is apis.METADATA:
             partitions = [m.PartitionInfo(p, 1, 1, [1], [1]) for p in self.batches]
@@ -65,38 +65,38 @@ class Log:
         return max(0, at - START_MS) if at < START_MS + self.high else -1
 
 
-async def read(door: Any, **query: Any) -> dict[str, Any]:
-    status, body = await door.get(f"/v1/topics/t/records?{urlencode(query)}")
+async def read(server: Any, **query: Any) -> dict[str, Any]:
+    status, body = await server.get(f"/v1/topics/t/records?{urlencode(query)}")
     found: dict[str, Any] = json.loads(body)
     assert status == 200, found
     return found
 
 
-async def read_all(door: Any, **query: Any) -> list[tuple[int, int]]:
-    found, answer = [], await read(door, **query)
+async def read_all(server: Any, **query: Any) -> list[tuple[int, int]]:
+    found, respond = [], await read(server, **query)
     while True:
-        found += [(record["partition"], record["offset"]) for record in answer["records"]]
-        if not answer["more"]:
+        found += [(record["partition"], record["offset"]) for record in respond["records"]]
+        if not respond["more"]:
             return found
-        answer = await read(door, **query, cursor=answer["cursor"])
+        respond = await read(server, **query, cursor=respond["cursor"])
 
 
 @pytest.mark.parametrize("backwards", [0, 1])
 @pytest.mark.parametrize("limit", [1, 7, 100, 500])
-async def test_pages_are_the_whole_log_in_order(door: Any, backwards: int, limit: int) -> None:
-    Log(door, 3, 4, 5)
-    found = await read_all(door, limit=limit, backwards=backwards)
+async def test_pages_are_the_whole_log_in_order(server: Any, backwards: int, limit: int) -> None:
+    Log(server, 3, 4, 5)
+    found = await read_all(server, limit=limit, backwards=backwards)
     assert sorted(found) == [(p, offset) for p in range(3) for offset in range(20)]
     for partition in range(3):
         offsets = [offset for p, offset in found if p == partition]
         assert offsets == sorted(offsets, reverse=bool(backwards))
 
 
-async def test_start_positions(door: Any) -> None:
-    log = Log(door, 2, 4, 5)
+async def test_start_positions(server: Any) -> None:
+    log = Log(server, 2, 4, 5)
 
     async def first(**query: Any) -> list[int]:
-        return [record["offset"] for record in (await read(door, partition=1, limit=2, **query))["records"]]
+        return [record["offset"] for record in (await read(server, partition=1, limit=2, **query))["records"]]
 
     assert await first() == [0, 1]
     assert await first(**{"from": 7}) == [7, 8]
@@ -107,14 +107,14 @@ async def test_start_positions(door: Any) -> None:
     assert await first(**{"from": 10**15}) == []
     log.low = 3
     assert await first(**{"from": 0}) == [3, 4]
-    assert await read_all(door, partition=0, backwards=1) == [(0, offset) for offset in range(19, 2, -1)]
+    assert await read_all(server, partition=0, backwards=1) == [(0, offset) for offset in range(19, 2, -1)]
 
 
-async def test_search_conditions(door: Any) -> None:
-    Log(door, 2, 30, 5)
-    assert await read_all(door, key="k77") == [(0, 77), (1, 77)]
-    assert await read_all(door, value="p1-12", backwards=1) == [(1, n) for n in (*range(129, 119, -1), 12)]
-    assert await read_all(door, header="nothing") == []
+async def test_search_conditions(server: Any) -> None:
+    Log(server, 2, 30, 5)
+    assert await read_all(server, key="k77") == [(0, 77), (1, 77)]
+    assert await read_all(server, value="p1-12", backwards=1) == [(1, n) for n in (*range(129, 119, -1), 12)]
+    assert await read_all(server, header="nothing") == []
 
 
 @pytest.mark.parametrize(
@@ -122,56 +122,56 @@ async def test_search_conditions(door: Any) -> None:
     ["limit=0", "limit=501", "limit=x", "from=-1", "from=x", "from=@x", "partition=x", "partition=0,-1", "cursor=x",
      "cursor=9:1", "cursor=0:x", "cut=99999999", "from=" + "9" * 30],
 )  # fmt: skip
-async def test_invalid_queries_are_named(door: Any, query: str) -> None:
-    Log(door, 2, 1, 1)
-    status, body = await door.get(f"/v1/topics/t/records?{query}")
+async def test_invalid_queries_are_named(server: Any, query: str) -> None:
+    Log(server, 2, 1, 1)
+    status, body = await server.get(f"/v1/topics/t/records?{query}")
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
 
 
 @pytest.mark.parametrize(("extra", "expected"), [(0, 200), (2, 400)])
-async def test_a_cursor_with_too_many_partitions_is_refused(door: Any, extra: int, expected: int) -> None:
+async def test_a_cursor_with_too_many_partitions_is_refused(server: Any, extra: int, expected: int) -> None:
     count = records.MAX_PAGE_PARTITIONS + extra
-    Log(door, count, 1, 1)
-    status, _ = await door.get("/v1/topics/t/records?cursor=" + ",".join(f"{n}:0" for n in range(count)))
+    Log(server, count, 1, 1)
+    status, _ = await server.get("/v1/topics/t/records?cursor=" + ",".join(f"{n}:0" for n in range(count)))
     assert status == expected
 
 
 @pytest.mark.parametrize(
     "path", ["records?partition=9", "records?partition=0,2", "lookup?field=key&value=a&partition=9"]
 )
-async def test_a_partition_that_is_not_there_is_unknown(door: Any, path: str) -> None:
-    Log(door, 2, 1, 1)
-    status, body = await door.get(f"/v1/topics/t/{path}")
+async def test_a_partition_that_is_not_there_is_unknown(server: Any, path: str) -> None:
+    Log(server, 2, 1, 1)
+    status, body = await server.get(f"/v1/topics/t/{path}")
     assert (status, json.loads(body)["error"]["name"]) == (404, "UnknownPartition")
 
 
-async def test_an_offset_that_is_not_there_counts_as_the_nearest(door: Any) -> None:
+async def test_an_offset_that_is_not_there_counts_as_the_nearest(server: Any) -> None:
     """The dashboard reads all partitions from one offset, whatever their length, and from 0 if they start later."""
-    log = Log(door, 2, 1, 5)
+    log = Log(server, 2, 1, 5)
     log.low = 2
-    assert [record["offset"] for record in (await read(door, partition=0, **{"from": 0}))["records"]] == [2, 3, 4]
-    behind = await read(door, **{"from": 99999})
+    assert [record["offset"] for record in (await read(server, partition=0, **{"from": 0}))["records"]] == [2, 3, 4]
+    behind = await read(server, **{"from": 99999})
     assert (behind["records"], behind["more"], behind["cursor"]) == ([], False, "0:5,1:5")
     assert behind["partitions"][0] == {"partition": 0, "low": 2, "high": 5}
 
 
-async def test_records_deleted_by_retention_during_a_read_are_out_of_range(door: Any) -> None:
-    log = Log(door, 1, 1, 5)
+async def test_records_deleted_by_retention_during_a_read_are_out_of_range(server: Any) -> None:
+    log = Log(server, 1, 1, 5)
 
-    def answer(request: Request) -> Reply:
+    def respond(request: Request) -> Reply:
         if request.api is apis.FETCH:
             return Reply(m.FetchResponse([m.FetchResult(error=OffsetOutOfRange.code, message="it is gone")]))
-        return log.answer(request)
+        return log.respond(request)
 
-    door.answer = answer
-    status, body = await door.get("/v1/topics/t/records")
+    server.respond = respond
+    status, body = await server.get("/v1/topics/t/records")
     assert (status, json.loads(body)["error"]["name"]) == (416, "OffsetOutOfRange")
 
 
-async def test_long_values_are_truncated_and_say_so(door: Any) -> None:
-    log = Log(door, 1, 1, 1)
+async def test_long_values_are_truncated_and_say_so(server: Any) -> None:
+    log = Log(server, 1, 1, 1)
     log.batches[0] = [batch(0, ["é".encode() * 50])]
-    [record] = (await read(door, cut=7))["records"]
+    [record] = (await read(server, cut=7))["records"]
     assert (record["value"], record["cut"]) == ("ééé", {"value": 100}), "not inside a character"
 
 
@@ -188,11 +188,13 @@ def test_a_page_is_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("backwards", [0, 1])
-async def test_a_response_is_bounded_over_all_partitions(door: Any, monkeypatch: pytest.MonkeyPatch, backwards: int):
+async def test_a_response_is_bounded_over_all_partitions(server: Any, monkeypatch: pytest.MonkeyPatch, backwards: int):
     monkeypatch.setattr(records, "_RESPONSE_BYTES", 1000)
-    Log(door, 5, 2, 5)
-    assert 0 < len((await read(door, limit=500, backwards=backwards))["records"]) < 15
-    assert sorted(await read_all(door, limit=500, backwards=backwards)) == [(p, n) for p in range(5) for n in range(10)]
+    Log(server, 5, 2, 5)
+    assert 0 < len((await read(server, limit=500, backwards=backwards))["records"]) < 15
+    assert sorted(await read_all(server, limit=500, backwards=backwards)) == [
+        (p, n) for p in range(5) for n in range(10)
+    ]
 
 
 def test_a_filter_sees_all_of_a_large_value() -> None:
@@ -202,20 +204,20 @@ def test_a_filter_sees_all_of_a_large_value() -> None:
 
 
 @pytest.mark.parametrize("order", ["oldest", "newest"])
-async def test_a_lookup_page_is_bounded_and_continues(door: Any, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+async def test_a_lookup_page_is_bounded_and_continues(server: Any, monkeypatch: pytest.MonkeyPatch, order: str) -> None:
     monkeypatch.setattr(lookup, "_PAGE_BYTES", 500)
-    log = Log(door, 1, 2, 5)
+    log = Log(server, 1, 2, 5)
 
-    def answer(request: Request) -> Reply:
+    def respond(request: Request) -> Reply:
         if request.api is not apis.LOOKUP:
-            return log.answer(request)
+            return log.respond(request)
         start, way = request.message.partitions[0].start, -1 if order == "newest" else 1
         offsets = list(range(10) if start < 0 else range(start, 10) if way > 0 else range(start))[::way]
         return Reply(LookupResponse([LookupResult(offsets=offsets, next=SEARCH_COMPLETE)]), log.batches[0][::way])
 
-    door.answer, pages, cursor = answer, [], ""
+    server.respond, pages, cursor = respond, [], ""
     while cursor or not pages:
-        _, body = await door.get(f"/v1/topics/t/lookup?field=key&prefix=1&order={order}&cursor={cursor}")
+        _, body = await server.get(f"/v1/topics/t/lookup?field=key&prefix=1&order={order}&cursor={cursor}")
         pages.append([record["offset"] for record in json.loads(body)["records"]])
         cursor = json.loads(body)["cursor"]
     assert len(pages) > 1

@@ -33,18 +33,18 @@ async def until(condition: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_frames_after_the_101(door: Any) -> None:
-    connection = await ClientConnection.open("127.0.0.1", door.port, client_id="me")
-    answer, _ = await connection.start_call(METADATA, m.MetadataRequest())
-    assert answer.topics[0].name == "orders"
-    peer = door.requests[-1].peer
-    assert peer.host == "127.0.0.1" and peer.port == door.port
+async def test_frames_after_the_101(server: Any) -> None:
+    connection = await ClientConnection.open("127.0.0.1", server.port, client_id="me")
+    response, _ = await connection.start_call(METADATA, m.MetadataRequest())
+    assert response.topics[0].name == "orders"
+    peer = server.requests[-1].peer
+    assert peer.host == "127.0.0.1" and peer.port == server.port
     assert peer.remote.startswith("127.0.0.1:")
     connection.close()
 
 
-async def test_early_frames_are_served(door: Any) -> None:
-    reader, writer = await door.connect()
+async def test_early_frames_are_served(server: Any) -> None:
+    reader, writer = await server.connect()
     writer.write(UPGRADE + HELLO + HELLO[:20])
     head = await reader.readuntil(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 101 ")
@@ -54,13 +54,13 @@ async def test_early_frames_are_served(door: Any) -> None:
     writer.write(HELLO[20:])
     header, body = await read_frame(reader)
     assert decode_message(API_VERSIONS.response, body).cluster_id == "cluster"
-    assert door.requests[-1].peer.host == "broker-1.example"
-    assert door.requests[-1].peer.port == 9
+    assert server.requests[-1].peer.host == "broker-1.example"
+    assert server.requests[-1].peer.port == 9
     writer.close()
 
 
-async def test_a_request_in_small_pieces_is_upgraded(door: Any) -> None:
-    reader, writer = await door.connect()
+async def test_a_request_in_small_pieces_is_upgraded(server: Any) -> None:
+    reader, writer = await server.connect()
     for at in range(len(UPGRADE)):
         writer.write(UPGRADE[at : at + 1])
         await writer.drain()
@@ -75,8 +75,8 @@ LIVEZ = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 @pytest.mark.parametrize("piece", [1, 7, 1000])
-async def test_upgrade_pipelined_after_other_requests(door: Any, piece: int) -> None:
-    reader, writer = await door.connect()
+async def test_upgrade_pipelined_after_other_requests(server: Any, piece: int) -> None:
+    reader, writer = await server.connect()
     data = LIVEZ * 2 + UPGRADE + HELLO
     for at in range(0, len(data), piece):
         writer.write(data[at : at + piece])
@@ -97,29 +97,29 @@ async def test_upgrade_pipelined_after_other_requests(door: Any, piece: int) -> 
     ],
     ids=["plain", "upgrade-in-header", "request-line-in-body", "upgrade-in-body"],
 )
-async def test_upgrade_on_a_reused_connection(door: Any, earlier: bytes) -> None:
-    reader, writer = await door.connect()
+async def test_upgrade_on_a_reused_connection(server: Any, earlier: bytes) -> None:
+    reader, writer = await server.connect()
     for _ in range(2):
         writer.write(earlier)
         assert b"HTTP/1.1 200 " in await reader.readuntil(b"}")
     writer.write(UPGRADE + HELLO)
     assert b"HTTP/1.1 101 " in await reader.readuntil(b"\r\n\r\n")
     assert (await read_frame(reader))[0].kind == Kind.RESPONSE
-    await door.send(b"")  # returns after the HTTP idle timeout, which must not close the upgraded connection
+    await server.send(b"")  # returns after the HTTP idle timeout, which must not close the upgraded connection
     writer.write(HELLO)
     assert (await read_frame(reader))[0].kind == Kind.RESPONSE
     writer.close()
 
 
-async def test_refused_upgrade_is_not_kept_alive(door: Any) -> None:
-    received = await door.send(UPGRADE.replace(b"broker-1", b"unknown"))
+async def test_refused_upgrade_is_not_kept_alive(server: Any) -> None:
+    received = await server.send(UPGRADE.replace(b"broker-1", b"unknown"))
     assert received.startswith(b"HTTP/1.1 403 ")
     assert b"\r\nConnection: close\r\n" in received
 
 
-async def test_many_early_bytes_are_served_too(door: Any) -> None:
+async def test_many_early_bytes_are_served_too(server: Any) -> None:
     """More than is kept while aiohttp still parses: the rest waits in the socket."""
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     count = 4000
     writer.write(UPGRADE + HELLO * count)
     await reader.readuntil(b"\r\n\r\n")
@@ -130,8 +130,8 @@ async def test_many_early_bytes_are_served_too(door: Any) -> None:
 
 
 @pytest.mark.parametrize("upgrade", [b"", b"Upgrade: websocket\r\n", b"Upgrade: flyq/2\r\n"])
-async def test_other_upgrades_get_426(door: Any, upgrade: bytes) -> None:
-    received = await door.send(
+async def test_other_upgrades_get_426(server: Any, upgrade: bytes) -> None:
+    received = await server.send(
         b"GET /v1/binary HTTP/1.1\r\nHost: localhost\r\nConnection: "
         + (b"Upgrade" if upgrade else b"close")
         + b"\r\n"
@@ -142,8 +142,8 @@ async def test_other_upgrades_get_426(door: Any, upgrade: bytes) -> None:
     assert b"Upgrade: flyq/1" in received
 
 
-async def test_a_bad_frame_gets_an_error_frame_then_the_end(door: Any) -> None:
-    reader, writer = await door.connect()
+async def test_a_bad_frame_gets_an_error_frame_then_the_end(server: Any) -> None:
+    reader, writer = await server.connect()
     writer.write(UPGRADE)
     await reader.readuntil(b"\r\n\r\n")
     writer.write(b"XX" + HELLO[2:])
@@ -153,13 +153,13 @@ async def test_a_bad_frame_gets_an_error_frame_then_the_end(door: Any) -> None:
     writer.close()
 
 
-async def test_no_connection_state_is_left_behind(door: Any) -> None:
+async def test_no_connection_state_is_left_behind(server: Any) -> None:
     """No tasks, aiohttp protocol objects or counts remain, whichever side closes the connection."""
     tasks = len(asyncio.all_tasks())
     for how in ("close", "abort", "bad frame", "server"):
-        connections = [await ClientConnection.open("127.0.0.1", door.port) for _ in range(5)]
-        assert len(door.registry.connections) == 5
-        assert door.counts.open == 5
+        connections = [await ClientConnection.open("127.0.0.1", server.port) for _ in range(5)]
+        assert len(server.registry.connections) == 5
+        assert server.counts.open == 5
         for connection in connections:
             if how == "close":
                 connection.close()
@@ -168,15 +168,15 @@ async def test_no_connection_state_is_left_behind(door: Any) -> None:
             elif how == "bad frame":
                 connection._transport.write(b"garbage" * 10)
             else:
-                next(iter(door.registry.connections)).abort()
+                next(iter(server.registry.connections)).abort()
                 await asyncio.sleep(0)
-        await until(lambda: not door.registry.connections)
-        await until(lambda: not door.counts.open)
+        await until(lambda: not server.registry.connections)
+        await until(lambda: not server.counts.open)
         for connection in connections:
             connection.close()
         await until(lambda: len(asyncio.all_tasks()) == tasks)
     gc.collect()
-    assert not door.gateway._runner.server.connections
+    assert not server.gateway._runner.server.connections
     assert not [
         found
         for found in gc.get_objects()

@@ -61,7 +61,7 @@ class Bench:
         self.now = 100.0
         self.lease = True
         self.coordinator: GroupCoordinator | None = None
-        self.answers: dict[Any, GroupHeartbeatResponse] = {}
+        self.responses: dict[Any, GroupHeartbeatResponse] = {}
         self.proposed: list[Propose] = []
         self.seq = 0
         for broker in (1, 2):
@@ -88,10 +88,10 @@ class Bench:
         assert self.coordinator is not None
         for out in self.coordinator.take():
             if isinstance(out, MemberResponse):
-                assert out.token not in self.answers
+                assert out.token not in self.responses
                 again = decode_message(GroupHeartbeatResponse, encode_message(out.response))
                 assert again == out.response
-                self.answers[out.token] = out.response
+                self.responses[out.token] = out.response
             else:
                 self.proposed.append(out)
 
@@ -118,7 +118,9 @@ class Bench:
                     self.coordinator.refused(out.key, error, self.moment())
         raise AssertionError("it does not come to rest")
 
-    def beat(self, member: bytes, epoch: int = 0, owned: Any = (), **more: Any) -> GroupHeartbeatResponse | None:
+    def send_heartbeat(
+        self, member: bytes, epoch: int = 0, owned: Any = (), **more: Any
+    ) -> GroupHeartbeatResponse | None:
         """Send a heartbeat; return the response if it came at once."""
         assert self.coordinator is not None
         self.seq += 1
@@ -127,18 +129,18 @@ class Bench:
         request = decode_message(GroupHeartbeatRequest, encode_message(request))
         self.coordinator.heartbeat(self.seq, request, self.moment())
         self.take()
-        return self.answers.get(self.seq)
+        return self.responses.get(self.seq)
 
     def joined(self, member: bytes, **more: Any) -> GroupHeartbeatResponse:
-        self.beat(member, **more)
+        self.send_heartbeat(member, **more)
         token = self.seq
         self.settle()
-        return self.answers[token]
+        return self.responses[token]
 
     def error(self, member: bytes, epoch: int = 0, **more: Any) -> type[FlyqError] | None:
-        answer = self.beat(member, epoch, **more)
-        assert answer is not None
-        return type(error_from_code(answer.error, "")) if answer.error else None
+        response = self.send_heartbeat(member, epoch, **more)
+        assert response is not None
+        return type(error_from_code(response.error, "")) if response.error else None
 
     def state(self, member: bytes) -> Any:
         return self.machine.image.groups.group(G).members[member]  # type: ignore[union-attr]
@@ -146,40 +148,40 @@ class Bench:
     def has(self, member: bytes) -> set[int]:
         return {number for _, number in self.state(member).assigned}
 
-    def well(self, member: bytes, *partitions: int) -> GroupHeartbeatResponse:
+    def heartbeat_ok(self, member: bytes, *partitions: int) -> GroupHeartbeatResponse:
         """Send a heartbeat in the current epoch that owns these partitions, and expect success."""
         owned = [(self.topic, p) for p in partitions]
-        answer = self.beat(member, self.state(member).epoch, owned)
-        assert answer is not None
-        assert not answer.error, answer.message
-        return answer
+        response = self.send_heartbeat(member, self.state(member).epoch, owned)
+        assert response is not None
+        assert not response.error, response.message
+        return response
 
 
 def test_one_member_gets_everything() -> None:
     bench = Bench()
-    answer = bench.joined(b"m1")
-    assert (answer.error, answer.assigned, answer.session_ms) == (0, [], 45_000)
+    response = bench.joined(b"m1")
+    assert (response.error, response.assigned, response.session_ms) == (0, [], 45_000)
     assert bench.has(b"m1") == {0, 1, 2, 3}
-    answer = bench.beat(b"m1", answer.epoch)
-    assert answer is not None
-    assert (answer.epoch, len(answer.assigned), answer.leader_epoch) == (bench.state(b"m1").epoch, 4, 1)
+    response = bench.send_heartbeat(b"m1", response.epoch)
+    assert response is not None
+    assert (response.epoch, len(response.assigned), response.leader_epoch) == (bench.state(b"m1").epoch, 4, 1)
 
 
 def test_o4_a_partition_changes_hands_only_after_its_release() -> None:
     bench = Bench()
     bench.joined(b"m1")
-    bench.well(b"m1", 0, 1, 2, 3)
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
     bench.joined(b"m2")
     bench.settle(5)
     assert bench.has(b"m1") == {0, 1, 2, 3}
     assert bench.has(b"m2") == set()
-    told = bench.well(b"m1", 0, 1, 2, 3)
-    kept = [number for _, number in told.assigned]
+    last_response = bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
+    kept = [number for _, number in last_response.assigned]
     assert len(kept) == 2
-    assert told.heartbeat_ms < 3_000  # it is waited for
+    assert last_response.heartbeat_ms < 3_000  # it is waited for
     bench.settle(1)
     assert bench.has(b"m1") == {0, 1, 2, 3}
-    bench.well(b"m1", *kept)
+    bench.heartbeat_ok(b"m1", *kept)
     bench.settle()
     assert bench.has(b"m1") == set(kept)
     assert bench.has(b"m2") == {0, 1, 2, 3} - set(kept)
@@ -190,10 +192,10 @@ def test_o4_ownership_counts_only_in_the_current_epoch() -> None:
     first = bench.joined(b"m1").epoch
     before = bench.state(b"m1").epoch
     assert before > first
-    bench.beat(b"m1", first, [])
+    bench.send_heartbeat(b"m1", first, [])
     bench.settle(2)
     assert bench.state(b"m1").epoch == before
-    bench.well(b"m1", 0, 1, 2)  # now it has given 3 up, wanted or not
+    bench.heartbeat_ok(b"m1", 0, 1, 2)  # now it has given 3 up, wanted or not
     bench.settle()
     assert bench.state(b"m1").epoch > before
     assert bench.has(b"m1") == {0, 1, 2, 3}  # taken, and given anew
@@ -204,7 +206,7 @@ def test_o4_silence_for_a_session_removes() -> None:
     bench.joined(b"m1")
     bench.joined(b"m2")
     bench.now += 30
-    bench.well(b"m2")
+    bench.heartbeat_ok(b"m2")
     bench.settle(14)
     assert bench.has(b"m2") != {0, 1, 2, 3}
     bench.settle(2)
@@ -215,16 +217,16 @@ def test_o4_silence_for_a_session_removes() -> None:
 def test_o4_a_slow_release_is_fenced_and_removed_a_session_later() -> None:
     bench = Bench()
     bench.joined(b"m1", rebalance_timeout_ms=10_000)
-    bench.well(b"m1", 0, 1, 2, 3)
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
     bench.joined(b"m2")
-    bench.well(b"m1", 0, 1, 2, 3)
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
     bench.settle(9)
-    bench.well(b"m1", 0, 1, 2, 3)  # the last successful response
-    bench.well(b"m2")
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)  # the last successful response
+    bench.heartbeat_ok(b"m2")
     bench.settle(2)
     assert bench.error(b"m1", bench.state(b"m1").epoch) is FencedMember
     bench.settle(42)
-    bench.well(b"m2")
+    bench.heartbeat_ok(b"m2")
     assert bench.has(b"m1") == {0, 1, 2, 3}
     bench.settle(2)
     assert bench.has(b"m2") == {0, 1, 2, 3}
@@ -235,7 +237,7 @@ def test_reassigned_partitions_are_counted() -> None:
     assert bench.coordinator is not None
     counted = bench.coordinator.rebalances
     bench.joined(b"m1")
-    bench.well(b"m1", 0, 1, 2, 3)
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
     bench.settle()
     assert counted[G] == 1
     bench.joined(b"m2")
@@ -265,14 +267,14 @@ def test_leave_completes_when_applied_and_is_proposed_again_when_lost() -> None:
     bench = Bench()
     bench.joined(b"m1")
     bench.joined(b"m2")
-    assert bench.beat(b"m1", -1) is None
+    assert bench.send_heartbeat(b"m1", -1) is None
     token = bench.seq
     bench.proposed.clear()  # lost
     assert bench.error(b"m1", bench.state(b"m1").epoch) is FencedMember
     bench.settle(0.5)
-    assert token not in bench.answers
+    assert token not in bench.responses
     bench.settle(1)
-    assert bench.answers[token].error == 0
+    assert bench.responses[token].error == 0
     assert bench.has(b"m2") == {0, 1, 2, 3}
     assert bench.error(b"m1", -1) is UnknownMember
 
@@ -281,21 +283,21 @@ def test_static_members_regain_their_partitions() -> None:
     bench = Bench()
     bench.joined(b"m1", instance=b"i")
     bench.joined(b"m2")
-    bench.well(b"m1", 0, 1)
+    bench.heartbeat_ok(b"m1", 0, 1)
     bench.settle()
     had = bench.has(b"m1")
-    bench.beat(b"m3", instance=b"i")
+    bench.send_heartbeat(b"m3", instance=b"i")
     token = bench.seq
     bench.settle()
-    assert bench.answers[token].error == UnreleasedInstance.code
-    bench.beat(b"m1", -2, instance=b"i")
+    assert bench.responses[token].error == UnreleasedInstance.code
+    bench.send_heartbeat(b"m1", -2, instance=b"i")
     bench.settle()
     assert bench.state(b"m1").left_temporarily
     assert bench.error(b"m1", bench.state(b"m1").epoch) is FencedMember
     bench.settle(20)
     assert bench.has(b"m1") == had
-    answer = bench.joined(b"m4", instance=b"i")
-    assert {number for _, number in answer.assigned} == had
+    response = bench.joined(b"m4", instance=b"i")
+    assert {number for _, number in response.assigned} == had
     bench.settle(0.2)
     assert bench.has(b"m4") == had
 
@@ -304,10 +306,10 @@ def test_a_static_member_that_does_not_come_back_is_removed() -> None:
     bench = Bench()
     bench.joined(b"m1", instance=b"i")
     bench.joined(b"m2")
-    bench.beat(b"m1", -2, instance=b"i")
+    bench.send_heartbeat(b"m1", -2, instance=b"i")
     bench.settle()
     bench.settle(40)
-    bench.well(b"m2")
+    bench.heartbeat_ok(b"m2")
     bench.settle(10)
     assert bench.has(b"m2") == {0, 1, 2, 3}
 
@@ -318,11 +320,11 @@ def test_l9_nothing_is_promised_without_a_lease() -> None:
     bench.lease = False
     assert bench.error(b"m1", bench.state(b"m1").epoch) is LeaseExpired
     bench.lease = True
-    bench.beat(b"m2")
+    bench.send_heartbeat(b"m2")
     token = bench.seq
     bench.lease = False
     bench.settle()
-    assert bench.answers[token].error == LeaseExpired.code
+    assert bench.responses[token].error == LeaseExpired.code
 
 
 def test_a_former_or_lagging_coordinator_refuses_heartbeats() -> None:
@@ -330,11 +332,11 @@ def test_a_former_or_lagging_coordinator_refuses_heartbeats() -> None:
     bench.joined(b"m1")
     assert bench.error(b"m1", bench.state(b"m1").epoch, leader_epoch=2) is NotReady
     assert bench.error(b"m1", bench.state(b"m1").epoch + 1) is NotReady
-    bench.beat(b"m2")
+    bench.send_heartbeat(b"m2")
     token = bench.seq
     bench.apply(FenceBroker(1, 1))
     bench.take()
-    assert bench.answers[token].error == NotCoordinator.code
+    assert bench.responses[token].error == NotCoordinator.code
     assert bench.error(b"m1", 5) is NotCoordinator
     assert bench.coordinator is not None
     assert bench.coordinator.active_groups == 0
@@ -358,14 +360,14 @@ def test_o4_a_new_coordinator_waits_longer_than_a_session() -> None:
 def test_o4_a_new_coordinator_resumes_from_the_previous_state() -> None:
     bench = Bench()
     bench.joined(b"m1")
-    bench.well(b"m1", 0, 1, 2, 3)
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3)
     bench.joined(b"m2")
     bench.coordinator = GroupCoordinator(2, bench.machine.image, bench.moment())
     bench.apply(FenceBroker(1, 1))
     bench.settle()
-    kept = [number for _, number in bench.well(b"m1", 0, 1, 2, 3).assigned]
+    kept = [number for _, number in bench.heartbeat_ok(b"m1", 0, 1, 2, 3).assigned]
     assert len(kept) == 2
-    bench.well(b"m1", *kept)
+    bench.heartbeat_ok(b"m1", *kept)
     bench.settle()
     assert len(bench.has(b"m2")) == 2
 
@@ -392,8 +394,8 @@ def test_topics_that_grow_and_subscriptions_that_change() -> None:
     bench.settle()
     assert bench.has(b"m1") == {0, 1, 2, 3, 4, 5}
     bench.apply(CreateTopic("u", 1, 1))
-    bench.well(b"m1", 0, 1, 2, 3, 4, 5)
-    bench.beat(b"m1", bench.state(b"m1").epoch, [(bench.topic, n) for n in range(6)], topics=["u", "t"])
+    bench.heartbeat_ok(b"m1", 0, 1, 2, 3, 4, 5)
+    bench.send_heartbeat(b"m1", bench.state(b"m1").epoch, [(bench.topic, n) for n in range(6)], topics=["u", "t"])
     bench.settle()
     assert bench.state(b"m1").topics == ("t", "u")
     assert len(bench.state(b"m1").assigned) == 7
@@ -401,12 +403,12 @@ def test_topics_that_grow_and_subscriptions_that_change() -> None:
 
 def test_lost_or_refused_proposals_are_repeated() -> None:
     bench = Bench()
-    bench.beat(b"m1")
+    bench.send_heartbeat(b"m1")
     bench.proposed.clear()
-    assert bench.beat(b"m1") is None  # too early to propose again
+    assert bench.send_heartbeat(b"m1") is None  # too early to propose again
     assert bench.proposed == []
     bench.now += 1.5
-    bench.beat(b"m1")
+    bench.send_heartbeat(b"m1")
     assert [p.key[0] for p in bench.proposed] == ["join"]
     bench.rest()
     bench.now += 0.1
@@ -434,13 +436,13 @@ def test_bad_input_is_refused() -> None:
     for odd in (b"\x00", b"\xff" * 255):
         assert bench.joined(b"m1", group=odd).error == 0
     with pytest.raises(InvalidRequest):
-        bench.beat(b"m1", group=b"x" * 256)
+        bench.send_heartbeat(b"m1", group=b"x" * 256)
 
 
 def test_an_idle_coordinator_holds_nothing_of_idle_groups() -> None:
     bench = Bench()
     bench.joined(b"m1")
-    bench.beat(b"m1", -1)
+    bench.send_heartbeat(b"m1", -1)
     bench.settle()
     assert bench.coordinator is not None
     assert bench.coordinator.active_groups == 0
@@ -478,7 +480,7 @@ def test_idle_groups_add_no_work_to_a_tick(with_member: bool) -> None:
     for number in range(200):
         group = b"idle-%d" % number
         if with_member:
-            bench.beat(b"m", group=group)
+            bench.send_heartbeat(b"m", group=group)
         else:
             offsets = [CommittedOffset(bench.topic, 0, 1, previous=0)]
             bench.apply(CommitOffsets([Commit(group, b"m", 0, 1, bench.moment().wall_ms, offsets)]))
@@ -502,7 +504,7 @@ def test_request_storms_affect_only_their_own_group() -> None:
 
 def test_a_member_that_comes_and_vanishes_a_thousand_times() -> None:
     bench = Bench()
-    errors = [bench.beat(b"x%d" % n) for n in range(1500)]
+    errors = [bench.send_heartbeat(b"x%d" % n) for n in range(1500)]
     assert {e.error for e in errors if e is not None} == {BrokerBusy.code}
     assert sum(e is None for e in errors) == 1000
     assert bench.joined(b"m", group=b"other").error == 0
@@ -514,9 +516,9 @@ def test_a_silent_static_member_is_replaced_after_its_lease() -> None:
     bench.joined(old, instance=b"i")
     bench.joined(b"other")
     bench.apply(SetGroup(1, G, {"max.members": "2"}))
-    bench.well(old, 0, 1)
+    bench.heartbeat_ok(old, 0, 1)
     bench.settle()
-    bench.well(old, 0, 1)
+    bench.heartbeat_ok(old, 0, 1)
     had, epoch = bench.has(old), bench.state(old).epoch
     bench.settle(STATIC_LEASE_SECONDS - 1)
     assert bench.joined(b"new", instance=b"i").error == UnreleasedInstance.code

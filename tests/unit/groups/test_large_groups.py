@@ -106,7 +106,7 @@ def classic_group(rig):
 
 
 def heartbeat_group(rig, kind):
-    def beat(member, epoch, owned=()):
+    def send_heartbeat(member, epoch, owned=()):
         request = kind(b"g", member, epoch, 1, owned=list(owned), topics=["t"])
         if kind is KafkaHeartbeat:
             request.epoch, request.reports_owned = kafka_member_epoch(epoch) if epoch > 0 else epoch, True
@@ -115,15 +115,15 @@ def heartbeat_group(rig, kind):
     members = [b"%d" % number for number in range(rig.size)]
     with rig.counting("join"):
         for member in members:
-            beat(member, JOIN)
+            send_heartbeat(member, JOIN)
         rig.wait(0.1)
     with rig.counting("heartbeat"):
         for member in members:
-            beat(member, rig.group.members[member].epoch, rig.group.members[member].assigned)
+            send_heartbeat(member, rig.group.members[member].epoch, rig.group.members[member].assigned)
     assert len(rig.group.members) == len(rig.group.owners) == rig.size
     with rig.counting("leave"):
         for member in members[::2]:
-            beat(member, LEAVE)
+            send_heartbeat(member, LEAVE)
 
 
 @pytest.mark.parametrize("kind", [None, GroupHeartbeatRequest, KafkaHeartbeat], ids=["classic", "native", "KIP-848"])

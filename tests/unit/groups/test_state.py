@@ -27,8 +27,8 @@ class Observed(Bench):
 
     def release_revoked(self):
         for member in sorted(self.machine.image.groups.group(G).members):
-            told = self.well(member, *self.has(member))
-            self.beat(member, told.epoch, told.assigned)
+            response = self.heartbeat_ok(member, *self.has(member))
+            self.send_heartbeat(member, response.epoch, response.assigned)
         self.settle()
 
 
@@ -41,7 +41,7 @@ def test_group_is_rebalancing_until_the_handover_is_complete(assignor):
     assert (len(bench.has(b"a")), bench.reported) == (4, "rebalancing")
     bench.release_revoked()
     assert (len(bench.has(b"a")), bench.reported) == (2, "stable")
-    bench.beat(b"b", LEAVE)
+    bench.send_heartbeat(b"b", LEAVE)
     bench.rest()
     assert (len(bench.has(b"a")), bench.reported) == (2, "rebalancing")
     bench.settle()
@@ -64,7 +64,7 @@ def test_state_follows_the_subscribed_topics():
     bench.apply(DeleteTopic(topic_id, 1)).unwrap()
     bench.settle()
     assert bench.reported == "rebalancing"
-    bench.well(b"a")
+    bench.heartbeat_ok(b"a")
     bench.settle()
     assert bench.reported == "stable"
 
@@ -75,7 +75,7 @@ def test_idle_members_are_stable_and_absent_ones_are_not():
         bench.joined(b"%d" % number, instance=b"%d" % number)
     bench.release_revoked()
     assert bench.reported == "stable"
-    bench.beat(b"0", LEAVE_STATIC)
+    bench.send_heartbeat(b"0", LEAVE_STATIC)
     bench.settle()
     assert bench.reported == "rebalancing"
     bench.joined(b"new", instance=b"0")

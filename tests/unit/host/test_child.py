@@ -9,13 +9,15 @@ from pathlib import Path
 
 from flyq.host.child import Child, last_lines
 
-SAY = "import os, sys; print(os.environ.get('NAME'), os.getsid(0) == os.getpid(), repr(sys.stdin.read())); sys.exit(3)"
+PRINT_SCRIPT = (
+    "import os, sys; print(os.environ.get('NAME'), os.getsid(0) == os.getpid(), repr(sys.stdin.read())); sys.exit(3)"
+)
 
 
 async def test_output_and_exit_status(tmp_path: Path) -> None:
     words = tmp_path / "words"
     for _ in range(2):
-        child = await Child.start([sys.executable, "-c", SAY], str(words), {"NAME": "value"})
+        child = await Child.start([sys.executable, "-c", PRINT_SCRIPT], str(words), {"NAME": "value"})
         assert await child.wait() == 3
         await child.kill()  # fine when it has ended
     assert words.read_text() == "value True ''\n" * 2

@@ -39,19 +39,19 @@ print("ended")
 
 
 class NameServer:
-    """Resolves every name but `gone`, whose lookup blocks until `answer` is set."""
+    """Resolves every name but `gone`, whose lookup blocks until `may_respond` is set."""
 
     def __init__(self) -> None:
-        self.answer = threading.Event()
-        self.asked: list[str] = []
+        self.may_respond = threading.Event()
+        self.lookups: list[str] = []
         self._real = socket.getaddrinfo
 
     def getaddrinfo(self, host: str, port: int, *, type: int, flags: int) -> list[Any]:
         if flags == socket.AI_NUMERICHOST:
             return self._real(host, port, type=type, flags=flags)
-        self.asked.append(host)
+        self.lookups.append(host)
         if host == "gone":
-            self.answer.wait()
+            self.may_respond.wait()
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         return self._real("127.0.0.1", port, type=type)
 
@@ -61,13 +61,13 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
     made = NameServer()
     monkeypatch.setattr(names.socket, "getaddrinfo", made.getaddrinfo)
     yield made
-    made.answer.set()
+    made.may_respond.set()
 
 
 async def test_an_address_is_not_resolved(server: NameServer) -> None:
     assert await look_up("127.0.0.1", 7171) == [(socket.AF_INET, ("127.0.0.1", 7171))]
     assert await look_up("::1", 7171) == [(socket.AF_INET6, ("::1", 7171, 0, 0))]
-    assert server.asked == []
+    assert server.lookups == []
 
 
 async def test_a_hung_lookup_uses_one_thread_and_delays_no_other(server: NameServer) -> None:
@@ -75,7 +75,7 @@ async def test_a_hung_lookup_uses_one_thread_and_delays_no_other(server: NameSer
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.001):
                 await look_up("gone", 7172)
-    assert server.asked == ["gone"]
+    assert server.lookups == ["gone"]
     async with asyncio.timeout(10):
         assert await look_up("there", 7172) == [(socket.AF_INET, ("127.0.0.1", 7172))]
 
@@ -83,12 +83,12 @@ async def test_a_hung_lookup_uses_one_thread_and_delays_no_other(server: NameSer
 async def test_waiters_share_a_lookup_and_the_next_call_starts_a_new_one(server: NameServer) -> None:
     waiting = [asyncio.ensure_future(look_up("gone", 1)) for _ in range(3)]
     await asyncio.sleep(0)
-    server.answer.set()
+    server.may_respond.set()
     for outcome in await asyncio.gather(*waiting, return_exceptions=True):
         assert isinstance(outcome, socket.gaierror)
     with pytest.raises(socket.gaierror, match="Temporary failure"):
         await look_up("gone", 1)
-    assert server.asked == ["gone", "gone"]
+    assert server.lookups == ["gone", "gone"]
 
 
 async def test_an_invalid_name_is_a_resolution_error() -> None:

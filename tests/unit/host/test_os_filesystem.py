@@ -67,7 +67,7 @@ def test_cached_reads_return_early_when_the_kernel_would_block(tmp_path: Path, m
     file = OsFileSystem().open_read(str(path))
     real = os.preadv
 
-    def answer(result: int | OSError) -> None:
+    def set_result(result: int | OSError) -> None:
         def preadv(fd: int, buffers: list[bytearray], offset: int, flags: int = 0) -> int:
             if isinstance(result, OSError):
                 raise result
@@ -75,13 +75,13 @@ def test_cached_reads_return_early_when_the_kernel_would_block(tmp_path: Path, m
 
         monkeypatch.setattr(os, "preadv", preadv)
 
-    answer(OSError(errno.EAGAIN, "would wait"))
+    set_result(OSError(errno.EAGAIN, "would wait"))
     assert file.pread_cached(10, 0) is None
-    answer(OSError(errno.EOPNOTSUPP, "no such flag here"))
+    set_result(OSError(errno.EOPNOTSUPP, "no such flag here"))
     assert file.pread_cached(10, 0) is None
-    answer(4)  # only the first page is cached
+    set_result(4)  # only the first page is cached
     assert file.pread_cached(10, 0) is None
-    answer(OSError(errno.EIO, "broken"))
+    set_result(OSError(errno.EIO, "broken"))
     with pytest.raises(OSError, match="broken"):
         file.pread_cached(10, 0)
     monkeypatch.setattr(os, "preadv", real)
@@ -123,13 +123,13 @@ def test_durable_writing_syncs_the_file_before_the_name_and_the_directory_after(
 ) -> None:
     steps: list[str] = []
     for name in ("writev", "replace", "fsync"):
-        monkeypatch.setattr(os, name, _told(name, steps, getattr(os, name)))
-    monkeypatch.setattr(os_filesystem, "_DATASYNC", _told("fdatasync", steps, os.fdatasync))
+        monkeypatch.setattr(os, name, _recording(name, steps, getattr(os, name)))
+    monkeypatch.setattr(os_filesystem, "_DATASYNC", _recording("fdatasync", steps, os.fdatasync))
     write_durably(OsFileSystem(), str(tmp_path / "state"), b"data")
     assert steps == ["writev", "fdatasync", "replace", "fsync"]
 
 
-def _told(name: str, steps: list[str], real: object) -> object:
+def _recording(name: str, steps: list[str], real: object) -> object:
     def call(*args: object) -> object:
         steps.append(name)
         return real(*args)  # type: ignore[operator]

@@ -323,8 +323,8 @@ def test_a_cold_cache_sometimes_has_the_data() -> None:
     fs = SimFileSystem(1, cold_chance=0.5)
     fs.open_append("/f").append([b"x"])
     file = fs.open_read("/f")
-    answers = [file.pread_cached(1, 0) for _ in range(50)]
-    assert None in answers and bytearray(b"x") in answers
+    results = [file.pread_cached(1, 0) for _ in range(50)]
+    assert None in results and bytearray(b"x") in results
 
 
 def test_one_seed_gives_one_history() -> None:

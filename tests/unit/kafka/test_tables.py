@@ -29,12 +29,12 @@ def plain(name: str) -> str:
     return name.removesuffix("_ms").replace("_", "")
 
 
-def compare(ours: type[Message], version: int, theirs: Any) -> None:
-    mine = {plain(field.name): field for field in fields(ours, version)}
-    other = {plain(field.name): field for field in dataclasses.fields(theirs)}
+def compare(ours: type[Message], version: int, reference: Any) -> None:
+    our_fields = {plain(field.name): field for field in fields(ours, version)}
+    other = {plain(field.name): field for field in dataclasses.fields(reference)}
     untagged = [name for name, field in other.items() if "tag" not in field.metadata]
-    assert [name for name, field in mine.items() if field.tag is None] == untagged, (ours, version)
-    for name, field in mine.items():
+    assert [name for name, field in our_fields.items() if field.tag is None] == untagged, (ours, version)
+    for name, field in our_fields.items():
         where, kind, hint, notes = (ours, version, name), field.kind, other[name].type, other[name].metadata
         assert field.tag == notes.get("tag"), where
         nullable = NoneType in get_args(hint)
@@ -56,15 +56,15 @@ def test_messages_match_the_oracle(api: Api) -> None:
     for version in served_versions(api):
         flexible = api.is_flexible(version)
         for ours, load in ((api.request, load_request_schema), (api.response, load_response_schema)):
-            theirs = load(api.key, version)
-            assert theirs.__name__.startswith(api.title) and theirs.__flexible__ == flexible
-            compare(ours, version, theirs)
+            reference = load(api.key, version)
+            assert reference.__name__.startswith(api.title) and reference.__flexible__ == flexible
+            compare(ours, version, reference)
             for nulls in (False, True):
                 message = sample(ours, version, itertools.cycle(range(60, 100)), nulls)
                 data = encode(message, version, flexible)
                 assert decode(ours, version, flexible, data) == message
-                entity, size = entity_reader(theirs)(data, 0)
-                entity_writer(theirs)(written := io.BytesIO(), entity)
+                entity, size = entity_reader(reference)(data, 0)
+                entity_writer(reference)(written := io.BytesIO(), entity)
                 assert (size, written.getvalue()) == (len(data), data)
                 if data:
                     with pytest.raises(MalformedFrame):

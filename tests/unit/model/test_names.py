@@ -16,7 +16,7 @@ def test_good_names(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "told"),
+    ("name", "expected_message"),
     [
         ("", "cannot be empty"),
         (".", "cannot be called '.'"),
@@ -31,10 +31,10 @@ def test_good_names(name: str) -> None:
         ("!#$%&()", "use only A-Z a-z 0-9 . _ -"),
     ],
 )
-def test_bad_names_say_which_rule_they_break(name: str, told: str) -> None:
+def test_bad_names_say_which_rule_they_break(name: str, expected_message: str) -> None:
     with pytest.raises(InvalidName) as caught:
         check_topic_name(name)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 @given(st.text(max_size=300))

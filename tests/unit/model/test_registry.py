@@ -52,9 +52,9 @@ def test_a_plug_in_is_found_by_its_entry_point_and_read_once(installed: Points) 
 
 def test_a_plug_in_cannot_replace_a_built_in_strategy(installed: Points) -> None:
     registry: Registry[object] = Registry("retention")
-    mine = registry.register("built-in", object())
+    registered = registry.register("built-in", object())
     registry.names()
-    assert registry.get("built-in") is mine
+    assert registry.get("built-in") is registered
 
 
 def test_an_unknown_name_suggests_the_nearest(installed: Points) -> None:

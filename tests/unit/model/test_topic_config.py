@@ -42,7 +42,7 @@ def test_values_become_canonical() -> None:
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "told"),
+    ("key", "value", "expected_message"),
     [
         ("retention.m", "1", "did you mean 'retention.ms'?"),
         ("xyzzy", "1", "there is no topic configuration 'xyzzy'; choose from"),
@@ -62,10 +62,10 @@ def test_values_become_canonical() -> None:
         ("max.message.bytes", "65MiB", f"must be from 1024 to {MAX_BATCH_BYTES}, not 68157440"),
     ],
 )
-def test_bad_values_name_the_key_and_the_rule(key: str, value: str, told: str) -> None:
+def test_bad_values_name_the_key_and_the_rule(key: str, value: str, expected_message: str) -> None:
     with pytest.raises(InvalidConfig) as caught:
         canonical_config({key: value})
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 def test_a_very_long_value_is_not_repeated_whole() -> None:

@@ -21,13 +21,13 @@ HELLO = encode_message(ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1)
 
 
 @asynccontextmanager
-async def server(answer: bytes, frames: list[bytes] | None = None) -> AsyncIterator[int]:
-    """Responds to the upgrade with `answer`, then to each frame with the next of `frames`, then stays silent."""
+async def server(response: bytes, frames: list[bytes] | None = None) -> AsyncIterator[int]:
+    """Responds to the upgrade with `response`, then to each frame with the next of `frames`, then stays silent."""
     done = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        writer.write(answer)
+        writer.write(response)
         for frame in frames or []:
             head = await reader.readexactly(FRAME_SIZE)
             await reader.readexactly(parse_frame_header(head, 1 << 20, 1 << 20).body_size)
@@ -55,12 +55,12 @@ async def test_connection_refused() -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "message"),
+    ("response", "message"),
     [(b"HTTP/1.1 404 Not Found\r\n\r\n", "404"), (b"SSH-2.0-OpenSSH_9\r\n", "response is not HTTP"),
      (OPEN + b"surprise", "unsolicited frames"), (b"HTTP/1.1 200 " + b"x" * 10_000, "response is not HTTP")],
 )  # fmt: skip
-async def test_a_server_that_is_not_a_broker(answer: bytes, message: str) -> None:
-    async with server(answer) as port:
+async def test_a_server_that_is_not_a_broker(response: bytes, message: str) -> None:
+    async with server(response) as port:
         with pytest.raises(NotUpgraded, match=message):
             await ClientConnection.open("127.0.0.1", port)
 
@@ -86,11 +86,11 @@ async def test_a_server_that_hangs_up_is_unreachable() -> None:
 
 
 async def test_a_server_that_hangs_up_during_the_handshake_is_named_with_the_reason() -> None:
-    async def take_the_hello(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def read_hello_and_close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1 << 16)
         writer.close()
 
-    async with await asyncio.start_server(take_the_hello, "127.0.0.1", 0) as listener:
+    async with await asyncio.start_server(read_hello_and_close, "127.0.0.1", 0) as listener:
         with pytest.raises(BrokerUnreachable, match="closed by the broker during the TLS handshake"):
             await ClientConnection.open(
                 "127.0.0.1", listener.sockets[0].getsockname()[1], ssl=ssl.create_default_context()
@@ -117,8 +117,8 @@ async def test_a_call_without_a_response_times_out_and_its_late_response_is_igno
         client = await ClientConnection.open("127.0.0.1", port)
         with pytest.raises(RequestTimedOut, match="metadata"):
             await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=0.02)
-        answer = await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
-        assert answer.index == 2
+        response = await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
+        assert response.index == 2
         await client.aclose()
 
 

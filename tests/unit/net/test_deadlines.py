@@ -10,11 +10,11 @@ from flyq.model import limits
 from flyq.model.errors import BrokerBusy, RequestTimedOut
 from flyq.net.deadlines import Deadlines
 
-PATIENCE = 7.0
+TIMEOUT = 7.0
 
 
 def timeout_error(deadlines: Deadlines, now: float, last_received: float = 100.0, is_reading: bool = True) -> Any:
-    return deadlines.timeout_error(now, last_received, is_reading, PATIENCE)
+    return deadlines.timeout_error(now, last_received, is_reading, TIMEOUT)
 
 
 @pytest.fixture
@@ -38,9 +38,9 @@ def test_the_first_frame() -> None:
 
 def test_a_frame_has_a_stall_timeout_and_a_total_timeout(deadlines: Deadlines) -> None:
     deadlines.frame_started_at = 100.0
-    assert timeout_error(deadlines, 100 + PATIENCE) is None
-    assert "the rest of a frame" in timeout_error(deadlines, 101 + PATIENCE).message
-    assert timeout_error(deadlines, 101 + PATIENCE, is_reading=False) is None, "who is not read cannot send"
+    assert timeout_error(deadlines, 100 + TIMEOUT) is None
+    assert "the rest of a frame" in timeout_error(deadlines, 101 + TIMEOUT).message
+    assert timeout_error(deadlines, 101 + TIMEOUT, is_reading=False) is None, "who is not read cannot send"
     end = 100 + limits.FRAME_TIMEOUT_MS / 1000
     assert timeout_error(deadlines, end, last_received=end) is None
     assert "too long" in timeout_error(deadlines, end + 1, last_received=end).message
@@ -51,7 +51,7 @@ def test_a_peer_waiting_for_memory_is_not_slow_but_times_out(deadlines: Deadline
     end = 100 + limits.MEMORY_TIMEOUT_MS / 1000
     assert timeout_error(deadlines, end) is None
     assert isinstance(timeout_error(deadlines, end + 1, is_reading=False), BrokerBusy)
-    assert deadlines.timeout_error(end + 1, 100.0, False, PATIENCE, unacknowledged=True) is None
+    assert deadlines.timeout_error(end + 1, 100.0, False, TIMEOUT, unacknowledged=True) is None
 
 
 def test_a_peer_that_reads_no_responses_is_closed_without_an_error_frame(deadlines: Deadlines) -> None:

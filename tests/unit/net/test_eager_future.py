@@ -11,11 +11,11 @@ from flyq.net.eager_future import EagerFuture
 
 
 async def test_the_listener_runs_at_once_and_callbacks_run_as_usual() -> None:
-    heard: list[str] = []
+    received: list[str] = []
     for end in ("settle", "fail", "cancel"):
         prompt: EagerFuture[int] = EagerFuture()
-        prompt.set_listener(lambda end=end: heard.append(end))  # type: ignore[misc]
-        prompt.add_done_callback(lambda _: heard.append("later"))
+        prompt.set_listener(lambda end=end: received.append(end))  # type: ignore[misc]
+        prompt.add_done_callback(lambda _: received.append("later"))
         if end == "settle":
             prompt.settle(1)
             assert await prompt == 1
@@ -25,20 +25,20 @@ async def test_the_listener_runs_at_once_and_callbacks_run_as_usual() -> None:
                 await prompt
         else:
             assert prompt.cancel() and not prompt.cancel()
-        assert heard[-1] == end
+        assert received[-1] == end
         await asyncio.sleep(0)
-        assert heard.pop() == "later"
-    assert heard == ["settle", "fail", "cancel"]
+        assert received.pop() == "later"
+    assert received == ["settle", "fail", "cancel"]
 
 
 async def test_a_late_listener_runs_in_the_next_iteration() -> None:
     prompt: EagerFuture[int] = EagerFuture()
     prompt.settle(1)
-    heard: list[int] = []
-    prompt.set_listener(lambda: heard.append(prompt.result()))
-    assert heard == []
+    received: list[int] = []
+    prompt.set_listener(lambda: received.append(prompt.result()))
+    assert received == []
     await asyncio.sleep(0)
-    assert heard == [1]
+    assert received == [1]
 
 
 async def test_a_failing_listener_does_not_affect_the_caller() -> None:

@@ -52,16 +52,16 @@ def connected(room: int) -> tuple[Loops, PacedTls]:
 
 def test_a_large_response_goes_out_piece_by_piece() -> None:
     loops, paced = connected(room=3 * CHUNK_BYTES)
-    answer = bytes(range(256)) * (10 * CHUNK_BYTES // 256)
-    paced.writelines([b"head", answer])
+    response = bytes(range(256)) * (10 * CHUNK_BYTES // 256)
+    paced.writelines([b"head", response])
     sent = sum(map(len, loops.taken))
     assert sent <= 4 * CHUNK_BYTES + 4 and max(map(len, loops.taken)) <= CHUNK_BYTES
-    assert paced.get_write_buffer_size() >= len(answer) + 4 - sent
+    assert paced.get_write_buffer_size() >= len(response) + 4 - sent
     paced.write(b"the next one")  # not before the rest of this one
     while paced.get_write_buffer_size():
         loops.room = 2 * CHUNK_BYTES
         paced.resume()
-    assert b"".join(loops.taken) == b"head" + answer + b"the next one"
+    assert b"".join(loops.taken) == b"head" + response + b"the next one"
 
 
 def test_small_responses_pass_while_there_is_room() -> None:

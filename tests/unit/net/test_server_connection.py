@@ -44,12 +44,12 @@ EMPTY_METADATA = MetadataResponse("c", 0, None, [], [])
 
 
 class Broker:
-    """Returns the responses that a test sets; produce echoes its size, fetch calls `answer`."""
+    """Returns the responses that a test sets; produce echoes its size, fetch calls `respond`."""
 
     def __init__(self) -> None:
         self.registry = ConnectionRegistry(self.handle)
         self.seen: list[Request] = []
-        self.answer: Callable[[Request], Reply | Awaitable[Reply | None] | None] = lambda _: Reply(EMPTY_METADATA)
+        self.respond: Callable[[Request], Reply | Awaitable[Reply | None] | None] = lambda _: Reply(EMPTY_METADATA)
         self.fetched = b"x"
 
     def handle(self, request: Request) -> Reply | Awaitable[Reply | None] | None:
@@ -60,7 +60,7 @@ class Broker:
             return Reply(ProduceResponse([]))
         if request.api is apis.FETCH:
             return Reply(FetchResponse([]), [self.fetched])
-        return self.answer(request)
+        return self.respond(request)
 
 
 @asynccontextmanager
@@ -98,13 +98,13 @@ async def test_calls_are_pipelined_and_responses_find_their_caller() -> None:
             await gate.wait()
             return Reply(MetadataResponse("c", index, None, [], []))
 
-        broker.answer = lambda request: slow(gates[int(request.message.after)], int(request.message.after))  # type: ignore[attr-defined]
+        broker.respond = lambda request: slow(gates[int(request.message.after)], int(request.message.after))  # type: ignore[attr-defined]
         calls = [client.start_call(apis.METADATA, MetadataRequest(after=str(i))) for i in range(3)]
         for i in (2, 0, 1):
             gates[i].set()
-            answer, _ = await calls[i]
-            assert isinstance(answer, MetadataResponse)
-            assert answer.index == i
+            respond, _ = await calls[i]
+            assert isinstance(respond, MetadataResponse)
+            assert respond.index == i
 
 
 async def test_payloads_of_all_sizes_arrive_whole_and_in_order() -> None:
@@ -131,17 +131,17 @@ async def test_typed_errors_reach_the_caller_and_the_connection_stays_open() -> 
         def refuse(_: Request) -> Reply:
             raise OffsetOutOfRange("offset 9 is beyond the end", {"end": 5})
 
-        broker.answer = refuse
+        broker.respond = refuse
         with pytest.raises(OffsetOutOfRange, match="beyond the end") as caught:
             await client.start_call(apis.METADATA, MetadataRequest())
         assert caught.value.details == {"end": 5}
-        broker.answer = lambda _: Reply(EMPTY_METADATA)
+        broker.respond = lambda _: Reply(EMPTY_METADATA)
         await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
 
 
 async def test_a_bug_in_a_handler_is_an_error_for_its_caller_only(caplog: pytest.LogCaptureFixture) -> None:
     async with served() as (broker, client, _):
-        broker.answer = lambda _: 1 // 0  # type: ignore[return-value]
+        broker.respond = lambda _: 1 // 0  # type: ignore[return-value]
         with pytest.raises(Exception, match="ZeroDivisionError"):
             await client.start_call(apis.METADATA, MetadataRequest())
         assert "ZeroDivisionError" in caplog.text
@@ -191,7 +191,7 @@ async def test_requests_beyond_the_pipeline_bound_wait_unread() -> None:
             await gate.wait()
             return Reply(EMPTY_METADATA)
 
-        broker.answer = lambda _: slow()
+        broker.respond = lambda _: slow()
         calls = [client.start_call(apis.METADATA, MetadataRequest()) for _ in range(limits.MAX_PIPELINED_REQUESTS + 50)]
         await first.wait()
         assert len(broker.seen) - 1 <= limits.MAX_PIPELINED_REQUESTS
@@ -243,7 +243,7 @@ async def test_shutdown_completes_requests_in_flight() -> None:
             await gate.wait()
             return Reply(EMPTY_METADATA)
 
-        broker.answer = lambda _: slow()
+        broker.respond = lambda _: slow()
         call = client.start_call(apis.METADATA, MetadataRequest())
         await started.wait()
         closing = asyncio.ensure_future(broker.registry.close())
@@ -382,7 +382,7 @@ async def test_a_frame_with_memory_is_read_to_its_end_beyond_the_pipeline_bound(
     """Else its memory would be kept for as long as the requests before it wait."""
     async with served() as (broker, client, _):
         gate = asyncio.get_running_loop().create_future()
-        broker.answer = lambda _: asyncio.shield(gate)
+        broker.respond = lambda _: asyncio.shield(gate)
         calls = [client.start_call(apis.METADATA, MetadataRequest()) for _ in range(limits.MAX_PIPELINED_REQUESTS)]
         calls.append(client.start_call(apis.PRODUCE, ProduceRequest([]), [bytes(2 * MIB)]))
         (connection,) = broker.registry.connections
@@ -452,7 +452,7 @@ async def test_a_request_is_counted_until_its_background_work_ends() -> None:
     """A timely response does not mean that the request's bytes are released."""
     async with served() as (broker, client, _):
         settled = asyncio.get_running_loop().create_future()
-        broker.answer = lambda _: Reply(EMPTY_METADATA, (), settled)
+        broker.respond = lambda _: Reply(EMPTY_METADATA, (), settled)
         await client.start_call(apis.METADATA, MetadataRequest())
         assert broker.registry.budget.used > 0
         await client.start_call(apis.PRODUCE, ProduceRequest([]))
@@ -470,7 +470,7 @@ async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() ->
     """B4: shutdown does not wait for its full timeout, and requests already read get a response."""
     async with served() as (broker, _, port):
         gate = asyncio.get_running_loop().create_future()
-        broker.answer = lambda _: asyncio.shield(gate)
+        broker.respond = lambda _: asyncio.shield(gate)
         before = set(broker.registry.connections)
         reader, writer = await greeted(port, b"")
         (connection,) = broker.registry.connections - before
@@ -483,15 +483,17 @@ async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() ->
         assert not closing.done()
         gate.set_result(Reply(EMPTY_METADATA))
         async with asyncio.timeout(5):
-            answers = await reader.read()
+            responses = await reader.read()
             await closing
         kinds = []
-        while answers:
-            header = parse_frame_header(answers[:FRAME_SIZE], MIB, MIB)
+        while responses:
+            header = parse_frame_header(responses[:FRAME_SIZE], MIB, MIB)
             kinds.append(header.kind)
             if header.kind == Kind.ERROR:
-                assert isinstance(decode_error(answers[FRAME_SIZE : FRAME_SIZE + header.body_size]), BrokerShuttingDown)
-            answers = answers[FRAME_SIZE + header.body_size :]
+                assert isinstance(
+                    decode_error(responses[FRAME_SIZE : FRAME_SIZE + header.body_size]), BrokerShuttingDown
+                )
+            responses = responses[FRAME_SIZE + header.body_size :]
         assert kinds == [Kind.RESPONSE] * limits.MAX_PIPELINED_REQUESTS + [Kind.ERROR] * 44
         writer.close()
 
@@ -499,16 +501,16 @@ async def test_shutdown_completes_requests_queued_behind_the_pipeline_bound() ->
 async def test_the_stages_of_one_request_of_many_are_measured() -> None:
     """Of each API, the first too; and times are finer than the milliseconds of uvloop's clock."""
     async with served() as (broker, client, _):
-        told: list[tuple[str, float, Stages | None]] = []
-        broker.registry.observe = lambda api, seconds, error, stages: told.append((api.name, seconds, stages))
+        reported: list[tuple[str, float, Stages | None]] = []
+        broker.registry.observe = lambda api, seconds, error, stages: reported.append((api.name, seconds, stages))
         broker.seen.clear()
         for _ in range(SAMPLE_INTERVAL + 1):
             await client.call(apis.METADATA, MetadataRequest(), MetadataResponse, timeout=5)
         await client.start_call(apis.FETCH, FetchRequest([]))
         measured = [number for number, request in enumerate(broker.seen) if request.stages is not None]
         assert measured == [0, SAMPLE_INTERVAL, SAMPLE_INTERVAL + 1]
-        assert [number for number, (_, _, stages) in enumerate(told) if stages is not None] == measured
-        assert all(seconds > 0 for _, seconds, _ in told)
-        stages = told[0][2]
+        assert [number for number, (_, _, stages) in enumerate(reported) if stages is not None] == measured
+        assert all(seconds > 0 for _, seconds, _ in reported)
+        stages = reported[0][2]
         assert stages is not None
-        assert 0 < stages.seconds["queue"] < told[0][1]
+        assert 0 < stages.seconds["queue"] < reported[0][1]

@@ -30,7 +30,7 @@ from flyq.security.quotas import Quotas
 from tests.support.frame_server import frame_server
 from tests.unit.net.test_server_connection import until
 
-ANSWERS = {
+RESPONSES = {
     apis.API_VERSIONS: ApiVersionsResponse(apis.api_ranges(), "1", "c", 1, 1, 1),
     apis.METADATA: MetadataResponse("c", 0, None, [], []),
     apis.PRODUCE: ProduceResponse([]),
@@ -58,7 +58,7 @@ class Broker:
             self.written.append(len(request.payload))
             if not request.message.acks:
                 return None
-        return Reply(ANSWERS[request.api])
+        return Reply(RESPONSES[request.api])
 
 
 @asynccontextmanager
@@ -104,9 +104,9 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
     async with connected(broker, 2) as (one, other):
         await produce(one, 100 * KIB)
         held = other.start_call(apis.METADATA, MetadataRequest())
-        beat = GroupHeartbeatRequest(b"g", b"m", 0, 1)
+        heartbeat = GroupHeartbeatRequest(b"g", b"m", 0, 1)
         async with asyncio.timeout(8):
-            await one.start_call(apis.GROUP_HEARTBEAT, beat)
+            await one.start_call(apis.GROUP_HEARTBEAT, heartbeat)
         assert broker.served[-2:] == ["produce", "group_heartbeat"]
         assert not held.done()
         broker.set(bytes_in_per_second=MIB)

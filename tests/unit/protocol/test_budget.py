@@ -40,7 +40,7 @@ class Sender:
         if self.assembler.awaited_bytes:
             self.budget.wait(self.assembler.awaited_bytes, self.assembler.granted, self.assembler.buffered)
 
-    def answer(self) -> bool:
+    def respond(self) -> bool:
         cost, self.cost = self.cost, 0
         self.budget.release(cost)
         return cost > 0
@@ -57,16 +57,16 @@ def test_every_request_is_served_and_memory_stays_bounded(sizes: list[int], turn
     shared = bytearray(RECEIVE_BUFFER)
     senders = [Sender(budget, shared, size) for size in sizes]
     bound = max(2 * MIB + 2 * MIB // 8, max(sizes) + 2 * MIB // 5) + 3 * RECEIVE_BUFFER + 2 * KIB * len(sizes)
-    answered = 0
-    while answered < len(senders):
+    response_count = 0
+    while response_count < len(senders):
         before = sum(len(sender.unread) for sender in senders)
         for turn in [*turns, *range(len(senders))]:
             senders[turn % len(senders)].read()
             assert budget.used <= bound
         if sum(len(sender.unread) for sender in senders) == before:
-            progress = sum(sender.answer() for sender in senders)
-            assert progress, f"{len(senders) - answered} requests wait for ever"
-            answered += progress
+            progress = sum(sender.respond() for sender in senders)
+            assert progress, f"{len(senders) - response_count} requests wait for ever"
+            response_count += progress
     assert budget.used == budget.waiting == 0
 
 
@@ -158,8 +158,8 @@ def test_a_little_room_beyond_the_limit_is_for_small_frames() -> None:
     assert not budget.is_overcommitted
     budget.take(1)
     assert budget.is_overcommitted
-    told: list[int] = []
-    budget.call_when_available(lambda: told.append(1))
+    notifications: list[int] = []
+    budget.call_when_available(lambda: notifications.append(1))
     budget.release(1)
     budget.release(110)
-    assert told == [1]
+    assert notifications == [1]

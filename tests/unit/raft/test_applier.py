@@ -59,10 +59,10 @@ class Bench:
     def __init__(self) -> None:
         self.clock = ManualClock()
         self.machine = Machine(self.clock)
-        self.answers: list[tuple[int, Any]] = []
+        self.results: list[tuple[int, Any]] = []
         self.failures: list[FlyqError] = []
         self.applier = Applier(
-            self.machine, self.clock, lambda *answer: self.answers.append(answer), self.failures.append
+            self.machine, self.clock, lambda *result: self.results.append(result), self.failures.append
         )
 
 
@@ -89,13 +89,13 @@ async def test_applying_yields_to_the_loop_every_5_ms(bench: Bench) -> None:
 
 
 async def test_entries_complete_in_order_and_subscribers_are_notified(bench: Bench) -> None:
-    heard: list[tuple[int, Any]] = []
-    bench.applier.subscribe(lambda *told: heard.append(told), None)
+    received: list[tuple[int, Any]] = []
+    bench.applier.subscribe(lambda *arguments: received.append(arguments), None)
     bench.applier.commit(Log(), 3)
     bench.applier.commit(Log(), 2)  # never back
     await bench.applier.drained()
-    assert bench.answers == [(1, "result 1"), (2, None), (3, "result 3")]
-    assert heard == [(1, "result 1"), (3, "result 3")]
+    assert bench.results == [(1, "result 1"), (2, None), (3, "result 3")]
+    assert received == [(1, "result 1"), (3, "result 3")]
     assert (bench.applier.index, bench.applier.last_command) == (3, 3)
     bench.applier.commit(Log(), 4)
     await bench.applier.drained()
@@ -103,28 +103,30 @@ async def test_entries_complete_in_order_and_subscribers_are_notified(bench: Ben
 
 
 async def test_a_snapshot_replaces_what_is_missing_and_never_moves_back(bench: Bench) -> None:
-    heard: list[Any] = []
-    bench.applier.subscribe(lambda index, result: heard.append(index), lambda index: heard.append(("restored", index)))
+    received: list[Any] = []
+    bench.applier.subscribe(
+        lambda index, result: received.append(index), lambda index: received.append(("restored", index))
+    )
     bench.applier.commit(Log(base=10), 12)  # entries up to 10 are not held: a snapshot is on its way
     for _ in range(5):
         await asyncio.sleep(0)
-    assert heard == []
+    assert received == []
     bench.applier.restore(SnapshotData(10, 1, b"state"))
     bench.applier.restore(SnapshotData(8, 1, b"older"))
     bench.applier.commit(Log(base=10), 13)
     await bench.applier.drained()
-    assert heard == [("restored", 10), 11, 13]
+    assert received == [("restored", 10), 11, 13]
     assert bench.machine.applied == [10, 11, 13]
 
 
-@pytest.mark.parametrize("who", ["machine", "subscriber"])
-async def test_a_broken_invariant_is_fatal(bench: Bench, who: str) -> None:
+@pytest.mark.parametrize("failing_part", ["machine", "subscriber"])
+async def test_a_broken_invariant_is_fatal(bench: Bench, failing_part: str) -> None:
     def subscriber(index: int, result: Any) -> None:
-        if who == "subscriber" and index == 5:
+        if failing_part == "subscriber" and index == 5:
             raise KeyError("a subscriber")
 
     bench.applier.subscribe(subscriber, None)
-    bench.machine.poison = 5 if who == "machine" else -1
+    bench.machine.poison = 5 if failing_part == "machine" else -1
     bench.applier.commit(Log(), 20)
     await bench.applier.drained()
     bench.applier.commit(Log(), 30)
@@ -132,7 +134,7 @@ async def test_a_broken_invariant_is_fatal(bench: Bench, who: str) -> None:
         await asyncio.sleep(0)
     assert len(bench.failures) == 1
     assert "index 5" in bench.failures[0].message
-    assert bench.machine.applied == ([1, 3] if who == "machine" else [1, 3, 5])
+    assert bench.machine.applied == ([1, 3] if failing_part == "machine" else [1, 3, 5])
 
 
 async def test_a_snapshot_that_raises_is_fatal(bench: Bench) -> None:

@@ -152,9 +152,9 @@ async def test_ten_thousand_proposals_without_a_leader_fail_at_once(group: Group
     for _ in range(10):
         await asyncio.sleep(0)
     assert all(call.done() for call in calls)
-    answers = await asyncio.gather(*calls, return_exceptions=True)
-    assert {type(answer) for answer in answers} == {NotLeader}
-    assert {tuple(answer.details) for answer in answers if isinstance(answer, NotLeader)} == {()}
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert {type(result) for result in results} == {NotLeader}
+    assert {tuple(result.details) for result in results if isinstance(result, NotLeader)} == {()}
 
 
 async def test_proposals_of_an_isolated_leader_end_once_as_unknown(group: Group) -> None:
@@ -163,10 +163,10 @@ async def test_proposals_of_an_isolated_leader_end_once_as_unknown(group: Group)
     old = await group.leader()
     await old.propose(b"before")
     group.hub.isolate(old.node_id)
-    answers = await asyncio.wait_for(
+    results = await asyncio.wait_for(
         asyncio.gather(*(old.propose(b"lost %d" % n) for n in range(200)), return_exceptions=True), TIMEOUT
     )
-    assert {type(answer) for answer in answers} == {OutcomeUnknown}
+    assert {type(result) for result in results} == {OutcomeUnknown}
     assert not old.is_leader()
     assert old.leader() is None
     new = await group.leader(but=old.node_id)
@@ -206,13 +206,13 @@ async def test_a_lagging_node_gets_a_snapshot_and_notifies_subscribers(group: Gr
     for n in range(10):
         await asyncio.gather(*(leader.propose(b"%d.%d" % (n, m)) for m in range(100)))
     late = group.make(2)
-    heard: list[Any] = []
-    late.subscribe(lambda index, result: heard.append(index), lambda index: heard.append(("restored", index)))
+    received: list[Any] = []
+    late.subscribe(lambda index, result: received.append(index), lambda index: received.append(("restored", index)))
     await late.start()
     await group.until(lambda: late.applied_index() == leader.applied_index())
     assert group.machines[2].applied == group.machines[leader.node_id].applied
-    assert heard[0][0] == "restored"
-    assert heard[1:] == list(range(heard[0][1] + 1, leader.applied_index() + 1))
+    assert received[0][0] == "restored"
+    assert received[1:] == list(range(received[0][1] + 1, leader.applied_index() + 1))
 
 
 async def test_a_wiped_disk_rejoins_and_counts_again(group: Group) -> None:
@@ -351,8 +351,8 @@ async def test_a_disk_that_fails_under_a_follower_ends_it_alone(group: Group) ->
 
 @pytest.mark.parametrize("trouble", ["append", "sync", "power"])
 async def test_entries_confirmed_by_followers_survive_without_the_leaders_disk(group: Group, trouble: str) -> None:
-    """RF1: a majority is enough, the leader's own disk need not be part of it. The leader's process cannot ask a dead
-    machine for room, and what it answers then is no confirmation."""
+    """RF1: a majority is enough, the leader's own disk need not be part of it. The leader's process cannot query a
+    dead machine for free space, and its response in that case is not a confirmation."""
     await group.start(times={"writer_stall_ms": 60_000})
     leader = await group.leader()
     await leader.propose(b"before")
@@ -365,9 +365,9 @@ async def test_entries_confirmed_by_followers_survive_without_the_leaders_disk(g
             assert gate.wait(TIMEOUT)
 
     fs.on_operation = hold
-    answers = await asyncio.wait_for(asyncio.gather(*(leader.propose(b"%d" % n) for n in range(10))), TIMEOUT)
-    assert all(isinstance(answer, Applied) for answer in answers)
-    assert leader.status().durable < answers[0].index
+    results = await asyncio.wait_for(asyncio.gather(*(leader.propose(b"%d" % n) for n in range(10))), TIMEOUT)
+    assert all(isinstance(result, Applied) for result in results)
+    assert leader.status().durable < results[0].index
     if trouble == "power":
         fs.crash_at(1)
         with pytest.raises(SimulatedCrash):
@@ -424,11 +424,11 @@ async def test_frequent_restarts_do_not_let_the_journal_grow_without_bound() -> 
     """Writes count across restarts; otherwise a snapshot would never be due, until no node could start."""
     group = Group(size=1)
     times = {"tail_bytes": 1_000, "election_min_ms": 100, "election_max_ms": 120, "lease_ms": 80}
-    for life in range(10):
+    for incarnation in range(10):
         await group.start(snapshot_bytes=20_000, times=times)
         leader = await group.leader()
         for _ in range(10):
-            await leader.propose(b"%d" % life * 1_000)
+            await leader.propose(b"%d" % incarnation * 1_000)
         await leader.stop()
     size = len(group.disks[0].read_bytes("/data/raft/journal", limit=10**6))
     assert size < 20_000 + 2 * 11_000, size  # a snapshot when it is due, at most one restart late
@@ -524,13 +524,13 @@ async def test_a_disk_that_cannot_say_how_full_it_is_takes_no_snapshot_and_stops
     refusals: list[int] = []
     real = disk.disk_usage
 
-    def unsure(path: str) -> DiskUsage:
+    def flaky_disk_usage(path: str) -> DiskUsage:
         if threading.current_thread() is not threading.main_thread() or len(refusals) == 3:
             return real(path)
         refusals.append(follower.applied_index())
         raise OSError(errno.EIO, "Input/output error", path)
 
-    monkeypatch.setattr(disk, "disk_usage", unsure)
+    monkeypatch.setattr(disk, "disk_usage", flaky_disk_usage)
     await leader.propose(b"first")
     await group.until(lambda: group.machines[follower.node_id].applied == [b"first"])
     with pytest.raises(StorageFailed, match="nothing was changed"):
@@ -575,12 +575,12 @@ async def test_a_stall_is_reported_before_the_next_event(
     await group.start()
     leader = await group.leader()
     await leader.propose(b"x")
-    driver, told = leader.driver, []
+    driver, reported = leader.driver, []
     for name in ("handle", "receive", "tick"):
         real = getattr(driver.engine, name)
 
         def spy(*args: Any, name: str = name, real: Callable[..., Any] = real) -> Any:
-            told.append(args[0] if name == "handle" else name)
+            reported.append(args[0] if name == "handle" else name)
             return real(*args)
 
         monkeypatch.setattr(driver.engine, name, spy)
@@ -595,9 +595,9 @@ async def test_a_stall_is_reported_before_the_next_event(
         "event": lambda: leader.note_incarnation(group.follower(leader).node_id, 0),
     }
     calls[first]()
-    assert isinstance(told[0], Stalled)
-    assert not any(isinstance(event, Stalled) for event in told[1:])
-    assert len(told) > 1
+    assert isinstance(reported[0], Stalled)
+    assert not any(isinstance(event, Stalled) for event in reported[1:])
+    assert len(reported) > 1
 
 
 async def test_a_slow_disk_is_warned_of(group: Group, caplog: pytest.LogCaptureFixture) -> None:
@@ -653,8 +653,8 @@ async def test_a_group_of_five_survives_two_failures() -> None:
     away = [n for n in group.voters if n != leader.node_id][:2]
     for n in away:
         await group.nodes[n].stop()
-    answer = await leader.propose(b"x")
-    assert isinstance(answer, Applied)
+    result = await leader.propose(b"x")
+    assert isinstance(result, Applied)
     await group.start(*away)
     await group.until(lambda: all(machine.applied == [b"x"] for machine in group.machines.values()))
     for node in group.nodes.values():

@@ -228,8 +228,8 @@ def test_a_wiped_leader_comes_back_as_a_follower() -> None:
 
 
 def late_reply() -> Cluster:
-    """A leader and one follower are alone with commands that are replaced later; the follower's answer from that time
-    reaches the leader when it leads again, in a later term."""
+    """A leader and one follower are alone with commands that are replaced later; the follower's response from that
+    time reaches the leader when it leads again, in a later term."""
     c = Cluster(7, world=quiet(5))
     c.world.snapshot_every = 10_000
     c.run_for(6000)
@@ -266,8 +266,8 @@ def test_accepting_an_older_terms_response_would_count_missing_entries() -> None
 
 
 def forgotten_majority() -> Cluster:
-    """An old leader sleeps with commands that nobody else has, and the two others go on. Then one of them is wiped, the
-    other cut off, and the old leader wakes up and meets the wiped one."""
+    """An old leader pauses with unreplicated commands, and the two others continue. Then one of them is wiped, the
+    other is isolated, and the old leader resumes and reaches the wiped one."""
     c = Cluster(8, world=quiet())
     c.run_for(6000)
     old = leading(c)

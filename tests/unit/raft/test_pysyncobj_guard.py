@@ -17,7 +17,7 @@ INSTALLED = Path(next(iter(importlib.util.find_spec("pysyncobj").submodule_searc
 
 
 @pytest.fixture
-def copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def library_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A copy of the library that is found first."""
     shutil.copytree(INSTALLED, tmp_path / "pysyncobj", ignore=shutil.ignore_patterns("__pycache__"))
     monkeypatch.syspath_prepend(str(tmp_path))
@@ -30,31 +30,31 @@ def test_the_installed_library_is_the_right_one() -> None:
     guard.check_library()
 
 
-def test_an_exact_copy_of_the_library_passes(copy: Path) -> None:
+def test_an_exact_copy_of_the_library_passes(library_copy: Path) -> None:
     guard.check_library()
-    assert importlib.util.find_spec("pysyncobj").origin == str(copy / "__init__.py")  # type: ignore[union-attr]
+    assert importlib.util.find_spec("pysyncobj").origin == str(library_copy / "__init__.py")  # type: ignore[union-attr]
 
 
 @pytest.mark.parametrize("name", ["__init__.py", "syncobj.py", "transport.py", "version.py"])
-def test_a_changed_byte_is_refused_without_running_it(copy: Path, name: str) -> None:
-    file = copy / name
+def test_a_changed_byte_is_refused_without_running_it(library_copy: Path, name: str) -> None:
+    file = library_copy / name
     file.write_text(file.read_text() + "\nraise SystemExit('it ran')\n")
     with pytest.raises(UnsupportedLibrary, match=r"files were changed.*install pysyncobj==0\.3\.17"):
         guard.check_library()
 
 
-def test_a_module_more_or_less_is_refused(copy: Path) -> None:
-    (copy / "extra.py").write_text("")
+def test_a_module_more_or_less_is_refused(library_copy: Path) -> None:
+    (library_copy / "extra.py").write_text("")
     with pytest.raises(UnsupportedLibrary, match="changed"):
         guard.check_library()
-    (copy / "extra.py").unlink()
-    (copy / "win_inet_pton.py").unlink()
+    (library_copy / "extra.py").unlink()
+    (library_copy / "win_inet_pton.py").unlink()
     with pytest.raises(UnsupportedLibrary, match="changed"):
         guard.check_library()
 
 
-def test_swapped_modules_are_refused(copy: Path) -> None:
-    one, other = copy / "node.py", copy / "journal.py"
+def test_swapped_modules_are_refused(library_copy: Path) -> None:
+    one, other = library_copy / "node.py", library_copy / "journal.py"
     texts = one.read_text(), other.read_text()
     other.write_text(texts[0]), one.write_text(texts[1])
     with pytest.raises(UnsupportedLibrary, match="changed"):

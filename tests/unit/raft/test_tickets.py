@@ -19,13 +19,13 @@ async def table() -> TicketTable:
 
 
 async def test_a_committed_proposal_completes_when_its_index_is_applied(table: TicketTable) -> None:
-    ticket, answer = table.take(b"x")
+    ticket, future = table.take(b"x")
     table.applied(5, "somebody else's")
     table.outcome(Outcome(ticket, Result.COMMITTED, 6))
-    assert not answer.done()
+    assert not future.done()
     table.applied(6, "mine")
     table.applied(6, "again")
-    assert answer.result() == Applied(6, "mine")
+    assert future.result() == Applied(6, "mine")
     assert len(table) == 0
 
 
@@ -39,9 +39,9 @@ async def test_a_committed_proposal_completes_when_its_index_is_applied(table: T
     ],
 )
 async def test_every_other_outcome_is_an_error(table: TicketTable, result: Result, error: type[FlyqError]) -> None:
-    ticket, answer = table.take(b"x")
+    ticket, future = table.take(b"x")
     table.outcome(Outcome(ticket, result, leader=2))
-    assert type(answer.exception()) is error
+    assert type(future.exception()) is error
     table.outcome(Outcome(ticket, result))
     assert len(table) == 0
 
@@ -51,8 +51,8 @@ async def test_room_is_bounded_by_bytes_and_comes_back(table: TicketTable) -> No
         taken = [table.take(bytes(100)) for _ in range(10)]
         with pytest.raises(BrokerBusy, match="10 commands"):
             table.take(b"")
-        for _, answer in taken:
-            answer.cancel()  # the caller went away; the room is taken until the end is known
+        for _, future in taken:
+            future.cancel()  # the caller went away; the room is taken until the end is known
         with pytest.raises(BrokerBusy):
             table.take(b"")
         for at, (ticket, _) in enumerate(taken):
@@ -77,7 +77,7 @@ async def test_abandoning_fails_each_proposal_with_its_own_error(table: TicketTa
     await asyncio.sleep(0)
     assert not drained.done()
     table.fail_pending(OutcomeUnknown("the end", {"a": 1}))
-    errors = [answer.exception() for _, answer in taken]
+    errors = [future.exception() for _, future in taken]
     assert len({id(error) for error in errors}) == 3
     assert {type(error) for error in errors} == {OutcomeUnknown}
     await asyncio.wait_for(drained, 5)

@@ -56,17 +56,17 @@ class Bench:
         self.full_after: list[int] = []
         self.full = asyncio.Event()
         self.failures: list[FlyqError] = []
-        self.told = asyncio.Event()
+        self.notified = asyncio.Event()
         self.writer = ClusterWriter(self.disk.execute, self._done, self._failed, self._full, SystemClock())
 
     def _done(self, done: StepDone, seconds: float | None) -> None:
         self.hints += seconds is None
         self.done.append(done)
-        self.told.set()
+        self.notified.set()
 
     def _failed(self, error: FlyqError) -> None:
         self.failures.append(error)
-        self.told.set()
+        self.notified.set()
 
     def _full(self) -> None:
         self.full_after.append(len(self.done))
@@ -161,7 +161,7 @@ async def test_a_full_disk_is_waited_for(
     monkeypatch.setattr(writer, "DISK_FULL_RETRY_SECONDS", 0.01)
     bench.disk.errors = [StorageFull("full")] * 3
     bench.writer.put([append(1, 1)])
-    await asyncio.wait_for(bench.told.wait(), TIMEOUT)
+    await asyncio.wait_for(bench.notified.wait(), TIMEOUT)
     assert bench.disk.tries == 4
     assert bench.full_after == [0]  # once, before the end of what waited
     assert bench.done == [StepDone(1, 0)]

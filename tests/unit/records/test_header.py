@@ -65,7 +65,7 @@ def test_too_few_bytes(size: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("code", "at", "value", "told"),
+    ("code", "at", "value", "expected_message"),
     [
         (">q", 0, -1, "negative"),
         (">i", 8, 48, "declares 60 bytes"),
@@ -79,9 +79,11 @@ def test_too_few_bytes(size: int) -> None:
         (">i", 57, -1, "negative"),
     ],
 )
-def test_impossible_fields_are_refused_before_the_checksum(code: str, at: int, value: int, told: str) -> None:
+def test_impossible_fields_are_refused_before_the_checksum(
+    code: str, at: int, value: int, expected_message: str
+) -> None:
     batch = changed(small_batch(), code, at, value, seal=False)
-    with pytest.raises(CorruptBatch, match=told):
+    with pytest.raises(CorruptBatch, match=expected_message):
         check_batch(batch, 0, len(batch))
 
 

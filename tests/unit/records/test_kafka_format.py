@@ -59,7 +59,7 @@ def other(batch: bytes) -> bytes:
     return bytes(part.data)
 
 
-def thinned(batch: bytes, kept: list[int]) -> bytes:
+def filtered(batch: bytes, kept: list[int]) -> bytes:
     header = parse_header(batch)
     return bytes(filter_batch(batch, header, decode_columns(batch, header), kept))
 
@@ -109,14 +109,14 @@ def test_invalid_header_names_are_replaced_for_readers_but_kept_by_compaction(na
     batch = kafka_batch([StoredRecord(n, 1, b"k", b"v", (("name", b"x"),)) for n in range(2)])
     batch = changed(batch.replace(b"name", raw))
     assert next(read_records(other(batch))).headers == ((raw.decode(errors="replace"), b"x"),)
-    assert raw in thinned(batch, [1])
+    assert raw in filtered(batch, [1])
 
 
 @pytest.mark.parametrize("codec", CODECS)
 def test_large_batches_and_thinning_keep_the_codec(codec: str) -> None:
     records = sample(2500)
     batch = kafka_batch(records, codec)
-    again, thin = other(other(batch)), thinned(batch, [3, 700])
+    again, thin = other(other(batch)), filtered(batch, [3, 700])
     assert kafka_records(again) == records
     assert kafka_records(thin) == [records[3], records[700]]
     header = parse_header(thin)
@@ -147,7 +147,7 @@ def test_holes_and_emptied_batches_keep_their_offsets() -> None:
 @pytest.mark.parametrize(("magic", "step"), list(product((2, 3), (1, 3))))
 def test_a_batch_that_outgrows_the_limit_is_split(magic: int, step: int) -> None:
     batch = kafka_batch(sample(60), base_offset=100, producer_id=1, base_sequence=2**31 - 5)
-    batch = thinned(batch if magic == 2 else other(batch), list(range(step // 2, 60, step)))
+    batch = filtered(batch if magic == 2 else other(batch), list(range(step // 2, 60, step)))
     parts = parts_of(batch, 600)
     headers = [parse_header(part.data) for part in parts]
     assert max(header.size for header in headers) <= 600
@@ -188,7 +188,7 @@ def test_invalid_batches_are_refused(fields: dict[str, int], error: type[Excepti
 def test_a_missing_max_timestamp_is_repaired(times: tuple[int, ...], expected: int) -> None:
     records = [StoredRecord(n, time, b"k", bytes(200)) for n, time in enumerate(times)]
     data = checked_records(kafka_batch(records, "snappy", max_timestamp=-1), now_ms=777)
-    assert parse_header(data).max_timestamp == parse_header(thinned(bytes(data), [1])).max_timestamp == expected
+    assert parse_header(data).max_timestamp == parse_header(filtered(bytes(data), [1])).max_timestamp == expected
     assert first_timestamp(data, 1) == (expected, 2)
     assert kafka_records(data) == records
 
@@ -197,6 +197,6 @@ def test_a_missing_max_timestamp_is_repaired(times: tuple[int, ...], expected: i
 def test_thinning_survives_timestamps_out_of_range(delta: int) -> None:
     native = changed(encode_batch([9, 9], None, [b"", b""]), encode_body([0, delta], None, [b"a", b"b"], None))
     for batch in (native, other(native)):
-        thin = thinned(batch, [1])
+        thin = filtered(batch, [1])
         assert list(read_records(thin)) == [StoredRecord(1, 9 + delta, None, b"b")]
         assert parse_header(thin).max_timestamp == 9

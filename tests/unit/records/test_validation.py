@@ -36,7 +36,7 @@ def test_several_batches_are_found_with_their_places() -> None:
 
 
 @pytest.mark.parametrize(
-    ("bad", "told"),
+    ("bad", "expected_message"),
     [
         (changed(">b", 16, 2), "format 3, not 2"),
         (changed(">h", 21, 1 << 3), "may set only the codec"),
@@ -57,10 +57,10 @@ def test_several_batches_are_found_with_their_places() -> None:
         (changed(">i", 53, -1, changed(">h", 51, 0, changed(">q", 43, 5))), "epoch 0 and sequence -1"),
     ],
 )
-def test_fields_that_contradict_each_other(bad: bytearray, told: str) -> None:
-    with pytest.raises(InvalidBatch, match=told):
+def test_fields_that_contradict_each_other(bad: bytearray, expected_message: str) -> None:
+    with pytest.raises(InvalidBatch, match=expected_message):
         check_produced(bad)
-    with pytest.raises(InvalidBatch, match=told):
+    with pytest.raises(InvalidBatch, match=expected_message):
         check_produced(batch() + bad)
 
 

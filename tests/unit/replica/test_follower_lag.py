@@ -20,10 +20,10 @@ async def test_lag_of_each_follower(bench: Bench) -> None:
     for _ in range(3):
         await outcome(produce(partition, [b"a", b"b"]))
     now = bench.clock.monotonic()
-    behind, whole, unheard = (Progress(1, 0, now) for _ in range(3))
+    behind, whole, silent = (Progress(1, 0, now) for _ in range(3))
     behind.acknowledged(2, 2, 0, 0)
     whole.acknowledged(6, 6, 0, 0)
-    role.pusher.followers |= {2: behind, 3: whole, 4: unheard}
+    role.pusher.followers |= {2: behind, 3: whole, 4: silent}
     bench.clock.advance(4.0)
     assert partition.follower_lag() == {2: (2, 4, 4.0), 3: (6, 0, 0.0), 4: (-1, -1, 4.0)}
     partition.replica.role = None

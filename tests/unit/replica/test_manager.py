@@ -285,8 +285,8 @@ async def test_every_start_leads_in_a_new_epoch(tmp_path: Path) -> None:
     for incarnation in (2, 3):
         nonce = bytes([incarnation]) * 8
         known = cluster.image.brokers[BROKER]
-        lives = [(known.incarnation, known.nonce), (incarnation, nonce)]
-        cluster.apply(RegisterBroker(BROKER, incarnation, nonce, {}, None, lives))
+        incarnations = [(known.incarnation, known.nonce), (incarnation, nonce)]
+        cluster.apply(RegisterBroker(BROKER, incarnation, nonce, {}, None, incarnations))
         async with cluster.running() as manager:
             partition = manager.get(PartitionId(topic, 0))
             epochs.append(partition.leader_epoch)
@@ -298,16 +298,18 @@ async def test_every_start_leads_in_a_new_epoch(tmp_path: Path) -> None:
 # -- S3, S5: what an earlier incarnation recorded about its replicas ---------------------------------------
 
 
-def begin_life(cluster: Cluster) -> MetadataImage:
+def begin_incarnation(cluster: Cluster) -> MetadataImage:
     """Register with the contents of the marker files in the data directory."""
-    life = 1 + cluster.image.brokers[BROKER].incarnation
-    told = {name: Marker(OsFileSystem(), str(cluster.directory), name, []).partitions for name in ("damaged", "lossy")}
+    next_incarnation = 1 + cluster.image.brokers[BROKER].incarnation
+    reported = {
+        name: Marker(OsFileSystem(), str(cluster.directory), name, []).partitions for name in ("damaged", "lossy")
+    }
     known = cluster.image.brokers[BROKER]
-    tried = [(known.incarnation, known.nonce), (life, bytes([life]) * 16)]
+    tried = [(known.incarnation, known.nonce), (next_incarnation, bytes([next_incarnation]) * 16)]
     cluster.apply(
         RegisterBroker(
-            BROKER, life, bytes([life]) * 16, {"client": BrokerEndpoint("127.0.0.1", 1)}, tried=tried,
-            damaged=[*map(tuple, told["damaged"])], lossy=[*map(tuple, told["lossy"])],
+            BROKER, next_incarnation, bytes([next_incarnation]) * 16, {"client": BrokerEndpoint("127.0.0.1", 1)},
+            tried=tried, damaged=[*map(tuple, reported["damaged"])], lossy=[*map(tuple, reported["lossy"])],
         )
     )  # fmt: skip
     return cluster.image
@@ -337,7 +339,7 @@ async def test_a_replica_marked_by_a_failed_flush_is_fetched_again(of_two: tuple
         await manager.wait_until_serving([partition], 5)
         put_unflushed(manager.get(partition).log)
         await manager.record_disk_failure()
-    state = begin_life(cluster).partition(partition)
+    state = begin_incarnation(cluster).partition(partition)
     assert state is not None and (state.leader, state.isr) == (2, (2,))
     async with cluster.running() as manager:
         assert {p.id: p.log.log_end_offset for p in manager.partitions} == {partition: 0}
@@ -357,7 +359,7 @@ async def test_a_corrupt_sole_replica_waits_for_an_operator_once(tmp_path: Path)
         manager._logs.mark_damaged([partition])
     file = tmp_path / "orders-0" / f"{0:020}.log"
     file.write_bytes(file.read_bytes().replace(b"second", b"SECOND"))
-    begin_life(cluster)
+    begin_incarnation(cluster)
     async with cluster.running() as manager:
         with pytest.raises(PartitionOffline, match="orders-0 was damaged, or its disk failed"):
             manager.get(partition)
@@ -369,7 +371,7 @@ async def test_a_corrupt_sole_replica_waits_for_an_operator_once(tmp_path: Path)
         await manager.wait_applied(5)
         await manager.wait_until_serving([partition], 5)
         assert manager.get(partition).log.log_end_offset == 1
-    begin_life(cluster)
+    begin_incarnation(cluster)
     async with cluster.running() as manager:
         await manager.wait_until_serving([partition], 5)
         assert manager.get(partition).log.log_end_offset == 1
@@ -413,8 +415,8 @@ async def test_the_first_flush_after_a_crash_fails(
     with pytest.raises(StorageFailed, match="broken"):
         async with cluster.running():
             pass
-    for name, told in {"damaged": {partition}, "lossy": {partition, alone}}.items():
-        assert Marker(OsFileSystem(), str(cluster.directory), name, []).partitions == told
+    for name, reported in {"damaged": {partition}, "lossy": {partition, alone}}.items():
+        assert Marker(OsFileSystem(), str(cluster.directory), name, []).partitions == reported
 
 
 async def test_a_full_disk_does_not_keep_a_broker_with_deleted_topics_from_starting(

@@ -28,16 +28,16 @@ def test_partitions_led_elsewhere_are_skipped() -> None:
 
 
 def test_a_flush_is_reported_to_the_appends_that_it_covers() -> None:
-    watch, heard = FlushWatch(), []
+    watch, reported = FlushWatch(), []
     one, other = PartitionId(1, 0), PartitionId(1, 1)
-    watch.add(one, 10, lambda: heard.append("ten"))
-    watch.add(one, 20, lambda: heard.append("twenty"))
-    leave = watch.add(other, 5, lambda: heard.append("never"))
+    watch.add(one, 10, lambda: reported.append("ten"))
+    watch.add(one, 20, lambda: reported.append("twenty"))
+    leave = watch.add(other, 5, lambda: reported.append("never"))
     watch.flushed(one, 9)
-    assert heard == []
+    assert reported == []
     watch.flushed(one, 10)
-    assert heard == ["ten"]
+    assert reported == ["ten"]
     leave()
     watch.flushed(other, 99)
     watch.flushed(one, 99)
-    assert heard == ["ten", "twenty"] and not watch
+    assert reported == ["ten", "twenty"] and not watch

@@ -45,9 +45,9 @@ async def outcome(result: WriteOutcome | asyncio.Future[WriteOutcome]) -> WriteO
     return result if isinstance(result, WriteOutcome) else await result
 
 
-def places(answer: object) -> tuple[int, int]:
-    assert isinstance(answer, WriteOutcome)
-    return answer.base_offset, answer.next_offset
+def offsets_of(outcome: object) -> tuple[int, int]:
+    assert isinstance(outcome, WriteOutcome)
+    return outcome.base_offset, outcome.next_offset
 
 
 async def read_values(partition: Partition, offset: int = 0, max_bytes: int = MIB) -> list[bytes | None]:
@@ -74,8 +74,8 @@ async def test_group_acknowledges_only_flushed_records(bench: Bench) -> None:
     assert await read_values(partition, 1) == [], "nothing above the high watermark is read (C1)"
     bench.flusher.release()
     bench.flusher.holding = False
-    assert places(await pending) == (1, 3)
-    assert places(await one) == (3, 4)
+    assert offsets_of(await pending) == (1, 3)
+    assert offsets_of(await one) == (3, 4)
     assert await read_values(partition) == [b"first", b"a", b"b", b"c", b"d"]
 
 
@@ -97,8 +97,8 @@ async def test_many_appends_share_a_flush(bench: Bench) -> None:
 async def test_other_policies_acknowledge_written_records(bench: Bench, policy: str) -> None:
     bench.flusher.holding = True
     partition = await bench.partition(flush_policy=policy, flush_ms=3_600_000)
-    assert places(await outcome(produce(partition, [b"a"]))) == (0, 1)  # opens the file in a worker
-    assert places(produce(partition, [b"b"])) == (1, 2)
+    assert offsets_of(await outcome(produce(partition, [b"a"]))) == (0, 1)  # opens the file in a worker
+    assert offsets_of(produce(partition, [b"b"])) == (1, 2)
     assert partition.high_watermark == 2
     assert partition.log.flushed_offset == 0
     assert not bench.flusher.waiting
@@ -265,14 +265,14 @@ async def test_flush_policy_changes_while_running(bench: Bench) -> None:
     await bench.configure(partition, TopicConfig(flush_policy="os"))
     assert partition.id in bench.logs.incarnation_tracker.unflushed.partitions
     bench.flusher.holding = True
-    assert places(produce(partition, [b"b"])) == (1, 2)
+    assert offsets_of(produce(partition, [b"b"])) == (1, 2)
     await bench.configure(partition, TopicConfig(flush_policy="group"))
     assert partition.id not in bench.logs.incarnation_tracker.unflushed.partitions
     assert partition.log.flushed_offset == 2
     pending = produce(partition, [b"c"])
     assert isinstance(pending, asyncio.Future)
     bench.flusher.release()
-    assert places(await pending) == (2, 3)
+    assert offsets_of(await pending) == (2, 3)
 
 
 async def test_closing_completes_all_pending_requests(bench: Bench) -> None:
@@ -325,7 +325,7 @@ async def test_a_failed_roll_fails_one_append_and_not_the_partition(bench: Bench
         produce(partition, [b"soon"])
     full = False
     bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
-    assert places(await outcome(produce(partition, [b"c"]))) == (1, 2)
+    assert offsets_of(await outcome(produce(partition, [b"c"]))) == (1, 2)
     assert await read_values(partition) == [b"a", b"c"]
 
 

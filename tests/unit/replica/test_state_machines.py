@@ -41,8 +41,8 @@ def apply(machine: MetadataMachine, index: int, command: object) -> MetadataImag
 def test_the_lease_counts_from_when_the_heartbeat_was_sent() -> None:
     lease = Lease(4)
     assert not lease.held(0.0)
-    beat = lease.next_heartbeat(10.0, 7)
-    assert beat == BrokerHeartbeat(1, 4, 7)
+    heartbeat = lease.next_heartbeat(10.0, 7)
+    assert heartbeat == BrokerHeartbeat(1, 4, 7)
     assert lease.next_heartbeat(10.2, 7) is None
     lease.acknowledged(1)
     assert lease.held(10.99) and not lease.held(11.0)
@@ -62,13 +62,13 @@ def test_an_old_response_does_not_shorten_the_lease() -> None:
 
 
 def test_a_peer_is_reached_when_it_echoes() -> None:
-    mine, theirs = Link(1, 1, 0.0), Link(2, 1, 0.0)
-    [frame] = mine.frames([], [], 5.0)
-    assert theirs.record_frame(frame)
-    [answer] = theirs.frames([], [], 5.1)
-    assert not mine.is_reachable(5.2 + UNREACHABLE_SECONDS)
-    assert mine.record_frame(answer)
-    assert mine.reached_at == 5.0 and mine.is_reachable(5.0 + UNREACHABLE_SECONDS - 0.1)
+    local_link, remote_link = Link(1, 1, 0.0), Link(2, 1, 0.0)
+    [frame] = local_link.frames([], [], 5.0)
+    assert remote_link.record_frame(frame)
+    [response] = remote_link.frames([], [], 5.1)
+    assert not local_link.is_reachable(5.2 + UNREACHABLE_SECONDS)
+    assert local_link.record_frame(response)
+    assert local_link.reached_at == 5.0 and local_link.is_reachable(5.0 + UNREACHABLE_SECONDS - 0.1)
 
 
 @pytest.mark.parametrize(("behind", "late"), [(400, 0.1), (2_000, 2.0), (20_000, 1.4)])
@@ -150,7 +150,7 @@ def test_the_throttle_lets_the_burst_through_and_then_the_rate() -> None:
 # -- B5 -------------------------------------------------------------------------------------------------------
 
 
-def judged(sessions: Sessions, image: MetadataImage, begin: float, end: float) -> list[object]:
+def check_sessions(sessions: Sessions, image: MetadataImage, begin: float, end: float) -> list[object]:
     commands: list[object] = []
     now = begin
     while now < end:
@@ -162,10 +162,10 @@ def judged(sessions: Sessions, image: MetadataImage, begin: float, end: float) -
 def test_silence_for_a_session_fences() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
     sessions.record_heartbeat(2, BrokerHeartbeat(1, 1, 3), 1.0)
-    assert judged(sessions, image, 0.1, 1.5) == []
-    found = judged(sessions, image, 1.5, 1.9)
+    assert check_sessions(sessions, image, 0.1, 1.5) == []
+    found = check_sessions(sessions, image, 1.5, 1.9)
     assert found == [FenceBroker(3, 1)]
-    assert FenceBroker(2, 1) in judged(sessions, image, 1.9, 1.0 + SESSION_SECONDS + 0.3)
+    assert FenceBroker(2, 1) in check_sessions(sessions, image, 1.9, 1.0 + SESSION_SECONDS + 0.3)
 
 
 def test_a_stalled_controller_extends_every_session() -> None:
@@ -174,15 +174,15 @@ def test_a_stalled_controller_extends_every_session() -> None:
     sessions.record_heartbeat(3, BrokerHeartbeat(1, 1, 3), 0.1)
     assert sessions.tick(image, 0.1) == []
     assert sessions.tick(image, 60.0) == []
-    assert judged(sessions, image, 60.1, 61.2) == []
-    assert judged(sessions, image, 61.2, 61.8) == [FenceBroker(2, 1), FenceBroker(3, 1)]
+    assert check_sessions(sessions, image, 60.1, 61.2) == []
+    assert check_sessions(sessions, image, 61.2, 61.8) == [FenceBroker(2, 1), FenceBroker(3, 1)]
 
 
 def test_a_refused_connection_fences_quickly() -> None:
     image, sessions = metadata().image, Sessions(1, 0.0)
     sessions.refused(2, 0.1)
-    assert judged(sessions, image, 0.1, 0.35) == []
-    assert judged(sessions, image, 0.4, 0.6) == [FenceBroker(2, 1)]
+    assert check_sessions(sessions, image, 0.1, 0.35) == []
+    assert check_sessions(sessions, image, 0.4, 0.6) == [FenceBroker(2, 1)]
 
 
 def test_a_broker_is_unfenced_once_it_knows_that_it_was_fenced() -> None:
@@ -204,13 +204,13 @@ def test_a_new_registration_is_not_fenced_for_its_previous_incarnation() -> None
     image = machine.image
     for now in (0.1, 1.0, 5.0):
         sessions.record_heartbeat(3, BrokerHeartbeat(1, 1, 3), now)
-    assert FenceBroker(2, 1) in judged(sessions, image, 0.1, 5.0)
+    assert FenceBroker(2, 1) in check_sessions(sessions, image, 0.1, 5.0)
     nonce, first = b"second__", image.brokers[2]
     image = apply(machine, 4, RegisterBroker(2, 2, nonce, {}, tried=[(1, first.nonce), (2, nonce)]))
     assert not image.brokers[2].fenced
-    found = judged(sessions, image, 5.0, 5.0 + SESSION_SECONDS - 0.2)
+    found = check_sessions(sessions, image, 5.0, 5.0 + SESSION_SECONDS - 0.2)
     assert FenceBroker(2, 2) not in found
-    assert FenceBroker(2, 2) in judged(sessions, image, 5.0 + SESSION_SECONDS - 0.2, 7.5)
+    assert FenceBroker(2, 2) in check_sessions(sessions, image, 5.0 + SESSION_SECONDS - 0.2, 7.5)
 
 
 # -- B1 -------------------------------------------------------------------------------------------------------
@@ -270,8 +270,8 @@ def test_the_high_watermark_matches_a_naive_model(
     me = min(isr)
     members = quorum(isr, proposed)
     found = new_high_watermark(own, me, isr, members, m, lambda broker: match.get(broker, NONE))
-    everybody = [own if broker == me else match.get(broker, NONE) for broker in isr | proposed]
-    expected = NONE if len(isr) < m or NONE in everybody else min(everybody)
+    all_offsets = [own if broker == me else match.get(broker, NONE) for broker in isr | proposed]
+    expected = NONE if len(isr) < m or NONE in all_offsets else min(all_offsets)
     assert found == expected
 
 

@@ -15,11 +15,11 @@ from flyq.security.quotas import GROUP_SECONDS, HOUR, Quotas
 BATCH = Peer(remote="10.1.2.3:5000", principal="User:batch")
 
 
-def made(limits: Mapping[str, Mapping[str, int]]) -> tuple[Quotas, list[tuple[str, float]]]:
-    told: list[tuple[str, float]] = []
-    quotas = Quotas(lambda limit, seconds: told.append((limit, seconds)))
+def make_quotas(limits: Mapping[str, Mapping[str, int]]) -> tuple[Quotas, list[tuple[str, float]]]:
+    reported: list[tuple[str, float]] = []
+    quotas = Quotas(lambda limit, seconds: reported.append((limit, seconds)))
     quotas.use({subject: Quota(subject, limits) for subject, limits in limits.items()})
-    return quotas, told
+    return quotas, reported
 
 
 def test_a_bucket_holds_its_rate_for_any_request_size() -> None:
@@ -45,7 +45,7 @@ def test_a_clock_that_stands_still_fills_nothing() -> None:
 
 
 def test_an_overdraft_waits_until_the_average_rate_is_met() -> None:
-    quotas, told = made({"User:batch": {"bytes_in_per_second": 1000}})
+    quotas, reported = make_quotas({"User:batch": {"bytes_in_per_second": 1000}})
     client_quota = quotas.client_quota(BATCH)
     client_quota.received(1000, 0.0)
     assert client_quota.wait(0.0) == 0
@@ -53,11 +53,11 @@ def test_an_overdraft_waits_until_the_average_rate_is_met() -> None:
     assert client_quota.wait(0.0) == 3
     assert client_quota.wait(2.0) == 1
     assert client_quota.wait(3.0) == 0
-    assert told == [("bytes_in_per_second", 3)]
+    assert reported == [("bytes_in_per_second", 3)]
 
 
 def test_connections_of_a_user_share_one_account() -> None:
-    quotas, _ = made({"User:*": {"bytes_out_per_second": 100}})
+    quotas, _ = make_quotas({"User:*": {"bytes_out_per_second": 100}})
     other = Peer(remote="10.9.9.9:1", principal="User:batch")
     quotas.client_quota(BATCH).sent(300, 0.0)
     assert quotas.client_quota(other).wait(0.0) == 2
@@ -66,7 +66,7 @@ def test_connections_of_a_user_share_one_account() -> None:
 
 
 def test_a_login_makes_another_account_count() -> None:
-    quotas, _ = made({"User:batch": {"requests_per_second": 1}})
+    quotas, _ = make_quotas({"User:batch": {"requests_per_second": 1}})
     peer = Peer(remote="10.1.2.3:5000")
     client_quota = quotas.client_quota(peer)
     client_quota.received(10, 0.0)
@@ -83,7 +83,7 @@ def test_a_login_makes_another_account_count() -> None:
 )
 def test_the_smallest_network_counts(remote: str, wait: float) -> None:
     limits = {"10.0.0.0/8": 20, "10.1.2.3": 10, "*": 50}
-    quotas, _ = made({f"address:{at}": {"requests_per_second": limit} for at, limit in limits.items()})
+    quotas, _ = make_quotas({f"address:{at}": {"requests_per_second": limit} for at, limit in limits.items()})
     client_quota = quotas.client_quota(Peer(remote=remote))
     for _ in range(100):
         client_quota.received(1, 0.0)
@@ -91,7 +91,7 @@ def test_the_smallest_network_counts(remote: str, wait: float) -> None:
 
 
 def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
-    quotas, _ = made({"User:batch": {"requests_per_second": 1}, "address:*": {"bytes_in_per_second": 10}})
+    quotas, _ = make_quotas({"User:batch": {"requests_per_second": 1}, "address:*": {"bytes_in_per_second": 10}})
     client_quota = quotas.client_quota(BATCH)
     client_quota.received(40, 0.0)
     client_quota.received(0, 0.0)
@@ -105,7 +105,7 @@ def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
 
 
 def test_count_quotas_refuse_the_excess() -> None:
-    quotas, _ = made({"User:batch": {"partitions": 10}})
+    quotas, _ = make_quotas({"User:batch": {"partitions": 10}})
     quotas.check(BATCH, "partitions", 10, 0.0)
     quotas.charge(BATCH, "partitions", 8, 0.0)
     with pytest.raises(QuotaExceeded, match="User:batch is limited to 10 new partitions per hour"):
@@ -116,7 +116,7 @@ def test_count_quotas_refuse_the_excess() -> None:
 
 
 def test_groups_count_while_their_members_are_active() -> None:
-    quotas, _ = made({"User:batch": {"groups": 2}})
+    quotas, _ = make_quotas({"User:batch": {"groups": 2}})
     quotas.track_group(BATCH, b"a", 0.0)
     quotas.track_group(BATCH, b"b", 0.0)
     quotas.track_group(BATCH, b"b", GROUP_SECONDS)
@@ -127,8 +127,8 @@ def test_groups_count_while_their_members_are_active() -> None:
 
 def test_connections_are_counted_by_user_and_by_address() -> None:
     peers = [BATCH, Peer(remote="10.1.2.3:7", principal="User:shop"), Peer(remote="10.5.5.5:7", principal="User:batch")]
-    by_user, _ = made({"User:batch": {"connections": 1}})
-    by_address, _ = made({"address:10.1.0.0/16": {"connections": 1}})
+    by_user, _ = make_quotas({"User:batch": {"connections": 1}})
+    by_address, _ = make_quotas({"address:10.1.0.0/16": {"connections": 1}})
     for quotas in (by_user, by_address):
         quotas.check_connections(BATCH, lambda: peers[:1], 0.0)
         with pytest.raises(QuotaExceeded, match="1 connections"):
@@ -138,7 +138,7 @@ def test_connections_are_counted_by_user_and_by_address() -> None:
 
 def test_accounts_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.security.quotas.MAX_ACCOUNTS", 3)
-    found, _ = made({"address:*": {"requests_per_second": 1}})
+    found, _ = make_quotas({"address:*": {"requests_per_second": 1}})
     for last in range(10):
         found.client_quota(Peer(remote=f"10.0.0.{last}:1")).received(1, 0.0)
     assert len(found._accounts) == 3
@@ -149,7 +149,7 @@ def test_each_rate_comes_from_the_most_specific_subject() -> None:
     order += ["default", "client:x", "client:*"]
     for first in range(len(order)):
         limits = {subject: {"bytes_in_per_second": 1 + n} for n, subject in enumerate(order) if n >= first}
-        quotas, _ = made(limits | {"client:*": limits["client:*"] | {"bytes_out_per_second": 10}})
+        quotas, _ = make_quotas(limits | {"client:*": limits["client:*"] | {"bytes_out_per_second": 10}})
         client_quota = quotas.client_quota(Peer(principal="User:a", client_id="x"))
         client_quota.sent(30, 0.0)
         assert client_quota.wait(0.0) == 2
@@ -162,7 +162,7 @@ def test_each_rate_comes_from_the_most_specific_subject() -> None:
     [("default", [1, 0]), ("client:*", [0, 1]), ("client:x\\x20y", [0, 1]), ("default/client:*", [0, 0])],
 )
 def test_which_clients_share_a_rate(subject: str, shared: list[int]) -> None:
-    quotas, _ = made({subject: {"bytes_in_per_second": 10}})
+    quotas, _ = make_quotas({subject: {"bytes_in_per_second": 10}})
     peer = Peer()
     client_quota = quotas.client_quota(peer)
     assert client_quota.wait(0.0) == 0

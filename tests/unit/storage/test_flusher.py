@@ -87,8 +87,8 @@ def test_requests_during_a_sync_share_the_next_one(make: Callable[[int], Flusher
         log.log_end_offset += 10
         flusher.submit(log, lambda end, name=name: ends.put((name, end)))  # type: ignore[misc]
     gate.set()
-    told = [ends.get(timeout=WAIT) for _ in range(4)]
-    assert told == [("first", 10), ("second", 40), ("third", 40), ("fourth", 40)]
+    reported = [ends.get(timeout=WAIT) for _ in range(4)]
+    assert reported == [("first", 10), ("second", 40), ("third", 40), ("fourth", 40)]
     assert log.syncs == 2
 
 
@@ -295,13 +295,13 @@ def test_a_burst_of_submits_all_complete(make: Callable[[int], Flusher], gate: t
     """Every callback runs once, with an end at or beyond what its log held when it was submitted."""
     gate.set()
     flusher, logs = make(4), [Log(gate) for _ in range(40)]
-    answers: SimpleQueue[tuple[int, int]] = SimpleQueue()
+    results: SimpleQueue[tuple[int, int]] = SimpleQueue()
 
-    def writer(mine: list[Log]) -> None:
+    def writer(own_logs: list[Log]) -> None:
         for _ in range(50):
-            for log in mine:
+            for log in own_logs:
                 log.log_end_offset += 1
-                flusher.submit(log, lambda end, wanted=log.log_end_offset: answers.put((wanted, end)))  # type: ignore[misc]
+                flusher.submit(log, lambda end, wanted=log.log_end_offset: results.put((wanted, end)))  # type: ignore[misc]
 
     writers = [threading.Thread(target=writer, args=(logs[i::4],)) for i in range(4)]
     for thread in writers:
@@ -309,6 +309,6 @@ def test_a_burst_of_submits_all_complete(make: Callable[[int], Flusher], gate: t
     for thread in writers:
         thread.join()
     flusher.close()
-    got = [answers.get_nowait() for _ in range(40 * 50)]
+    got = [results.get_nowait() for _ in range(40 * 50)]
     assert all(end >= wanted for wanted, end in got)
-    assert answers.empty()
+    assert results.empty()

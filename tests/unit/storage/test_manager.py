@@ -139,9 +139,9 @@ def test_locking_again_changes_nothing_and_nothing_works_unlocked() -> None:
 def test_another_clusters_or_brokers_directory_is_refused_and_unlocked() -> None:
     fs = SimFileSystem()
     with_two_logs(fs).close_all(clean=True)
-    stranger = LogManager(fs, "/data", "c2", ManualClock(), FileCache())
+    other_cluster = LogManager(fs, "/data", "c2", ManualClock(), FileCache())
     with pytest.raises(ForeignFolder, match="cluster c1"):
-        stranger.lock()
+        other_cluster.lock()
     with pytest.raises(ForeignFolder, match="broker 1"):
         manager(fs, broker_id=2).lock()
     assert started(fs)[0].incarnation_tracker.was_clean  # the refused ones touched nothing

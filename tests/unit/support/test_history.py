@@ -193,7 +193,7 @@ class Model:
         for reader in "rs":
             self.events += [Seek(reader, "t", partition, 0) for partition in self.logs]
         for _ in range(steps):
-            self.dice.choice((self.send, self.send, self.read, self.look_again))()
+            self.dice.choice((self.send, self.send, self.read, self.reread))()
         for partition in self.logs:
             self.read("r", partition, 1 << 30)
         return self.events
@@ -222,7 +222,7 @@ class Model:
         if records:
             self.events.append(Poll(reader, "t", partition, records))
 
-    def look_again(self) -> None:
+    def reread(self) -> None:
         partition = self.dice.randrange(2)
         offset = self.dice.randint(0, len(self.logs[partition]))
         self.positions["s", partition] = offset

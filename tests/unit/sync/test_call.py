@@ -56,7 +56,7 @@ def test_a_timed_out_call_is_cancelled(loop_thread: Background) -> None:
 def test_a_result_at_the_deadline_counts(loop_thread: Background) -> None:
     """The cancellation comes while the call ends well."""
 
-    async def stubborn() -> str:
+    async def ignores_cancellation() -> str:
         try:
             await asyncio.sleep(60)
         except asyncio.CancelledError:
@@ -65,10 +65,10 @@ def test_a_result_at_the_deadline_counts(loop_thread: Background) -> None:
 
     unwanted: list[str] = []
     with pytest.raises(TimeoutError), timeout(0.05):
-        loop_thread.run_cancellable(stubborn, unwanted.append)
+        loop_thread.run_cancellable(ignores_cancellation, unwanted.append)
     assert unwanted == ["done all the same"]  # returned, since the caller sees the call fail
 
-    late = Call(stubborn)
+    late = Call(ignores_cancellation)
     late._result.append("there")
     late._done.release()
     assert late.wait(loop_thread.call_soon) == "there"

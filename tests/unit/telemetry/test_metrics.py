@@ -97,9 +97,9 @@ async def test_a_scrape_yields_to_other_tasks(monkeypatch: pytest.MonkeyPatch) -
 
 
 async def test_concurrent_scrapes_share_one_collection() -> None:
-    metrics, asked = Metrics(), []
-    metrics.source(lambda: [asked.append(1)])  # type: ignore[func-returns-value]
+    metrics, calls = Metrics(), []
+    metrics.source(lambda: [calls.append(1)])  # type: ignore[func-returns-value]
     first, second = await asyncio.gather(metrics.text(), metrics.text())
-    assert first is second and asked == [1]
+    assert first is second and calls == [1]
     await metrics.text()
-    assert asked == [1, 1]
+    assert calls == [1, 1]

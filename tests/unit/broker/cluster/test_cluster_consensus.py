@@ -105,13 +105,13 @@ class FakeCalls:
     def __init__(self) -> None:
         self.others: dict[int, ClusterConsensus] = {}
         self.script: list[FlyqError | bytes] = []
-        self.asked: list[tuple[int, int]] = []
+        self.requests: list[tuple[int, int]] = []
         self.after: Callable[[], None] = lambda: None
 
     async def call(
         self, peer: int, method: int, body: bytes, payload: Sequence[Any] = (), *, timeout: float
     ) -> tuple[bytes, memoryview]:
-        self.asked.append((peer, method))
+        self.requests.append((peer, method))
         self.after()
         if self.script:
             event = self.script.pop(0)
@@ -119,8 +119,8 @@ class FakeCalls:
                 return event, memoryview(b"")
             raise event
         other = self.others[peer]
-        answer = {Method.PROPOSE: other.handle_propose, Method.BARRIER: other.handle_barrier}[Method(method)]
-        found: Awaitable[Any] = answer(9, body, memoryview(b"".join(payload)))
+        handler = {Method.PROPOSE: other.handle_propose, Method.BARRIER: other.handle_barrier}[Method(method)]
+        found: Awaitable[Any] = handler(9, body, memoryview(b"".join(payload)))
         async with asyncio.timeout(timeout):
             head, _ = await found
         return head, memoryview(b"")
@@ -144,7 +144,7 @@ async def test_the_leader_proposes_itself() -> None:
     node, calls = FakeNode(1, 1), FakeCalls()
     applied = await ClusterConsensus(node, calls, lambda: IMAGE).propose(b"x")
     assert applied.result.reply.payload == {"at": 1}
-    assert (node.commands, calls.asked) == ([b"x"], [])
+    assert (node.commands, calls.requests) == ([b"x"], [])
 
 
 async def test_followers_forward_to_the_leader_and_wait_for_the_local_apply() -> None:
@@ -181,7 +181,7 @@ async def test_an_unproposed_command_is_retried(error: FlyqError) -> None:
     pair.node.index = 1
     await pair.consensus.propose(b"x", soon())
     assert pair.other.commands == [b"x"]
-    assert len(pair.calls.asked) == 3
+    assert len(pair.calls.requests) == 3
 
 
 async def test_a_retry_goes_to_the_new_leader_even_if_it_is_local() -> None:
@@ -198,7 +198,7 @@ async def test_an_unknown_outcome_is_reported_and_never_repeated(error: FlyqErro
     pair.calls.script = [error]
     with pytest.raises(OutcomeUnknown, match="not known whether the command took effect"):
         await pair.consensus.propose(b"x", soon())
-    assert len(pair.calls.asked) == 1
+    assert len(pair.calls.requests) == 1
 
 
 async def test_an_own_proposal_that_takes_too_long_has_an_unknown_outcome() -> None:
@@ -245,10 +245,10 @@ async def test_a_barrier_is_retried_after_any_failure() -> None:
     pair = Pair()
     pair.calls.script = [OutcomeUnknown(), RequestTimedOut(), NotLeader()]
     pair.other.index = 5
-    answered = asyncio.Event()
-    pair.calls.after = lambda: answered.set() if len(pair.calls.asked) == 4 else None
+    responded = asyncio.Event()
+    pair.calls.after = lambda: responded.set() if len(pair.calls.requests) == 4 else None
     task = asyncio.ensure_future(pair.consensus.barrier(soon()))
-    await answered.wait()
+    await responded.wait()
     await asyncio.wait([task], timeout=0.02)
     assert not task.done()
     pair.node.apply(6)

@@ -23,35 +23,35 @@ from flyq.raft.interfaces import Applied, Consensus
 class FullDisk:
     """A node whose disk has room only after its disk reserve, if any, is released."""
 
-    def __init__(self, ballast: bool = True) -> None:
-        self.ballast, self.room, self.freed = ballast, False, 0
-        self.asked = 0
+    def __init__(self, has_reserve: bool = True) -> None:
+        self.has_reserve, self.room, self.freed = has_reserve, False, 0
+        self.request_count = 0
 
     async def propose(self, command: bytes) -> Applied:
-        self.asked += 1
+        self.request_count += 1
         if not self.room:
             raise StorageFull("full")
         return Applied(7, None)
 
     def make_room(self) -> bool:
         self.freed += 1
-        self.room = self.room or self.ballast
-        return self.ballast
+        self.room = self.room or self.has_reserve
+        return self.has_reserve
 
 
 def proposer(node: FullDisk) -> DiskReserveProposer:
     return DiskReserveProposer(cast(Consensus, node), node.make_room)
 
 
-GOES_ON = [FenceBroker(1, 5), DeleteTopic(3), SetFeatureLevel(4), Resign(1, [PartitionAtEpoch(3, 0, 1)])]
+ALLOWED_ON_FULL_DISK = [FenceBroker(1, 5), DeleteTopic(3), SetFeatureLevel(4), Resign(1, [PartitionAtEpoch(3, 0, 1)])]
 GROWS: list[Any] = [CreateTopic("t", 1, 1, {}, 0)]
 
 
-@pytest.mark.parametrize("command", GOES_ON, ids=lambda command: type(command).__name__)
+@pytest.mark.parametrize("command", ALLOWED_ON_FULL_DISK, ids=lambda command: type(command).__name__)
 async def test_essential_commands_may_use_the_disk_reserve(command: Any) -> None:
     node = FullDisk()
     assert (await proposer(node)(encode_command(command))).index == 7
-    assert (node.asked, node.freed) == (2, 1)
+    assert (node.request_count, node.freed) == (2, 1)
 
 
 @pytest.mark.parametrize("command", [*map(encode_command, GROWS), b"no command"])
@@ -59,18 +59,18 @@ async def test_other_commands_may_not_use_the_disk_reserve(command: bytes) -> No
     node = FullDisk()
     with pytest.raises(StorageFull):
         await proposer(node)(command)
-    assert (node.asked, node.freed) == (1, 0)
+    assert (node.request_count, node.freed) == (1, 0)
 
 
 async def test_without_a_disk_reserve_the_disk_is_full() -> None:
-    node = FullDisk(ballast=False)
+    node = FullDisk(has_reserve=False)
     with pytest.raises(StorageFull):
         await proposer(node)(encode_command(FenceBroker(1, 5)))
-    assert (node.asked, node.freed) == (2, 1)
+    assert (node.request_count, node.freed) == (2, 1)
 
 
 async def test_a_disk_with_room_keeps_its_disk_reserve() -> None:
     node = FullDisk()
     node.room = True
     await proposer(node)(encode_command(FenceBroker(1, 5)))
-    assert (node.asked, node.freed) == (1, 0)
+    assert (node.request_count, node.freed) == (1, 0)

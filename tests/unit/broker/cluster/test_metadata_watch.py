@@ -29,7 +29,7 @@ class World:
     def __init__(self) -> None:
         self.machine = MetadataMachine("c")
         self.index = 0
-        self.told: list[tuple[MetadataImage, Delta]] = []
+        self.notifications: list[tuple[MetadataImage, Delta]] = []
         self.fatal: list[FlyqError] = []
         self.incarnations: list[tuple[int, int]] = []
         self.subscribers: list[Any] = []
@@ -46,7 +46,7 @@ class World:
 
     def apply(self, image: MetadataImage, delta: Delta) -> None:
         """As a follower."""
-        self.told.append((image, delta))
+        self.notifications.append((image, delta))
 
     def commit(self, command: Command) -> None:
         self.index += 1
@@ -67,7 +67,7 @@ def register(broker: int, incarnation: int) -> RegisterBroker:
     return RegisterBroker(broker, incarnation, nonce, {"client": BrokerEndpoint("h", 1)}, tried=[(incarnation, nonce)])
 
 
-def life(incarnation: int) -> IncarnationTracker:
+def make_tracker(incarnation: int) -> IncarnationTracker:
     return cast(IncarnationTracker, SimpleNamespace(incarnation=incarnation))
 
 
@@ -80,9 +80,9 @@ def test_a_subscriber_receives_every_later_change() -> None:
     world.commit(CreateTopic("b", 2, 1))
     world.commit(CreateTopic("b", 2, 1))  # refused: nothing changed
     world.commit(DeleteTopic(2))
-    assert [[p.topic.name for p in d.created] for _, d in world.told] == [["b", "b"], []]
-    assert [p.topic.name for p in world.told[1][1].deleted] == ["a"]
-    assert world.told[1][0] is world.machine.image
+    assert [[p.topic.name for p in d.created] for _, d in world.notifications] == [["b", "b"], []]
+    assert [p.topic.name for p in world.notifications[1][1].deleted] == ["a"]
+    assert world.notifications[1][0] is world.machine.image
 
 
 def test_after_a_snapshot_a_subscriber_receives_all_differences() -> None:
@@ -96,13 +96,13 @@ def test_after_a_snapshot_a_subscriber_receives_all_differences() -> None:
     other.commit(CreateTopic("b", 1, 1))
     other.commit(register(2, 3))
     world.install(other)
-    ((image, delta),) = world.told
+    ((image, delta),) = world.notifications
     assert ([p.topic.name for p in delta.created], [p.topic.name for p in delta.deleted]) == (["b"], ["a"])
     assert delta.brokers == (2,)
     assert image == other.machine.image
     assert world.incarnations == [(1, 1), (2, 3)]
     world.commit(DeleteTopic(4))
-    assert [p.topic.name for p in world.told[1][1].deleted] == ["b"]
+    assert [p.topic.name for p in world.notifications[1][1].deleted] == ["b"]
 
 
 def test_incarnations_are_reported_once_they_rise() -> None:
@@ -120,7 +120,7 @@ def test_a_duplicate_registration_stops_the_broker() -> None:
     world = World()
     world.watch.started()
     world.commit(register(1, 1))
-    world.watch.registered(life(1))
+    world.watch.registered(make_tracker(1))
     world.commit(register(2, 9))
     assert world.fatal == []
     world.commit(register(1, 2))
@@ -142,7 +142,7 @@ def test_an_unknown_level_stops_the_node_before_subscribers_run() -> None:
         match=rf"feature level {HIGHEST_LEVEL + 1}, but FlyQ .* supports levels up to {HIGHEST_LEVEL}: upgrade",
     ):
         world.install(other)
-    assert world.told == []
+    assert world.notifications == []
     late = World()
     late.machine.image = other.machine.image
     with pytest.raises(NodeMustEnd):

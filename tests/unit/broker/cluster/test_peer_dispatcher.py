@@ -23,40 +23,40 @@ from flyq.replica.peers.calls import Method
 
 class Partitions:
     def __init__(self) -> None:
-        self.heard: list[Any] = []
+        self.received: list[Any] = []
 
     def peer_frame(self, frame: PeerFrame) -> None:
-        self.heard.append(frame)
+        self.received.append(frame)
 
     def peer_lost(self, peer: int) -> None:
-        self.heard.append(peer)
+        self.received.append(peer)
 
 
 async def test_messages_are_routed_to_their_handlers() -> None:
     refused: list[int] = []
-    door, partitions, frame = PeerDispatcher(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
-    door.peer_connected(2)
-    door.peer_frame(2, frame)  # B1: no handler is attached yet
-    door.peer_lost(2)
-    door.partitions = partitions
-    door.peer_frame(2, frame)
-    door.peer_lost(2)
-    door.peer_refused(3)
-    assert (partitions.heard, refused) == ([frame, 2], [3])
+    dispatcher, partitions, frame = PeerDispatcher(refused.append), Partitions(), PeerFrame(2, 1, 1, 0)
+    dispatcher.peer_connected(2)
+    dispatcher.peer_frame(2, frame)  # B1: no handler is attached yet
+    dispatcher.peer_lost(2)
+    dispatcher.partitions = partitions
+    dispatcher.peer_frame(2, frame)
+    dispatcher.peer_lost(2)
+    dispatcher.peer_refused(3)
+    assert (partitions.received, refused) == ([frame, 2], [3])
 
 
 async def test_calls_before_and_after_a_handler_is_registered() -> None:
-    door = PeerDispatcher(lambda peer: None)
+    dispatcher = PeerDispatcher(lambda peer: None)
     with pytest.raises(NotReady):
-        door.peer_call(2, Method.FORWARD, b"", memoryview(b""))
+        dispatcher.peer_call(2, Method.FORWARD, b"", memoryview(b""))
     with pytest.raises(UnsupportedVersion, match="method 77"):
-        door.peer_call(2, 77, b"", memoryview(b""))
+        dispatcher.peer_call(2, 77, b"", memoryview(b""))
 
-    async def answer(peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[bytes]]:
+    async def handler(peer: int, body: bytes, payload: memoryview) -> tuple[bytes, Sequence[bytes]]:
         return body + bytes(payload), [str(peer).encode()]
 
-    door.serve(Method.FORWARD, answer)
-    assert await door.peer_call(2, Method.FORWARD, b"a", memoryview(b"b")) == (b"ab", [b"2"])
+    dispatcher.serve(Method.FORWARD, handler)
+    assert await dispatcher.peer_call(2, Method.FORWARD, b"a", memoryview(b"b")) == (b"ab", [b"2"])
 
 
 async def test_command_outcomes_are_only_logged(caplog: pytest.LogCaptureFixture) -> None:

@@ -68,8 +68,8 @@ class Consensus:
         image = self.machine.image.with_feature_level(self.machine.image.index, SECURITY_LEVEL)
         self.machine.image = image.with_security(image.index, NAMED)
 
-    def register(self, number: int, level: int, life: int = 1) -> None:
-        self.apply(encode_command(RegisterBroker(number, life, bytes(8), {}, level=level)))
+    def register(self, number: int, level: int, incarnation: int = 1) -> None:
+        self.apply(encode_command(RegisterBroker(number, incarnation, bytes(8), {}, level=level)))
 
     def apply(self, command: bytes) -> Applied:
         index = self.machine.image.index + 1
@@ -87,19 +87,19 @@ async def test_ids_have_owners_once_every_broker_supports_them(
     world.configure(image=lambda: consensus.machine.image)
     handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
-    async def ask(*identity: int, user: str = "ann") -> tuple[int, int]:
+    async def init_producer(*identity: int, user: str = "ann") -> tuple[int, int]:
         request = make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity))
         request.peer.principal = f"User:{user}"
-        answer: Any = (await handler(request)).message
-        return answer.producer_id, answer.producer_epoch
+        response: Any = (await handler(request)).message
+        return response.producer_id, response.producer_epoch
 
-    assert await ask() == (0, 0)
+    assert await init_producer() == (0, 0)
     check_owner(batches(0), "User:bob", consensus.machine.image)
-    consensus.register(2, PRODUCER_OWNERS_LEVEL, life=2)
-    assert await ask(0, 0) == (id_for(1, "User:ann", SECURE), 0), "an id without an owner is replaced"
+    consensus.register(2, PRODUCER_OWNERS_LEVEL, incarnation=2)
+    assert await init_producer(0, 0) == (id_for(1, "User:ann", SECURE), 0), "an id without an owner is replaced"
     with pytest.raises(FencedProducer):
         check_owner(batches(0), "User:ann", consensus.machine.image)
     own = id_for(1, "User:ann", SECURE)
-    assert await ask(own, 0) == (own, 1)
-    assert await ask(own, 0, user="bob") == (id_for(2, "User:bob", SECURE), 0)
-    assert await ask(own, 1) == (own, 2), "nobody else can raise it"
+    assert await init_producer(own, 0) == (own, 1)
+    assert await init_producer(own, 0, user="bob") == (id_for(2, "User:bob", SECURE), 0)
+    assert await init_producer(own, 1) == (own, 2), "nobody else can raise it"

@@ -179,10 +179,10 @@ async def test_recording_the_incarnation_waits_for_space_unless_standalone() -> 
         world.apply(encode_command(RegisterBroker(1, 7, bytes(16), ENDPOINTS, tried=[(7, bytes(16))])))
         joining = world.joining(world.logs())
         world.fs.limit_space(0)
-        asked = count(1)
+        request_count = count(1)
 
         def make_room() -> bool:
-            if next(asked) == 5:
+            if next(request_count) == 5:
                 world.fs.limit_space(None)
             return False
 

@@ -34,7 +34,7 @@ class FakeConsensus:
 
     def __init__(self) -> None:
         self.commands: list[CommitOffsets] = []
-        self.answer: Any = None
+        self.response: Any = None
         self.gate = asyncio.Event()
         self.gate.set()
         self.reached = asyncio.Event()
@@ -45,9 +45,9 @@ class FakeConsensus:
         self.commands.append(command)
         self.reached.set()
         await self.gate.wait()
-        if isinstance(self.answer, Exception):
-            raise self.answer
-        results = [[self.answer or (0, 7) for _ in commit.offsets] for commit in command.commits]
+        if isinstance(self.response, Exception):
+            raise self.response
+        results = [[self.response or (0, 7) for _ in commit.offsets] for commit in command.commits]
         image = MetadataImage("c")
         return Applied(7, Outcome(Reply({"results": results}), (), image, image))
 
@@ -91,10 +91,10 @@ async def test_commits_that_arrive_during_a_proposal_are_batched(driver: GroupDr
 
 
 async def test_refusals_are_reported(driver: GroupDriver, consensus: FakeConsensus) -> None:
-    consensus.answer = (NotOwner.code, 3)
+    consensus.response = (NotOwner.code, 3)
     done = await driver.commit(commit(), whole, 5)
     assert isinstance(done.outcomes[0].error, NotOwner)
-    consensus.answer = NotAvailable("nobody leads")
+    consensus.response = NotAvailable("nobody leads")
     with pytest.raises(NotAvailable):
         await driver.commit(commit(), whole, 5)
 
@@ -116,13 +116,13 @@ async def test_a_cancelled_caller_does_not_affect_others(driver: GroupDriver, co
 
 async def test_stopping_completes_all_pending_requests(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.gate.clear()
-    under_way = driver.commit(commit(1), whole, 5)
+    in_flight = driver.commit(commit(1), whole, 5)
     await consensus.reached.wait()
     waits = driver.commit(commit(2), whole, 5)
     await driver.stop()
-    for answer in (under_way, waits):
+    for response in (in_flight, waits):
         with pytest.raises(OutcomeUnknown):
-            await answer
+            await response
     with pytest.raises(BrokerShuttingDown):
         driver.commit(commit(3), whole, 5)
     request = GroupHeartbeatRequest(b"g", b"m", 0, 1, topics=["t"])
@@ -140,12 +140,12 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
     ]
     for index, command in enumerate(setup, 1):
         machine.apply(index, encode_command(command)).reply.unwrap()
-    asked: list[asyncio.Future[Applied]] = []
+    proposals: list[asyncio.Future[Applied]] = []
 
     def propose(data: bytes) -> asyncio.Future[Applied]:
         assert isinstance(decode_command(data), RemoveMember)
-        asked.append(asyncio.get_running_loop().create_future())
-        return asked[-1]
+        proposals.append(asyncio.get_running_loop().create_future())
+        return proposals[-1]
 
     clock = ManualClock()
     driver = GroupDriver(1, machine.image, clock, lambda: True, propose)
@@ -159,9 +159,9 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
             await asyncio.sleep(0)
 
     await leave(50)
-    assert len(asked) == 1
-    asked[0].set_exception(NotAvailable("nobody leads"))
+    assert len(proposals) == 1
+    proposals[0].set_exception(NotAvailable("nobody leads"))
     await asyncio.sleep(0.01)
     await leave(50)
-    assert len(asked) == 2
+    assert len(proposals) == 2
     await driver.stop()

@@ -155,11 +155,11 @@ async def test_changes_are_recorded_with_their_principal_and_outcome() -> None:
         return result
 
     handle = audited(apis.DELETE_TOPICS, handler, events)
-    ask = request(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a"]))
+    delete_request = request(apis.DELETE_TOPICS, m.DeleteTopicsRequest(["a"]))
     for _ in range(2):
-        await handle(ask)  # type: ignore[misc]
+        await handle(delete_request)  # type: ignore[misc]
     with pytest.raises(UnknownTopic):
-        await handle(ask)  # type: ignore[misc]
+        await handle(delete_request)  # type: ignore[misc]
     assert texts(events) == [
         "delete topics a", "delete topics a: there is no topic 'a'", "delete topics a: not at all",
     ]  # fmt: skip
@@ -176,9 +176,9 @@ def test_user_and_acl_changes_are_recorded_without_secrets() -> None:
         (apis.ALTER_ACLS, s.AlterAclsRequest([acl], [acl], enabled=True)),
         (apis.ALTER_QUOTA, s.AlterQuotaRequest("User:*", {"groups": 1})),
     ):
-        asked = request(api, message)
-        asked.peer.principal = "User:admin"
-        audited(api, lambda _: Reply(s.AlterQuotaResponse()), events)(asked)
+        api_request = request(api, message)
+        api_request.peer.principal = "User:admin"
+        audited(api, lambda _: Reply(s.AlterQuotaResponse()), events)(api_request)
     assert texts(events) == [
         "alter users create ann",
         "alter tokens delete 0000000000000000 of ann",
@@ -222,16 +222,16 @@ async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> 
     wanted = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(groups=True))
     async with asyncio.timeout(20):
         while True:
-            answer: Any = (await history.describe(wanted)).message
-            if len(answer.samples) > 2 and answer.groups[0].trend:
+            response: Any = (await history.describe(wanted)).message
+            if len(response.samples) > 2 and response.groups[0].trend:
                 break
             await asyncio.sleep(0.01)
     history.stop()
-    assert answer.broker_id == 3
-    assert [one.at_ms for one in answer.samples] == sorted(one.at_ms for one in answer.samples)
-    assert (answer.groups[0].lag, answer.groups[0].lag_ms, answer.groups[0].trend[-1]) == (7, 1500, 7)
-    newest = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(since_ms=answer.samples[-1].at_ms, events=False))
-    assert (await history.describe(newest)).message.samples[0] == answer.samples[-1]  # type: ignore[attr-defined]
+    assert response.broker_id == 3
+    assert [one.at_ms for one in response.samples] == sorted(one.at_ms for one in response.samples)
+    assert (response.groups[0].lag, response.groups[0].lag_ms, response.groups[0].trend[-1]) == (7, 1500, 7)
+    newest = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(since_ms=response.samples[-1].at_ms, events=False))
+    assert (await history.describe(newest)).message.samples[0] == response.samples[-1]  # type: ignore[attr-defined]
 
 
 async def test_lag_history_covers_partitions_taken_over_from_another_leader() -> None:

@@ -165,8 +165,8 @@ async def test_bounds(world: Any, lag: GroupLag, make_partition: Any, monkeypatc
     await lag.refresh()
     assert (len(lag.rows), lag.left_out, len(lag._timestamp_cache)) == (5, 3, 1)
     assert sum(row.seconds is None for row in lag.rows) == 3
-    told = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
-    assert told == {
+    reported = {snapshot.name: len(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    assert reported == {
         "flyq_consumer_group_lag": 5, "flyq_consumer_group_lag_seconds": 2, "flyq_consumer_group_lag_left_out": 1,
         "flyq_consumer_group_members": 5, "flyq_consumer_group_state": 5, "flyq_consumer_group_rebalances_total": 5,
     }  # fmt: skip
@@ -180,9 +180,9 @@ async def test_one_series_for_all_partitions_of_a_topic(world: Any, make_partiti
     records(make_partition(1, 1), NOW - 5_000)
     committed(world, a={(1, 0): 0, (1, 1): 0})
     await lag.refresh()
-    told = {snapshot.name: list(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
-    assert told["flyq_consumer_group_lag"] == [(("a", "orders", ""), 3)]
-    assert told["flyq_consumer_group_lag_seconds"] == [(("a", "orders", ""), 9.0)]
+    reported = {snapshot.name: list(snapshot.samples) for snapshot in lag.snapshots() if snapshot is not None}
+    assert reported["flyq_consumer_group_lag"] == [(("a", "orders", ""), 3)]
+    assert reported["flyq_consumer_group_lag_seconds"] == [(("a", "orders", ""), 9.0)]
 
 
 def test_distinct_ids_have_distinct_labels() -> None:

@@ -46,10 +46,10 @@ def cluster(world: Any) -> MetadataCluster:
 
 
 @pytest.fixture
-def ask(world: Any, make_request: Any) -> Callable[..., Any]:
+def send_request(world: Any, make_request: Any) -> Callable[..., Any]:
     """Through a handler, with both messages through their bytes."""
 
-    def ask(handler: Any, message: c.Message) -> Any:
+    def send_request(handler: Any, message: c.Message) -> Any:
         api = next(api for api in apis.APIS.values() if api.request is type(message))
         request = make_request(api, decode_message(api.request, encode_message(message)))
         if handler in (alter_configs, elect_leaders, recover_partition):
@@ -58,10 +58,10 @@ def ask(world: Any, make_request: Any) -> Callable[..., Any]:
             return handler(world.cluster, CountCache(), request)
         return handler(world.logs if handler is describe_partitions else world.cluster, request)
 
-    return ask
+    return send_request
 
 
-def told(reply: Any) -> Any:
+def message_of(reply: Any) -> Any:
     return decode_message(type(reply.message), encode_message(reply.message))
 
 
@@ -80,10 +80,10 @@ def lost(cluster: MetadataCluster) -> tuple[int, int]:
 # -- describing -------------------------------------------------------------------------------------------
 
 
-def test_describe_cluster(cluster: MetadataCluster, ask: Any) -> None:
+def test_describe_cluster(cluster: MetadataCluster, send_request: Any) -> None:
     cluster.create(partitions=3)
     cluster.fence(3)
-    found = told(ask(describe_cluster, c.DescribeClusterRequest()))
+    found = message_of(send_request(describe_cluster, c.DescribeClusterRequest()))
     assert (found.cluster_id, found.controller, found.topics, found.partitions) == ("c", 1, 1, 3)
     assert (found.leaderless, found.under_min_isr, found.under_replicated) == (0, 0, 3)
     assert [(b.broker_id, b.fenced, b.replicas, b.in_sync) for b in found.brokers] == [
@@ -104,17 +104,17 @@ def test_the_counts_follow_the_image(cluster: MetadataCluster, world: Any, make_
 
 
 def test_partitions_include_the_leaders_state(
-    cluster: MetadataCluster, world: Any, make_partition: Any, ask: Any
+    cluster: MetadataCluster, world: Any, make_partition: Any, send_request: Any
 ) -> None:
     topic = cluster.create(partitions=3)
-    mine = next(p for p in topic.partitions if p.leader == 1)
-    served = make_partition(topic.topic_id, mine.partition)
+    led_partition = next(p for p in topic.partitions if p.leader == 1)
+    served = make_partition(topic.topic_id, led_partition.partition)
     served.append(b"x", b"y", b"z")
-    other = next(b for b in mine.replicas if b != 1)
-    world.logs.follower_lag = lambda partition: {other: (1, 2, 4.0)} if partition == mine.id else {}
-    found = told(ask(describe_partitions, c.DescribePartitionsRequest(["orders"]))).partitions
+    other = next(b for b in led_partition.replicas if b != 1)
+    world.logs.follower_lag = lambda partition: {other: (1, 2, 4.0)} if partition == led_partition.id else {}
+    found = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(["orders"]))).partitions
     assert [p.partition for p in found] == [0, 1, 2]
-    led = found[mine.partition]
+    led = found[led_partition.partition]
     assert (led.high_watermark, led.log_end_offset, led.min_insync) == (3, 3, 2)
     [behind] = [f for f in led.followers if f.broker_id == other]
     assert (behind.in_sync, behind.matched, behind.lag_records, behind.caught_up_ms) == (True, 1, 2, 4000)
@@ -123,23 +123,25 @@ def test_partitions_include_the_leaders_state(
         if elsewhere is not led:
             assert elsewhere.high_watermark == -1
             assert [f.lag_records for f in elsewhere.followers] == [-1, -1]
-    only = told(ask(describe_partitions, c.DescribePartitionsRequest(led_only=True))).partitions
-    assert [p.partition for p in only] == [mine.partition]
-    unhealthy = told(ask(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
-    assert [p.partition for p in unhealthy] == [mine.partition]
+    only = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(led_only=True))).partitions
+    assert [p.partition for p in only] == [led_partition.partition]
+    unhealthy = message_of(
+        send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))
+    ).partitions
+    assert [p.partition for p in unhealthy] == [led_partition.partition]
 
 
-def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: Any, ask: Any) -> None:
+def test_a_log_that_cannot_be_used_is_reported(cluster: MetadataCluster, world: Any, send_request: Any) -> None:
     topic = cluster.create(partitions=3)
-    mine = next(p for p in topic.partitions if p.leader == 1)
-    world.partitions.offline[PartitionId(topic.topic_id, mine.partition)] = e.CorruptLog("damaged at 12")
-    [found] = told(ask(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
+    led_partition = next(p for p in topic.partitions if p.leader == 1)
+    world.partitions.offline[PartitionId(topic.topic_id, led_partition.partition)] = e.CorruptLog("damaged at 12")
+    [found] = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(unhealthy_only=True))).partitions
     assert [(p.kind, "damaged at 12" in p.reason) for p in found.problems] == [("offline", True)]
 
 
 @pytest.mark.parametrize("named", [False, True])
 def test_pages_hold_every_partition_once(
-    cluster: MetadataCluster, ask: Any, monkeypatch: pytest.MonkeyPatch, named: bool
+    cluster: MetadataCluster, send_request: Any, monkeypatch: pytest.MonkeyPatch, named: bool
 ) -> None:
     monkeypatch.setattr(handlers, "PAGE_MAX_EXAMINED", 4)
     for name in ("a", "b", "c"):
@@ -148,7 +150,7 @@ def test_pages_hold_every_partition_once(
     after, pages = None, 0
     while True:
         request = c.DescribePartitionsRequest(["c", "b", "a"] if named else None, after)
-        page = told(ask(describe_partitions, request))
+        page = message_of(send_request(describe_partitions, request))
         seen += [(p.topic, p.partition) for p in page.partitions]
         pages, after = pages + 1, page.next_page
         if after is None:
@@ -157,60 +159,64 @@ def test_pages_hold_every_partition_once(
     assert pages == 3
 
 
-def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, ask: Any) -> None:
+def test_a_page_after_a_topic_that_is_gone(cluster: MetadataCluster, send_request: Any) -> None:
     for name in ("a", "c"):
         cluster.create(name)
-    page = told(ask(describe_partitions, c.DescribePartitionsRequest(after=["b", 7])))
+    page = message_of(send_request(describe_partitions, c.DescribePartitionsRequest(after=["b", 7])))
     assert [p.topic for p in page.partitions] == ["c"]
 
 
 @pytest.mark.parametrize("after", [["a", -1], [1, "a"], ["a", "b"]])
-def test_an_invalid_page_cursor(cluster: MetadataCluster, ask: Any, after: list[Any]) -> None:
+def test_an_invalid_page_cursor(cluster: MetadataCluster, send_request: Any, after: list[Any]) -> None:
     with pytest.raises(e.InvalidRequest, match="after"):
-        ask(describe_partitions, c.DescribePartitionsRequest(after=after))
+        send_request(describe_partitions, c.DescribePartitionsRequest(after=after))
 
 
-def test_an_unknown_topic(cluster: MetadataCluster, ask: Any) -> None:
+def test_an_unknown_topic(cluster: MetadataCluster, send_request: Any) -> None:
     with pytest.raises(e.UnknownTopic):
-        ask(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
+        send_request(describe_partitions, c.DescribePartitionsRequest(["nosuch"]))
 
 
-async def test_the_offsets_topic_is_visible_by_name_and_read_only(cluster: MetadataCluster, ask: Any) -> None:
+async def test_the_offsets_topic_is_visible_by_name_and_read_only(cluster: MetadataCluster, send_request: Any) -> None:
     cluster.create()
     with pytest.raises(e.UnknownTopic):
-        ask(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
+        send_request(describe_partitions, c.DescribePartitionsRequest([OFFSETS_TOPIC]))
     cluster.do(AlterClusterConfigs({"min.insync.replicas": "3"}, []))
     cluster.do(CreateOffsetsTopic(2))
     cluster.fence(3)
-    found = told(ask(describe_partitions, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))).partitions
+    found = message_of(
+        send_request(describe_partitions, c.DescribePartitionsRequest(["orders", OFFSETS_TOPIC]))
+    ).partitions
     assert [(p.topic, p.partition) for p in found] == [(OFFSETS_TOPIC, 0), (OFFSETS_TOPIC, 1), ("orders", 0)]
     own = found[0]
     assert (own.replicas, own.isr, [p.kind for p in own.problems]) == ([1, 2, 3], [1, 2], ["under-replicated"])
-    everything = told(ask(describe_partitions, c.DescribePartitionsRequest())).partitions
+    everything = message_of(send_request(describe_partitions, c.DescribePartitionsRequest())).partitions
     assert [p.topic for p in everything] == ["orders"]
-    [refused] = told(await ask(elect_leaders, c.ElectLeadersRequest([c.Election(own.topic_id, 0)]))).partitions
+    [refused] = message_of(
+        await send_request(elect_leaders, c.ElectLeadersRequest([c.Election(own.topic_id, 0)]))
+    ).partitions
     assert refused.error == e.InternalTopic.code
     with pytest.raises(e.InternalTopic):
-        await ask(recover_partition, recovery(cluster, 1, topic_id=own.topic_id))
+        await send_request(recover_partition, recovery(cluster, 1, topic_id=own.topic_id))
 
 
 # -- electing ---------------------------------------------------------------------------------------------
 
 
-async def test_leadership_returns_to_the_preferred_replicas(cluster: MetadataCluster, ask: Any) -> None:
+async def test_leadership_returns_to_the_preferred_replicas(cluster: MetadataCluster, send_request: Any) -> None:
     topic = cluster.create(partitions=3)
     away = cluster.state().replicas[0]
     cluster.fence(away)
     cluster.unfence(away)
     wanted = [c.Election(topic.topic_id, n) for n in range(3)]
-    refused = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted[:1]))).partitions[0]
+    refused = message_of(await send_request(elect_leaders, c.ElectLeadersRequest(wanted[:1]))).partitions[0]
     assert refused.error == e.NotEnoughReplicas.code
     assert f"broker {away}, the preferred replica, cannot lead now: it is not in sync" in refused.message
     cluster.set_isr(list(cluster.state().replicas))
-    dry = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted, validate_only=True))).partitions
+    dry = message_of(await send_request(elect_leaders, c.ElectLeadersRequest(wanted, validate_only=True))).partitions
     assert [r.changed for r in dry] == [True, False, False]
     assert cluster.state().leader != away
-    done = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
+    done = message_of(await send_request(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
     assert [(r.changed, r.error) for r in done] == [(True, 0), (False, 0), (False, 0)]
     assert done[0].leader == cluster.state().leader == away
     assert done[0].leader_epoch == cluster.state().leader_epoch
@@ -220,7 +226,7 @@ async def test_leadership_returns_to_the_preferred_replicas(cluster: MetadataClu
 
 @pytest.mark.parametrize("dry_run", [False, True])
 @pytest.mark.parametrize("disk", ["full", "stalled"])
-async def test_an_impaired_broker_is_not_elected(world: Any, ask: Any, disk: str, dry_run: bool) -> None:
+async def test_an_impaired_broker_is_not_elected(world: Any, send_request: Any, disk: str, dry_run: bool) -> None:
     cluster = MetadataCluster.at_level(6)
     world.configure(image=lambda: cluster.image)
     world.cluster.consensus = cluster
@@ -229,12 +235,12 @@ async def test_an_impaired_broker_is_not_elected(world: Any, ask: Any, disk: str
     cluster.set_disk_state(first, **{disk: True})
     cluster.set_isr(list(cluster.state().replicas))
     request = c.ElectLeadersRequest([c.Election(topic.topic_id, 0)], validate_only=dry_run)
-    [refused] = told(await ask(elect_leaders, request)).partitions
+    [refused] = message_of(await send_request(elect_leaders, request)).partitions
     assert (refused.error, refused.changed) == (e.NotEnoughReplicas.code, False)
     assert f"broker {first}, the preferred replica, cannot lead now: it has a full or stalled disk" in refused.message
 
 
-async def test_partitions_that_cannot_be_elected(cluster: MetadataCluster, ask: Any) -> None:
+async def test_partitions_that_cannot_be_elected(cluster: MetadataCluster, send_request: Any) -> None:
     topic = cluster.create()
     first = cluster.state().replicas[0]
     cluster.fence(first)
@@ -245,7 +251,7 @@ async def test_partitions_that_cannot_be_elected(cluster: MetadataCluster, ask: 
         c.Election(99, 0),
     ]
     before = len(cluster.proposed)
-    results = told(await ask(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
+    results = message_of(await send_request(elect_leaders, c.ElectLeadersRequest(wanted))).partitions
     assert [r.error for r in results] == [
         e.NotEnoughReplicas.code, e.FencedLeaderEpoch.code, e.UnknownPartition.code, e.UnknownTopicId.code,
     ]  # fmt: skip
@@ -254,7 +260,7 @@ async def test_partitions_that_cannot_be_elected(cluster: MetadataCluster, ask: 
 
 
 async def test_an_election_that_comes_too_late(
-    cluster: MetadataCluster, ask: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: MetadataCluster, send_request: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     topic = cluster.create()
     first = cluster.state().replicas[0]
@@ -268,7 +274,9 @@ async def test_an_election_that_comes_too_late(
         return await propose(command)
 
     monkeypatch.setattr(cluster, "propose", late)
-    [result] = told(await ask(elect_leaders, c.ElectLeadersRequest([c.Election(topic.topic_id, 0)]))).partitions
+    [result] = message_of(
+        await send_request(elect_leaders, c.ElectLeadersRequest([c.Election(topic.topic_id, 0)]))
+    ).partitions
     assert result.error == e.NotEnoughReplicas.code and "changed concurrently" in result.message
 
 
@@ -291,15 +299,17 @@ def recovery(cluster: MetadataCluster, broker: int, **more: Any) -> c.RecoverPar
     )
 
 
-async def test_an_audited_recovery(cluster: MetadataCluster, ask: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_an_audited_recovery(
+    cluster: MetadataCluster, send_request: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     cluster.create()
     _, behind = lost(cluster)
     wanted = recovery(cluster, behind)
     before = cluster.state()
-    dry = told(await ask(recover_partition, msgspec.structs.replace(wanted, validate_only=True)))
+    dry = message_of(await send_request(recover_partition, msgspec.structs.replace(wanted, validate_only=True)))
     assert cluster.state() == before
     with caplog.at_level(logging.WARNING, "flyq.audit"):
-        done = told(await ask(recover_partition, wanted))
+        done = message_of(await send_request(recover_partition, wanted))
     state = cluster.state()
     assert (done.leader, done.leader_epoch) == (behind, state.leader_epoch) == (state.leader, dry.leader_epoch)
     assert (state.isr, state.data_loss_possible, state.recovery_epoch) == ((behind,), True, state.leader_epoch)
@@ -324,20 +334,20 @@ async def test_an_audited_recovery(cluster: MetadataCluster, ask: Any, caplog: p
     ],
 )
 async def test_recovery_is_compare_and_set(
-    cluster: MetadataCluster, ask: Any, change: dict[str, Any], error: type[e.FlyqError]
+    cluster: MetadataCluster, send_request: Any, change: dict[str, Any], error: type[e.FlyqError]
 ) -> None:
     cluster.create()
     _, behind = lost(cluster)
     before = cluster.state()
     with pytest.raises(error):
-        await ask(recover_partition, recovery(cluster, behind, **change))
+        await send_request(recover_partition, recovery(cluster, behind, **change))
     assert cluster.state() == before
 
 
-async def test_a_partition_with_a_leader_is_not_recovered(cluster: MetadataCluster, ask: Any) -> None:
+async def test_a_partition_with_a_leader_is_not_recovered(cluster: MetadataCluster, send_request: Any) -> None:
     cluster.create()
     with pytest.raises(e.MetadataConflict, match="does not need recovery"):
-        await ask(recover_partition, recovery(cluster, 1))
+        await send_request(recover_partition, recovery(cluster, 1))
 
 
 # -- configurations ---------------------------------------------------------------------------------------
@@ -350,51 +360,53 @@ class Applied:
         assert timeout > 0
 
 
-async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any, ask: Any) -> None:
+async def test_cluster_wide_configurations(cluster: MetadataCluster, world: Any, send_request: Any) -> None:
     world.logs.partitions = Applied()
     world.cluster.topic_defaults = {"retention.ms": "1000", "segment.ms": "5"}
     cluster.create()
     wanted = c.AlterConfigsRequest({"retention.ms": "1h", "min.insync.replicas": "3"})
-    dry = told(await ask(alter_configs, msgspec.structs.replace(wanted, validate_only=True)))
+    dry = message_of(await send_request(alter_configs, msgspec.structs.replace(wanted, validate_only=True)))
     assert dry.configs == {"retention.ms": "3600000", "min.insync.replicas": "3"}
     assert dict(cluster.image.configs) == {}
-    assert told(await ask(alter_configs, wanted)).configs == dry.configs == dict(cluster.image.configs)
+    assert message_of(await send_request(alter_configs, wanted)).configs == dry.configs == dict(cluster.image.configs)
     topic = cluster.image.topic("orders")
     assert topic is not None and cluster.image.min_insync(topic.partitions[0]) == 3
-    found = told(ask(describe_configs, c.DescribeConfigsRequest())).configs
+    found = message_of(send_request(describe_configs, c.DescribeConfigsRequest())).configs
     assert (found["retention.ms"].value, found["retention.ms"].origin) == ("3600000", "cluster")
     assert (found["segment.ms"].value, found["segment.ms"].origin) == ("5", "broker")
     assert found["segment.bytes"].origin == "default"
     back = c.AlterConfigsRequest(remove_configs=["retention.ms"], expected={"retention.ms": "3600000"})
-    assert told(await ask(alter_configs, back)).configs == {"min.insync.replicas": "3"}
+    assert message_of(await send_request(alter_configs, back)).configs == {"min.insync.replicas": "3"}
     with pytest.raises(e.MetadataConflict, match=r"retention\.ms"):
-        await ask(alter_configs, back)
+        await send_request(alter_configs, back)
     assert sum(isinstance(command, AlterClusterConfigs) for command in cluster.proposed) == 2
 
 
 @pytest.mark.parametrize(
-    ("configs", "told_of"),
+    ("configs", "expected_message"),
     [
         ({}, "no cluster-wide configuration change"),
         ({"retention.m": "1"}, "retention.ms"),
         ({"index.strategy": "nosuch"}, "index.strategy"),
     ],
 )
-async def test_wrong_configurations(cluster: MetadataCluster, ask: Any, configs: dict[str, str], told_of: str) -> None:
-    with pytest.raises(e.InvalidConfig, match=told_of):
-        await ask(alter_configs, c.AlterConfigsRequest(configs))
+async def test_wrong_configurations(
+    cluster: MetadataCluster, send_request: Any, configs: dict[str, str], expected_message: str
+) -> None:
+    with pytest.raises(e.InvalidConfig, match=expected_message):
+        await send_request(alter_configs, c.AlterConfigsRequest(configs))
 
 
 # -- Raft -------------------------------------------------------------------------------------------------
 
 
-async def test_raft_status_of_a_standalone_broker(world: Any, ask: Any) -> None:
+async def test_raft_status_of_a_standalone_broker(world: Any, send_request: Any) -> None:
     world.cluster.consensus = MetadataCluster(1)
-    found = told(ask(describe_raft, c.DescribeRaftRequest()))
+    found = message_of(send_request(describe_raft, c.DescribeRaftRequest()))
     assert (found.role, found.leader, found.applied, found.has_lease) == ("leader", 1, 1, True)
     assert [(v.node_id, v.matched) for v in found.voters] == [(1, 1)]
-    assert told(await ask(transfer_raft, c.TransferRaftRequest(1))).leader == 1
+    assert message_of(await send_request(transfer_raft, c.TransferRaftRequest(1))).leader == 1
     with pytest.raises(e.InvalidRequest, match="only one node"):
-        await ask(transfer_raft, c.TransferRaftRequest())
+        await send_request(transfer_raft, c.TransferRaftRequest())
     with pytest.raises(e.UnknownBroker, match="broker 1 is the only node"):
-        await ask(transfer_raft, c.TransferRaftRequest(2))
+        await send_request(transfer_raft, c.TransferRaftRequest(2))

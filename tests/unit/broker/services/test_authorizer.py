@@ -162,16 +162,18 @@ class World:
         )
         self.guard = RequestAuthorizer(lambda: self.image, BrokerMetrics(Metrics()), lambda *_: None)
         self.reached: list[ServiceRequest] = []
-        self.answer: Any = None
+        self.response: Any = None
 
-    def ask(self, api: Api, message: m.Message, peer: Peer | None = None, payload: bytes = b"") -> ServiceResult:
+    def send_request(
+        self, api: Api, message: m.Message, peer: Peer | None = None, payload: bytes = b""
+    ) -> ServiceResult:
         request = ServiceRequest(peer or Peer(principal=ANN), message, memoryview(bytearray(payload)))
         return self.guard.authorize(OPERATIONS[api.request], request, self._handle)
 
     def _handle(self, request: ServiceRequest) -> ServiceResult:
         self.reached.append(request)
-        answer: ServiceResult = self.answer
-        return answer
+        response: ServiceResult = self.response
+        return response
 
 
 def allow(operation: Operation, kind: ResourceKind, pattern: str, principal: str = ANN) -> Acl:
@@ -181,7 +183,7 @@ def allow(operation: Operation, kind: ResourceKind, pattern: str, principal: str
 def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None) -> bool:
     """Whether the request, or every item of it, was refused without calling a handler."""
     try:
-        reply = world.ask(api, message, peer)
+        reply = world.send_request(api, message, peer)
     except NotAuthorized:
         return not world.reached
     each = OPERATIONS[api.request].permission.each
@@ -205,12 +207,12 @@ def test_required_permissions_are_documented(api: Api) -> None:
 
 
 def test_acls_cover_exactly_the_required_permissions() -> None:
-    asked: dict[ResourceKind, set[Operation]] = {KIND.USER: {OP.CREATE, OP.ALTER, OP.DESCRIBE}}
+    requested: dict[ResourceKind, set[Operation]] = {KIND.USER: {OP.CREATE, OP.ALTER, OP.DESCRIBE}}
     for case in CASES.values():
         for operation, kind, _ in case.rules:
-            asked.setdefault(kind, set()).add(operation)
-    assert asked.pop(KIND.ALL) == {OP.ALL}
-    assert {kind: operations | {OP.ALL} for kind, operations in asked.items()} == {
+            requested.setdefault(kind, set()).add(operation)
+    assert requested.pop(KIND.ALL) == {OP.ALL}
+    assert {kind: operations | {OP.ALL} for kind, operations in requested.items()} == {
         kind: set(operations) for kind, operations in ACL_OPERATIONS.items() if kind is not KIND.ALL
     }
 
@@ -227,7 +229,7 @@ def test_every_api_is_denied_unless_an_acl_allows_it(api: Api) -> None:
     for missing in rules:
         assert refused(World(*others, *(rule for rule in rules if rule != missing)), api, case.message), str(missing)
     right = World(*rules)
-    right.ask(api, case.message)
+    right.send_request(api, case.message)
     assert [request.message for request in right.reached] == [case.message]
     denied = World(*rules, msgspec.structs.replace(rules[0], pattern="*", allow=False))
     assert refused(denied, api, case.message)
@@ -243,7 +245,7 @@ def test_an_unauthenticated_client_is_denied_everything(api: Api) -> None:
 def test_without_access_control_requests_pass_unchanged(api: Api) -> None:
     message = CASES[api].message if api in CASES else api.request()
     world = World(enabled=False)
-    world.ask(api, message, Peer())
+    world.send_request(api, message, Peer())
     assert world.reached[0].message is message
 
 
@@ -252,9 +254,9 @@ def test_without_access_control_requests_pass_unchanged(api: Api) -> None:
 
 def test_a_produce_to_two_topics_may_be_allowed_for_one() -> None:
     world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
-    world.answer = Reply(m.ProduceResponse([m.ProduceResult(topic_id=ORDERS, partition=0, base_offset=7)]))
+    world.response = Reply(m.ProduceResponse([m.ProduceResult(topic_id=ORDERS, partition=0, base_offset=7)]))
     parts = [m.ProducePartition(SECRETS, 0, 3), m.ProducePartition(ORDERS, 0, 4), m.ProducePartition(9, 0, 2)]
-    reply = world.ask(apis.PRODUCE, m.ProduceRequest(parts), payload=b"aaabbbbcc")
+    reply = world.send_request(apis.PRODUCE, m.ProduceRequest(parts), payload=b"aaabbbbcc")
     assert isinstance(reply, Reply)
     assert [(r.topic_id, r.error, r.base_offset) for r in reply.message.partitions] == [  # type: ignore[attr-defined]
         (SECRETS, NotAuthorized.code, -1),
@@ -270,16 +272,16 @@ def test_a_request_without_a_response_is_refused_whole() -> None:
     world = World(allow(OP.WRITE, KIND.TOPIC, "orders"))
     message = m.ProduceRequest([m.ProducePartition(ORDERS, 0), m.ProducePartition(SECRETS, 0)], acks=0)
     with pytest.raises(NotAuthorized):
-        world.ask(apis.PRODUCE, message)
+        world.send_request(apis.PRODUCE, message)
     assert not world.reached
 
 
 async def test_a_fetch_that_is_refused_in_part_does_not_wait() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     later: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-    world.answer = later
+    world.response = later
     message = m.FetchRequest([m.FetchPartition(ORDERS, 0), m.FetchPartition(SECRETS, 0)], max_wait_ms=60_000)
-    result = world.ask(apis.FETCH, message)
+    result = world.send_request(apis.FETCH, message)
     assert isinstance(result, Awaitable)
     assert world.reached[0].message.max_wait_ms == 0  # type: ignore[attr-defined]
     later.set_result(Reply(m.FetchResponse([m.FetchResult(topic_id=ORDERS, size=2)]), (b"xy",)))
@@ -293,7 +295,7 @@ def test_the_offsets_topic_is_authorized_like_other_topics() -> None:
     message = m.FetchRequest([m.FetchPartition(OFFSETS, 0)])
     assert refused(World(allow(OP.READ, KIND.TOPIC, "orders")), apis.FETCH, message)
     world = World(allow(OP.READ, KIND.TOPIC, "__consumer_offsets"))
-    world.ask(apis.FETCH, message)
+    world.send_request(apis.FETCH, message)
     assert world.reached
 
 
@@ -303,22 +305,22 @@ def test_the_offsets_topic_is_authorized_like_other_topics() -> None:
 @pytest.mark.parametrize("api", [apis.METADATA, apis.DESCRIBE_TOPICS, apis.DESCRIBE_LOGS, apis.DESCRIBE_PARTITIONS])
 def test_listings_contain_only_visible_topics(api: Api) -> None:
     one = World(allow(OP.READ, KIND.TOPIC, "orders"))
-    one.ask(api, api.request())
+    one.send_request(api, api.request())
     assert one.reached[0].message.topics == ["orders"]  # type: ignore[attr-defined]
     everything = World(allow(OP.DESCRIBE, KIND.TOPIC, "*"))
-    everything.ask(api, api.request())
+    everything.send_request(api, api.request())
     assert everything.reached[0].message.topics is None  # type: ignore[attr-defined]
 
 
 def test_the_existence_of_a_hidden_topic_is_not_revealed() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
     gone = m.TopicInfo(name="nothing", error=80, message="there is no topic")
-    world.answer = Reply(
+    world.response = Reply(
         m.MetadataResponse(
             "c", 1, 1, [], [m.TopicInfo(name="secrets", topic_id=SECRETS), gone, m.TopicInfo(name="orders")]
         )
     )
-    reply = world.ask(apis.METADATA, m.MetadataRequest(["secrets", "nothing", "orders"]))
+    reply = world.send_request(apis.METADATA, m.MetadataRequest(["secrets", "nothing", "orders"]))
     assert isinstance(reply, Reply)
     secrets, nothing, orders = reply.message.topics  # type: ignore[attr-defined]
     assert secrets.error == nothing.error == NotAuthorized.code
@@ -329,8 +331,8 @@ def test_the_existence_of_a_hidden_topic_is_not_revealed() -> None:
 def test_topic_ids_do_not_reveal_hidden_names() -> None:
     """Ids are small and easy to guess, so a refusal by id must not reveal the name."""
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
-    asked = m.FetchRequest([m.FetchPartition(topic_id, 0) for topic_id in (SECRETS, OFFSETS)])
-    reply = world.ask(apis.FETCH, asked)
+    requested = m.FetchRequest([m.FetchPartition(topic_id, 0) for topic_id in (SECRETS, OFFSETS)])
+    reply = world.send_request(apis.FETCH, requested)
     assert isinstance(reply, Reply)
     for topic_id, result in zip((SECRETS, OFFSETS), reply.message.partitions, strict=True):  # type: ignore[attr-defined]
         assert (result.error, result.message) == (
@@ -338,16 +340,16 @@ def test_topic_ids_do_not_reveal_hidden_names() -> None:
             f"User:ann may not read topic of id {topic_id}",
         )
     with pytest.raises(NotAuthorized, match="of id 2"):
-        world.ask(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(SECRETS, 0)]))
+        world.send_request(apis.DESCRIBE_INDEXES, i.DescribeIndexesRequest([m.PartitionRef(SECRETS, 0)]))
     with pytest.raises(NotAuthorized, match="write topic orders"):  # a principal that may see the topic gets its name
-        world.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(ORDERS, 0)], acks=0))
+        world.send_request(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(ORDERS, 0)], acks=0))
 
 
 def test_health_details_are_for_operators_only() -> None:
     for rules, health in (((), []), ((allow(OP.DESCRIBE, KIND.CLUSTER, "*"),), ["the disk is full"])):
         world = World(allow(OP.READ, KIND.TOPIC, "orders"), *rules)
-        world.answer = Reply(m.DescribeLogsResponse([], None, ["the disk is full"]))
-        reply = world.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest())
+        world.response = Reply(m.DescribeLogsResponse([], None, ["the disk is full"]))
+        reply = world.send_request(apis.DESCRIBE_LOGS, m.DescribeLogsRequest())
         assert isinstance(reply, Reply)
         assert reply.message.health == health  # type: ignore[attr-defined]
 
@@ -365,8 +367,8 @@ def test_listings_contain_only_visible_groups() -> None:
 def test_a_token_is_valid_only_for_its_scopes() -> None:
     world = World(allow(OP.ALL, KIND.ALL, "*"))
     reader = Peer(principal=ANN, scopes=(OP.READ,))
-    world.ask(apis.FETCH, CASES[apis.FETCH].message, reader)
-    world.ask(apis.LIST_OFFSETS, CASES[apis.LIST_OFFSETS].message, reader)
+    world.send_request(apis.FETCH, CASES[apis.FETCH].message, reader)
+    world.send_request(apis.LIST_OFFSETS, CASES[apis.LIST_OFFSETS].message, reader)
     world.reached.clear()
     for api in (apis.PRODUCE, apis.INIT_PRODUCER_ID, apis.DELETE_TOPICS, apis.ALTER_CONFIGS):
         assert refused(world, api, CASES[api].message, reader), api.name
@@ -378,7 +380,7 @@ def test_a_refusal_caused_by_the_token_says_so() -> None:
     reader = Peer(principal=ANN, scopes=(OP.READ,))
     for api in (apis.INIT_PRODUCER_ID, apis.ALTER_CONFIGS):
         with pytest.raises(NotAuthorized, match=f"this token of {ANN} may not"):
-            world.ask(api, CASES[api].message, reader)
+            world.send_request(api, CASES[api].message, reader)
 
 
 def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
@@ -388,22 +390,22 @@ def test_requests_for_another_broker_do_not_depend_on_token_scopes() -> None:
             assert {operation for operation, *_ in CASES[api].rules} == {OP.DESCRIBE}
     world = World(allow(OP.DESCRIBE, KIND.TOPIC, "orders"))
 
-    def ask(*scopes: Operation) -> None:
+    def send_request(*scopes: Operation) -> None:
         peer = Peer(principal=ANN, scopes=scopes)
         message = c.DescribePartitionsRequest()
         request = ServiceRequest(peer, message)
         world.guard.authorize(OPERATIONS[type(message)], request, world._handle, remote=True)
 
-    ask()
-    ask(OP.DESCRIBE)
+    send_request()
+    send_request(OP.DESCRIBE)
     assert [request.message.topics for request in world.reached] == [None, None]  # type: ignore[attr-defined]
     with pytest.raises(NotAuthorized):
-        ask(OP.CREATE)
+        send_request(OP.CREATE)
 
 
 def test_a_removed_acl_takes_effect_at_once() -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"))
-    world.ask(apis.FETCH, CASES[apis.FETCH].message)
+    world.send_request(apis.FETCH, CASES[apis.FETCH].message)
     world.image = world.image.with_security(2, SecurityView(enabled=True, index=2))
     world.reached.clear()
     assert refused(world, apis.FETCH, CASES[apis.FETCH].message)
@@ -412,10 +414,10 @@ def test_a_removed_acl_takes_effect_at_once() -> None:
 def test_decisions_are_cached_per_principal_api_and_topic(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(allow(OP.READ, KIND.TOPIC, "orders"), allow(OP.READ, KIND.TOPIC, "secrets", "User:bob"))
     message = CASES[apis.FETCH].message
-    world.ask(apis.FETCH, message)
+    world.send_request(apis.FETCH, message)
     with monkeypatch.context() as patch:
         patch.setattr(world.guard, "_evaluate", lambda *_: pytest.fail("a known answer is not worked out again"))
-        world.ask(apis.FETCH, message)
+        world.send_request(apis.FETCH, message)
     world.reached.clear()
     assert refused(world, apis.FETCH, message, Peer(principal="User:bob"))
     assert refused(world, apis.FETCH, message, Peer(principal=ANN, scopes=(OP.WRITE,)))
@@ -427,10 +429,10 @@ def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.broker.services.authorizer.MAX_CACHED_GRANTS", 10)
     world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
     for number in range(50):
-        world.ask(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))
+        world.send_request(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))
     assert len(world.guard._granted) <= 10
 
 
 def test_refusals_name_the_missing_permission() -> None:
     with pytest.raises(FlyqError, match="User:ann may not cluster_action cluster cluster"):
-        World().ask(apis.ELECT_LEADERS, CASES[apis.ELECT_LEADERS].message)
+        World().send_request(apis.ELECT_LEADERS, CASES[apis.ELECT_LEADERS].message)

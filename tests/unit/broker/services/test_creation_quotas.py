@@ -37,7 +37,7 @@ class Rig:
         self.errors: dict[str, int] = {}
         self.fails = False
 
-    async def ask(self, api: apis.Api, message: m.Message) -> Any:
+    async def send_request(self, api: apis.Api, message: m.Message) -> Any:
         request = ServiceRequest(PEER, message)
         result = with_creation_quotas(
             OPERATIONS[api.request].quota, self.handle, self.quotas, lambda: self.image, lambda: 0.0
@@ -58,7 +58,7 @@ class Rig:
 
     async def create(self, *partitions: int, dry: bool = False) -> None:
         topics = [m.NewTopic(f"t{at}", count) for at, count in enumerate(partitions)]
-        await self.ask(apis.CREATE_TOPICS, m.CreateTopicsRequest(topics, validate_only=dry))
+        await self.send_request(apis.CREATE_TOPICS, m.CreateTopicsRequest(topics, validate_only=dry))
 
 
 async def test_new_partitions_have_a_limit() -> None:
@@ -67,10 +67,10 @@ async def test_new_partitions_have_a_limit() -> None:
     await rig.create(4, 4)
     with pytest.raises(QuotaExceeded, match="10 new partitions per hour"):
         await rig.create(3)
-    await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", partitions=4)]))
+    await rig.send_request(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", partitions=4)]))
     with pytest.raises(QuotaExceeded):
-        await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", partitions=3)]))
-    await rig.ask(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", {"a": "b"})]))
+        await rig.send_request(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", partitions=3)]))
+    await rig.send_request(apis.ALTER_TOPICS, m.AlterTopicsRequest([m.TopicAlteration("t", {"a": "b"})]))
 
 
 async def test_a_failed_creation_is_refunded() -> None:
@@ -96,22 +96,22 @@ async def test_invalid_counts_are_not_refunded() -> None:
 async def test_producer_ids_have_a_limit_and_their_epochs_have_none() -> None:
     rig = Rig(producer_ids=2)
     for _ in range(2):
-        await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
+        await rig.send_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
     with pytest.raises(QuotaExceeded, match="2 producer ids per hour"):
-        await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
-    await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest(1, 0))
+        await rig.send_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest())
+    await rig.send_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(1, 0))
     with pytest.raises(QuotaExceeded):  # behind the last epoch comes a new id: that was a way to have any number
-        await rig.ask(apis.INIT_PRODUCER_ID, InitProducerIdRequest(1, MAX_PRODUCER_EPOCH))
+        await rig.send_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(1, MAX_PRODUCER_EPOCH))
 
 
 async def test_groups_have_a_limit() -> None:
     rig = Rig(groups=1)
     member = b"m" * 16
-    await rig.ask(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"a", member, 0, 1))
-    await rig.ask(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"a", member, 3, 2))
+    await rig.send_request(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"a", member, 0, 1))
+    await rig.send_request(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"a", member, 3, 2))
     with pytest.raises(QuotaExceeded, match="1 consumer groups"):
-        await rig.ask(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"b", member, 0, 1))
-    await rig.ask(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"b", member, -1, 1))
+        await rig.send_request(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"b", member, 0, 1))
+    await rig.send_request(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"b", member, -1, 1))
 
 
 async def test_without_a_quota_all_pass() -> None:

@@ -24,10 +24,12 @@ def test_pages_hold_all_topics_once(
     seen: list[str] = []
     after, pages = "", 0
     while True:
-        answer = describe_metadata(world.cluster, make_request(apis.METADATA, m.MetadataRequest(wanted, after))).message
-        seen += [topic.name for topic in answer.topics]
-        assert sum(len(t.partitions) for t in answer.topics) < 5 + 4
-        pages, after = pages + 1, answer.next_page
+        response = describe_metadata(
+            world.cluster, make_request(apis.METADATA, m.MetadataRequest(wanted, after))
+        ).message
+        seen += [topic.name for topic in response.topics]
+        assert sum(len(t.partitions) for t in response.topics) < 5 + 4
+        pages, after = pages + 1, response.next_page
         if not after:
             break
     assert seen == (wanted or sorted(world.topics))
@@ -37,18 +39,18 @@ def test_pages_hold_all_topics_once(
 def test_missing_topics_do_not_fail_the_others(world: Any, make_request: Any) -> None:
     world.add_topic("orders", 5, 2)
     request = m.MetadataRequest(["order", "orders", "a b"])
-    answer = describe_metadata(world.cluster, make_request(apis.METADATA, request)).message
-    assert [t.error for t in answer.topics] == [UnknownTopic.code, 0, InvalidName.code]
-    assert "orders" in answer.topics[0].message
-    assert [p.leader for p in answer.topics[1].partitions] == [1, 1]
-    assert answer.index == 9
+    response = describe_metadata(world.cluster, make_request(apis.METADATA, request)).message
+    assert [t.error for t in response.topics] == [UnknownTopic.code, 0, InvalidName.code]
+    assert "orders" in response.topics[0].message
+    assert [p.leader for p in response.topics[1].partitions] == [1, 1]
+    assert response.index == 9
 
 
 def test_the_address_is_the_one_that_the_client_dialed_or_the_advertised_one(world: Any, make_request: Any) -> None:
-    ask = make_request(apis.METADATA, m.MetadataRequest([]))
-    assert describe_metadata(world.cluster, ask).message.brokers == [m.BrokerInfo(1, "localhost", 7171)]
+    metadata_request = make_request(apis.METADATA, m.MetadataRequest([]))
+    assert describe_metadata(world.cluster, metadata_request).message.brokers == [m.BrokerInfo(1, "localhost", 7171)]
     world.cluster.advertised = ("b.example", 9)
-    assert describe_metadata(world.cluster, ask).message.brokers == [m.BrokerInfo(1, "b.example", 9)]
+    assert describe_metadata(world.cluster, metadata_request).message.brokers == [m.BrokerInfo(1, "b.example", 9)]
 
 
 def test_descriptions_page_too(world: Any, make_request: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -59,7 +59,7 @@ async def test_a_known_outcome_is_returned_synchronously(world: Any, partition: 
 
 
 async def test_the_append_happens_before_the_call_returns(partition: Any, produce: Any) -> None:
-    partition.answers_later = True
+    partition.responds_later = True
     replies = [produce(batch(b"%d" % n)) for n in range(3)]
     assert len(partition.produced) == 3
     assert not any(reply.done() for reply in replies)
@@ -71,7 +71,7 @@ async def test_the_append_happens_before_the_call_returns(partition: Any, produc
 async def test_acks_0_has_no_response_and_errors_are_dropped(partition: Any, produce: Any) -> None:
     assert produce(batch(b"a"), acks=0) is None
     assert produce(b"garbage", acks=0) is None
-    partition.answers_later = True
+    partition.responds_later = True
     nothing = produce(batch(b"a"), acks=0)
     partition.pending[0].set_exception(StorageFull("full"))
     assert await nothing is None  # an exception that was never retrieved would be reported here
@@ -81,7 +81,7 @@ async def test_acks_0_has_no_response_and_errors_are_dropped(partition: Any, pro
 async def test_acks_0_ends_when_the_last_append_is_done(partition: Any, make_partition: Any, produce: Any) -> None:
     """I18: until then the request's bytes are in use."""
     other = make_partition(1, 1)
-    partition.answers_later = other.answers_later = True
+    partition.responds_later = other.responds_later = True
     nothing = produce(batch(b"a"), batch(b"b"), b"garbage", ids=[(1, 0), (1, 1), (1, 0)], acks=0)
     other.pending[0].set_result(None)
     await asyncio.sleep(0)
@@ -133,7 +133,7 @@ async def test_a_partition_that_cannot_replicate_does_not_block_the_rewrites_of_
 
 
 async def test_a_time_out_is_an_unknown_outcome(world: Any, partition: Any, produce: Any) -> None:
-    partition.answers_later = True
+    partition.responds_later = True
     reply = await produce(batch(b"a"), timeout_ms=1)
     assert reply.message.partitions[0].error == RequestTimedOut.code
     assert "may still be in the log" in reply.message.partitions[0].message
@@ -147,7 +147,7 @@ async def test_a_reply_in_time_says_when_the_late_appends_are_done(
 ) -> None:
     """I18: the request's bytes are in use until then."""
     other = make_partition(1, 1)
-    partition.answers_later = other.answers_later = True
+    partition.responds_later = other.responds_later = True
     reply = await produce(batch(b"a"), batch(b"b"), ids=[(1, 0), (1, 1)], timeout_ms=1)
     partition.pending[0].set_exception(StorageFull("late"))
     await asyncio.sleep(0)
@@ -162,7 +162,7 @@ async def test_a_reply_in_time_says_when_the_late_appends_are_done(
 
 async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_partition: Any, produce: Any) -> None:
     other = make_partition(1, 1)
-    partition.answers_later = True
+    partition.responds_later = True
     future = produce(batch(b"a"), batch(b"b"), ids=[(1, 0), (1, 1)])
     partition.pending[0].set_exception(StorageFull("full"))
     reply = await future
@@ -171,7 +171,7 @@ async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_part
 
 
 async def test_an_internal_error_fails_the_request(partition: Any, produce: Any) -> None:
-    partition.answers_later = True
+    partition.responds_later = True
     future = produce(batch(b"a"))
     partition.pending[0].set_exception(ZeroDivisionError())
     with pytest.raises(ZeroDivisionError):

@@ -88,13 +88,13 @@ async def test_an_unknown_outcome_costs_a_block(world: Any, consensus: Consensus
 async def test_the_handler(world: Any, consensus: Consensus, make_request: MakeRequest) -> None:
     handler = partial(init_producer_id, world.cluster, ProducerIds(world.cluster))
 
-    async def ask(*identity: int) -> Any:
+    async def init_producer(*identity: int) -> Any:
         return (await handler(make_request(apis.INIT_PRODUCER_ID, InitProducerIdRequest(*identity)))).message
 
-    assert await ask() == InitProducerIdResponse(0, 0)
-    assert await ask() == InitProducerIdResponse(1, 0)
-    assert await ask(1, 0) == InitProducerIdResponse(1, 1)
-    assert await ask(1, 32_767) == InitProducerIdResponse(1000, 0), "past the last epoch it is another id"
+    assert await init_producer() == InitProducerIdResponse(0, 0)
+    assert await init_producer() == InitProducerIdResponse(1, 0)
+    assert await init_producer(1, 0) == InitProducerIdResponse(1, 1)
+    assert await init_producer(1, 32_767) == InitProducerIdResponse(1000, 0), "past the last epoch it is another id"
     for identity in ((1, -1), (-1, 3), (10**9, 0)):
         with pytest.raises(InvalidRequest):
-            await ask(*identity)
+            await init_producer(*identity)

@@ -52,25 +52,25 @@ async def test_a_rejected_change_does_not_raise_the_feature_level(world: Any) ->
     assert cluster.image.feature_level < SECURITY_LEVEL
 
 
-def ask_access(world: Any, make_request: Any, principal: str) -> s.CheckAccessResponse:
+def check_access_of(world: Any, make_request: Any, principal: str) -> s.CheckAccessResponse:
     rule = Acl("User:*", Operation.READ, ResourceKind.TOPIC, "orders")
     view = SecurityView(enabled=True, users={"ann": User("ann")}, acls=(rule,))
     world.configure(image=lambda: MetadataImage("c", security=view))
     handler = SecurityHandlers(world.cluster, lambda peer, kind, name: True)
     message = s.CheckAccessRequest(principal, Operation.READ, ResourceKind.TOPIC, "orders")
-    answer = handler.check_access(make_request(apis.CHECK_ACCESS, message)).message
-    assert isinstance(answer, s.CheckAccessResponse)
-    return answer
+    response = handler.check_access(make_request(apis.CHECK_ACCESS, message)).message
+    assert isinstance(response, s.CheckAccessResponse)
+    return response
 
 
 def test_a_check_reports_a_mistyped_name(world: Any, make_request: Any) -> None:
     """Permissions of `User:*` are useless to a client that cannot log in."""
-    assert "no user" not in ask_access(world, make_request, "User:ann").reason
-    assert "there is no user amn" in ask_access(world, make_request, "User:amn").reason
-    assert ask_access(world, make_request, "User:*").allowed
-    assert not ask_access(world, make_request, "anonymous").allowed
+    assert "no user" not in check_access_of(world, make_request, "User:ann").reason
+    assert "there is no user amn" in check_access_of(world, make_request, "User:amn").reason
+    assert check_access_of(world, make_request, "User:*").allowed
+    assert not check_access_of(world, make_request, "anonymous").allowed
     with pytest.raises(InvalidName, match="a principal must be User:NAME"):
-        ask_access(world, make_request, "ann")
+        check_access_of(world, make_request, "ann")
 
 
 async def test_a_dry_run_meets_a_broker_that_is_too_old(world: Any) -> None:

@@ -29,11 +29,11 @@ from flyq.replica.peers.calls import Method
 class Waits:
     def __init__(self) -> None:
         self.served = asyncio.Event()
-        self.asked: list[list[PartitionId]] = []
+        self.requests: list[list[PartitionId]] = []
         self.offline: PartitionOffline | None = None
 
     async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None:
-        self.asked.append(list(partition_ids))
+        self.requests.append(list(partition_ids))
         if self.offline is not None:
             raise self.offline
         try:
@@ -84,7 +84,7 @@ async def test_it_returns_when_the_last_replica_serves() -> None:
     assert not task.done()
     world.waits[3].served.set()
     await task
-    assert world.waits[3].asked == [[PartitionId(4, n) for n in range(3)]]
+    assert world.waits[3].requests == [[PartitionId(4, n) for n in range(3)]]
 
 
 async def test_an_unreachable_broker_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,7 +130,7 @@ async def test_an_offline_leader_is_reported_but_not_an_offline_follower() -> No
     world.apply(UnfenceBroker(2, 1))
     assert all(state.leader != 2 for state in world.machine.image.topics_by_id[4].partitions)
     await world.wait(5)
-    assert len(world.waits[2].asked) == 2
+    assert len(world.waits[2].requests) == 2
 
 
 async def test_concurrent_checks_are_bounded_and_all_have_a_deadline() -> None:
@@ -142,11 +142,11 @@ async def test_concurrent_checks_are_bounded_and_all_have_a_deadline() -> None:
     late = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 0.02))
     with pytest.raises(RequestTimedOut):
         await late
-    assert len(world.waits[1].asked) == serving_wait.MAX_CONCURRENT_WAITS
+    assert len(world.waits[1].requests) == serving_wait.MAX_CONCURRENT_WAITS
     more = asyncio.ensure_future(world.sides[1].wait(99, 1, end + 5))
     world.waits[1].served.set()
     await asyncio.gather(*waits, more)
-    assert len(world.waits[1].asked) == serving_wait.MAX_CONCURRENT_WAITS + 1
+    assert len(world.waits[1].requests) == serving_wait.MAX_CONCURRENT_WAITS + 1
 
 
 async def test_a_standalone_broker_checks_locally() -> None:
@@ -163,4 +163,4 @@ async def test_a_malformed_request_is_refused(fields: Any) -> None:
     world = World()
     with pytest.raises(FlyqError):
         await world.sides[2].handle_call(1, cbor.encode(fields), memoryview(b""))
-    assert world.waits[2].asked == []
+    assert world.waits[2].requests == []

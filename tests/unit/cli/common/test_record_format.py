@@ -98,7 +98,7 @@ def test_json_lines_can_be_produced_again(
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         ("%q", "unknown token '%q'; valid tokens: %t, %p"),
         ("%", "unknown token '%'"),
@@ -109,10 +109,10 @@ def test_json_lines_can_be_produced_again(
         ("", "-f takes"),
     ],
 )
-def test_wrong_formats_are_reported(text: str, told: str) -> None:
+def test_wrong_formats_are_reported(text: str, expected_message: str) -> None:
     with pytest.raises(UsageError) as caught:
         formatter(text)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 @given(st.text(st.characters(codec="utf-8"), max_size=30) | st.sampled_from(["\udcff%v", "%k\udc80"]))

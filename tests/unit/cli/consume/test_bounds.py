@@ -16,7 +16,7 @@ from flyq.model.ids import TopicPartition
 TP = TopicPartition("t", 0)
 
 
-class PlayedConsumer:
+class FakeConsumer:
     """Logs from 10 to 100, 20 to 200; of the first these records; reading backwards fails below `damage`."""
 
     def __init__(self, offsets: Iterable[int], damage: int = 0) -> None:
@@ -50,7 +50,7 @@ class PlayedConsumer:
     ],
 )
 async def test_the_last_five_records(offsets: Iterable[int], damage: int, expected: tuple[int, int]) -> None:
-    consumer = cast(Any, PlayedConsumer(offsets, damage))
+    consumer = cast(Any, FakeConsumer(offsets, damage))
     starts, stops = await find_bounds(consumer, [TP], OffsetSpec(From.LAST, 5), until_end=True)
     assert (starts[TP], stops[TP]) == expected
 
@@ -70,20 +70,20 @@ async def test_the_last_five_records(offsets: Iterable[int], damage: int, expect
 )
 async def test_an_offset_out_of_range(offset: int, partitions: list[int], wrong: int | None, until_end: bool) -> None:
     tps = [TopicPartition("t", number) for number in partitions]
-    finding = find_bounds(cast(Any, PlayedConsumer([])), tps, OffsetSpec(From.OFFSET, offset), until_end=until_end)
+    finding = find_bounds(cast(Any, FakeConsumer([])), tps, OffsetSpec(From.OFFSET, offset), until_end=until_end)
     if wrong is None:
         assert (await finding)[0] == dict.fromkeys(tps, offset)
         return
     with pytest.raises(
         OffsetOutOfRange, match=f"t-{wrong}: offset {offset} is not in the log, which begins at"
-    ) as told:
+    ) as caught:
         await finding
-    assert told.value.details == {"start": 10 * (wrong + 1), "end": 100 * (wrong + 1)}
+    assert caught.value.details == {"start": 10 * (wrong + 1), "end": 100 * (wrong + 1)}
 
 
 async def test_a_start_beyond_the_end_is_an_error_unless_reading_until_the_end() -> None:
     tps, spec = [TP, TopicPartition("t", 1)], OffsetSpec(From.OFFSET, 150)
-    starts, stops = await find_bounds(cast(Any, PlayedConsumer([])), tps, spec, until_end=True)
+    starts, stops = await find_bounds(cast(Any, FakeConsumer([])), tps, spec, until_end=True)
     assert (starts[TP], stops[TP]) == (150, 100)  # nothing is read of it
     with pytest.raises(OffsetOutOfRange, match="t-0: offset 150"):
-        await find_bounds(cast(Any, PlayedConsumer([])), tps, spec, until_end=False)
+        await find_bounds(cast(Any, FakeConsumer([])), tps, spec, until_end=False)

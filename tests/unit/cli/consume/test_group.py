@@ -15,59 +15,59 @@ from flyq.model.ids import TopicPartition
 A, B, C = (TopicPartition("t", n) for n in range(3))
 
 
-class PlayedConsumer:
-    """Positions of what is assigned, offsets that others have committed."""
+class FakeConsumer:
+    """Has the positions of its assigned partitions, and the offsets that other members have committed."""
 
     def __init__(self) -> None:
-        self.mine: dict[TopicPartition, int] = {}
+        self.owned: dict[TopicPartition, int] = {}
         self.others: dict[TopicPartition, int] = {}
         self.gone: set[TopicPartition] = set()
-        self.asked: list[tuple[TopicPartition, ...]] = []
+        self.requests: list[tuple[TopicPartition, ...]] = []
 
     @property
     def assignment(self) -> frozenset[TopicPartition]:
-        return frozenset(self.mine)
+        return frozenset(self.owned)
 
     async def position(self, tp: TopicPartition) -> int:
         if tp in self.gone:
             raise UsageError(f"{tp} is not assigned to this consumer")
-        return self.mine[tp]
+        return self.owned[tp]
 
     async def committed(self, *tps: TopicPartition) -> dict[TopicPartition, Any]:
-        self.asked.append(tps)
+        self.requests.append(tps)
         return {tp: SimpleNamespace(offset=self.others[tp]) if tp in self.others else None for tp in tps}
 
 
-def end_of(consumer: PlayedConsumer) -> GroupEnd:
+def end_of(consumer: FakeConsumer) -> GroupEnd:
     return GroupEnd(cast(Any, consumer), {A: 0, B: 0, C: 7}, {A: 10, B: 5, C: 7})
 
 
 async def test_progress_of_other_members_comes_from_their_commits() -> None:
-    consumer = PlayedConsumer()
+    consumer = FakeConsumer()
     end = end_of(consumer)
     assert not await end.is_reached()  # nothing is assigned yet
-    consumer.mine = {A: 9}
+    consumer.owned = {A: 9}
     consumer.others = {B: 4}
     assert not await end.is_reached()
-    consumer.mine[A] = 10
+    consumer.owned[A] = 10
     assert not await end.is_reached()
     consumer.others[B] = 5
     assert await end.is_reached()
-    assert consumer.asked[-1] == (B,)  # an empty partition is never waited for
+    assert consumer.requests[-1] == (B,)  # an empty partition is never waited for
 
 
 async def test_a_revoked_partition_that_reached_its_end_stays_finished() -> None:
-    consumer = PlayedConsumer()
-    consumer.mine = {A: 10, B: 0}
+    consumer = FakeConsumer()
+    consumer.owned = {A: 10, B: 0}
     end = end_of(consumer)
     assert not await end.is_reached()
-    consumer.mine = {B: 5}
+    consumer.owned = {B: 5}
     assert await end.is_reached()
 
 
 async def test_a_partition_that_goes_to_another_member_meanwhile() -> None:
-    consumer = PlayedConsumer()
-    consumer.mine, consumer.gone = {A: 10, B: 5}, {B}
+    consumer = FakeConsumer()
+    consumer.owned, consumer.gone = {A: 10, B: 5}, {B}
     end = end_of(consumer)
     assert not await end.is_reached()
     consumer.gone.clear()

@@ -45,7 +45,7 @@ def test_forms(text: str, spec: OffsetSpec) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "told"),
+    ("text", "expected_message"),
     [
         ("", "-o takes start, end, N"),
         ("begin", "-o takes"),
@@ -58,10 +58,10 @@ def test_forms(text: str, spec: OffsetSpec) -> None:
         ("@2024-13-01", "is not a time"),
     ],
 )
-def test_invalid_forms_name_the_expected_form(text: str, told: str) -> None:
+def test_invalid_forms_name_the_expected_form(text: str, expected_message: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse_offset_spec(text, NOW)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 def test_where_reading_starts() -> None:

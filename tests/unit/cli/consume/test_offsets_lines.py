@@ -25,24 +25,24 @@ def lines(form: str) -> RecordPrinter:
     return RecordPrinter(form, formatter(form))
 
 
-class PlayedClient:
+class FakeClient:
     """Knows one topic, and counts the requests."""
 
     def __init__(self) -> None:
-        self.asked = 0
+        self.request_count = 0
         self.admin = self
 
     async def list_topics(self) -> list[Any]:
-        self.asked += 1
+        self.request_count += 1
         return [SimpleNamespace(topic_id=4, name="orders")]
 
 
 async def test_a_commit_and_its_tombstone() -> None:
-    found, client = lines("value"), PlayedClient()
+    found, client = lines("value"), FakeClient()
     records = [record(encode_key(b"g\x00", 4, 1), encode_value(ENTRY)), record(encode_key(b"g", 8, 1), None)]
     for _ in range(3):
         await found.fetch_topic_names(cast(Any, client), records)
-    assert client.asked == 1  # a deleted topic is not requested again
+    assert client.request_count == 1  # a deleted topic is not requested again
     shown = json.loads(found.format_record(records[0]))
     assert shown == {
         "group": "g\\x00", "topic": "orders", "topic_id": 4, "partition": 1, "offset": 42, "leader_epoch": 3,

@@ -40,7 +40,7 @@ def about(**changes: Any) -> b.DescribeBrokerResponse:
     return b.DescribeBrokerResponse(**{**fields, "accelerator": True, **changes})
 
 
-def told(broker: b.DescribeBrokerResponse | None = None, **changes: Any) -> Facts:
+def make_facts(broker: b.DescribeBrokerResponse | None = None, **changes: Any) -> Facts:
     return Facts(now_ms=NOW, brokers={1: BrokerFacts(broker or about(), **changes)})
 
 
@@ -52,7 +52,7 @@ def at(number: int, **changes: Any) -> c.BrokerDescription:
     return c.BrokerDescription(number, "h", 7170 + number, **changes)
 
 
-def answered(broker: int, address: str = "h:7171", cluster_id: str = "c", **changes: Any) -> Probe:
+def successful_probe(broker: int, address: str = "h:7171", cluster_id: str = "c", **changes: Any) -> Probe:
     return Probe(
         address, broker_id=broker, cluster_id=cluster_id, version=changes.pop("version", __version__), **changes
     )
@@ -73,15 +73,15 @@ def test_no_broker_responds() -> None:
 def test_one_of_two_brokers_responds() -> None:
     gone = Probe("h:1", error="refused", error_name="BrokerUnreachable")
     other = Probe("h:2", error="h:2 is no FlyQ client port", error_name="NotUpgraded")
-    facts = Facts(now_ms=NOW, bootstrap=[answered(1), gone, other])
+    facts = Facts(now_ms=NOW, bootstrap=[successful_probe(1), gone, other])
     assert wrong(findings(facts)) == [(ERROR, codes.NOT_FLYQ), (WARNING, codes.BOOTSTRAP_UNREACHABLE)]
 
 
 def test_advertised_addresses() -> None:
     found = [
-        answered(1, expected=1),
+        successful_probe(1, expected=1),
         Probe("h:9", expected=2, error="h:9: connection refused"),
-        answered(1, "h:8", expected=3),
+        successful_probe(1, "h:8", expected=3),
     ]
     first, second, third = doctor_brokers.advertised(Facts(advertised=found))
     assert first.severity == OK
@@ -91,21 +91,22 @@ def test_advertised_addresses() -> None:
 
 
 def test_two_clusters() -> None:
-    facts = Facts(bootstrap=[answered(1), answered(1, "i:7171", "other")])
+    facts = Facts(bootstrap=[successful_probe(1), successful_probe(1, "i:7171", "other")])
     [finding] = doctor_brokers.cluster_ids(facts)
     assert (finding.severity, finding.seen == "c: h:7171; other: i:7171") == (ERROR, True)
-    [finding] = doctor_brokers.cluster_ids(Facts(bootstrap=[answered(1)]))
+    [finding] = doctor_brokers.cluster_ids(Facts(bootstrap=[successful_probe(1)]))
     assert finding.severity == OK
 
 
 def test_versions_and_levels() -> None:
     facts = Facts(
-        bootstrap=[answered(1), answered(2, version="0.2.0")], cluster=cluster(at(1, level=2), at(2, level=3))
+        bootstrap=[successful_probe(1), successful_probe(2, version="0.2.0")],
+        cluster=cluster(at(1, level=2), at(2, level=3)),
     )
     assert wrong(doctor_brokers.versions(facts)) == [(WARNING, codes.VERSIONS), (INFO, codes.FEATURE_LEVEL)]
     [_, level] = doctor_brokers.versions(facts)
     assert "except broker 1" in level.seen
-    same = Facts(bootstrap=[answered(1, version="9")], cluster=cluster(at(1)))
+    same = Facts(bootstrap=[successful_probe(1, version="9")], cluster=cluster(at(1)))
     assert wrong(doctor_brokers.versions(same)) == [(INFO, codes.VERSIONS)]
 
 
@@ -123,7 +124,7 @@ def test_versions_and_levels() -> None:
 def test_the_feature_level_identifies_the_release_that_misreports_its_version(running, severity, seen) -> None:
     facts = Facts(
         version="0.3.0",
-        advertised=[answered(n, version=version) for n, (version, _) in enumerate(running, 1)],
+        advertised=[successful_probe(n, version=version) for n, (version, _) in enumerate(running, 1)],
         cluster=cluster(*(at(n, level=level) for n, (_, level) in enumerate(running, 1) if level)),
     )
     finding = next(doctor_brokers.versions(facts))
@@ -134,7 +135,7 @@ def test_the_feature_level_identifies_the_release_that_misreports_its_version(ru
 
 
 def test_a_healthy_broker() -> None:
-    [finding] = doctor_brokers.brokers(told())
+    [finding] = doctor_brokers.brokers(make_facts())
     assert (finding.severity, finding.what) == (OK, "broker 1")
     assert "ext4 50.0 GiB free" in finding.seen
 
@@ -158,7 +159,7 @@ def test_a_healthy_broker() -> None:
     ],
 )
 def test_broker_problems(changes: dict[str, Any], expected: tuple[str, str]) -> None:
-    found = list(doctor_brokers.brokers(told(about(**changes))))
+    found = list(doctor_brokers.brokers(make_facts(about(**changes))))
     assert wrong(found) == [expected]
     assert len(found) == 1, "nothing is fine about it"
     assert found[0].advice
@@ -175,12 +176,12 @@ def test_broker_problems(changes: dict[str, Any], expected: tuple[str, str]) -> 
     ],
 )
 def test_unknown_or_acceptable_values(changes: dict[str, Any]) -> None:
-    assert wrong(doctor_brokers.brokers(told(about(**changes)))) == []
+    assert wrong(doctor_brokers.brokers(make_facts(about(**changes)))) == []
 
 
 def test_clocks() -> None:
     def clock(ahead: float, unsure: float = 0) -> list[tuple[str, str]]:
-        return wrong(doctor_brokers.brokers(told(ahead_ms=ahead, unsure_ms=unsure)))
+        return wrong(doctor_brokers.brokers(make_facts(ahead_ms=ahead, unsure_ms=unsure)))
 
     assert clock(900) == clock(-1500, 600) == []
     assert clock(1500) == clock(-1500, 100) == [(WARNING, codes.CLOCK)]
@@ -224,8 +225,8 @@ def test_consensus() -> None:
 
 
 def partition(number: int, *problems: str) -> c.PartitionDescription:
-    told = [c.Problem(kind, f"why {kind}") for kind in problems]
-    return c.PartitionDescription("t", 1, number, None, 1, 1, [1], [1], problems=told)
+    make_facts = [c.Problem(kind, f"why {kind}") for kind in problems]
+    return c.PartitionDescription("t", 1, number, None, 1, 1, [1], [1], problems=make_facts)
 
 
 def test_partitions_by_kind() -> None:
@@ -328,7 +329,7 @@ def unpacked(data: bytes) -> dict[str, bytes]:
 
 
 def test_bundle_contents() -> None:
-    facts = told()
+    facts = make_facts()
     facts.groups = [GroupListing(b"g\xff", coordinator=1)]
     facts.metrics = {1: "flyq_build_info 1\n"}
     found = unpacked(bundle.pack(bundle.files(facts, findings(facts))))
@@ -344,7 +345,7 @@ def test_bundle_contents() -> None:
 
 
 def test_a_bundle_keeps_the_released_file_names() -> None:
-    facts = told()
+    facts = make_facts()
     facts.failed_checks = {"groups": "timed out"}
     found = bundle.files(facts, [])
     names = "addresses brokers cluster compaction configs findings groups health indexes not_told partitions raft"

@@ -24,7 +24,7 @@ def state(partition: int, leader: int | None, isr: list[int]) -> PartitionDescri
     return PartitionDescription("t", 1, partition, leader, 1, 1, [1, 2, 3], isr, problems=problems)
 
 
-def look(*positions: Position) -> ClusterSnapshot:
+def make_snapshot(*positions: Position) -> ClusterSnapshot:
     """Broker 2 is fenced, 3 does not respond, 4 never registered. Partition 1 has no leader."""
     brokers = [BrokerDescription(n, "h", 7171, fenced=n == 2) for n in (1, 2, 3)] + [BrokerDescription(4, "", 0)]
     cluster = DescribeClusterResponse("c", 1, 1, brokers, 1, 1, 2, leaderless=1, under_min_isr=1, under_replicated=2)
@@ -36,14 +36,14 @@ def look(*positions: Position) -> ClusterSnapshot:
 
 
 def series(seen: ClusterSnapshot | None) -> dict[str, dict[tuple[str, ...], float]]:
-    told = snapshots(seen, 0.5)
-    assert len({one.name for one in told}) == len(told), "a name may stand on a page once"
-    assert all((one.kind, one.labels) == (ALL[one.name].kind, ALL[one.name].labels) for one in told)
-    return {one.name: dict(one.samples) for one in told}
+    reported = snapshots(seen, 0.5)
+    assert len({one.name for one in reported}) == len(reported), "a name may stand on a page once"
+    assert all((one.kind, one.labels) == (ALL[one.name].kind, ALL[one.name].labels) for one in reported)
+    return {one.name: dict(one.samples) for one in reported}
 
 
 def test_brokers() -> None:
-    found = series(look())
+    found = series(make_snapshot())
     assert found["flyq_broker_up"] == {("1",): 1, ("2",): 0, ("3",): 0, ("4",): 0}
     assert found["flyq_cluster_brokers"] == found["kafka_brokers"] == {(): 2}
     assert found["flyq_cluster_brokers_configured"] == {(): 4}
@@ -52,7 +52,7 @@ def test_brokers() -> None:
 
 
 def test_partitions() -> None:
-    found = series(look())
+    found = series(make_snapshot())
     assert found["flyq_partition_log_end_offset"] == {("t", "0"): 51}
     assert found["kafka_topic_partition_current_offset"] == {("t", "0"): 50}
     assert found["kafka_topic_partition_oldest_offset"] == {("t", "0"): 5}
@@ -66,18 +66,18 @@ def test_partitions() -> None:
 def test_groups() -> None:
     group = b"g\xff"
     known, unknown = Position(group, "t", 0, 40, 10, 2.5), Position(group, "t", 1, 7, None, None)
-    found = series(look(known, unknown))
+    found = series(make_snapshot(known, unknown))
     assert found["flyq_consumer_group_lag"] == {(r"g\xff", "t", "0"): 10}
     assert found["flyq_consumer_group_lag_seconds"] == {(r"g\xff", "t", "0"): 2.5}
     assert found["flyq_consumer_group_members"] == found["kafka_consumergroup_members"] == {(r"g\xff",): 2}
     assert found["kafka_consumergroup_current_offset_sum"] == {(r"g\xff", "t"): 47}
     assert found["kafka_consumergroup_lag_sum"] == {}, "a sum with a part that is not known is not known"
-    assert series(look(known))["kafka_consumergroup_lag_sum"] == {(r"g\xff", "t"): 10}
+    assert series(make_snapshot(known))["kafka_consumergroup_lag_sum"] == {(r"g\xff", "t"): 10}
 
 
 def test_every_metric_is_described() -> None:
     own = {metric.name for metrics in SECTIONS.values() for metric in metrics}
-    assert own <= set(series(look()))
+    assert own <= set(series(make_snapshot()))
 
 
 def test_no_broker_responds() -> None:

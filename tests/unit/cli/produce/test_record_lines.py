@@ -80,7 +80,7 @@ def test_token_formats_that_cannot_be_read(form: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "told"),
+    ("line", "expected_message"),
     [
         (b"", "is not a valid JSON record"),
         (b"{", "is not a valid JSON record"),
@@ -92,10 +92,10 @@ def test_token_formats_that_cannot_be_read(form: str) -> None:
         (b"[" * 5000, "is not a valid JSON record"),
     ],
 )
-def test_json_lines_that_are_no_records(line: bytes, told: str) -> None:
+def test_json_lines_that_are_no_records(line: bytes, expected_message: str) -> None:
     with pytest.raises(UsageError) as caught:
         parse_json(line)
-    assert told in caught.value.message
+    assert expected_message in caught.value.message
 
 
 @given(st.binary(max_size=60) | st.text(max_size=40).map(lambda t: t.encode("utf-8", "ignore")))

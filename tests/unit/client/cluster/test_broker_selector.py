@@ -17,17 +17,17 @@ def selector() -> BrokerSelector:
     return BrokerSelector(Random(1), 30.0)
 
 
-NOBODY: frozenset[int] = frozenset()
+NO_BROKERS: frozenset[int] = frozenset()
 
 
 def test_open_connections_come_first(selector: BrokerSelector) -> None:
-    assert selector.order([1, 2, 3], frozenset((3,)), NOBODY, 0.0)[0] == 3
+    assert selector.order([1, 2, 3], frozenset((3,)), NO_BROKERS, 0.0)[0] == 3
 
 
 def test_brokers_are_tried_in_turn(selector: BrokerSelector) -> None:
     record_request = []
     for now in range(1, 7):
-        broker = selector.order([1, 2, 3], frozenset((1, 2, 3)), NOBODY, float(now))[0]
+        broker = selector.order([1, 2, 3], frozenset((1, 2, 3)), NO_BROKERS, float(now))[0]
         selector.record_request(broker, float(now))
         selector.record_response(broker)
         record_request.append(broker)
@@ -37,7 +37,7 @@ def test_brokers_are_tried_in_turn(selector: BrokerSelector) -> None:
 def test_a_silent_broker_comes_last_until_it_responds(selector: BrokerSelector) -> None:
     selector.record_request(1, 10.0)
     assert not selector.is_unresponsive(1, 10.4) and selector.is_unresponsive(1, 10.5)
-    assert selector.order([1, 2], frozenset((1,)), NOBODY, 11.0) == [2, 1]
+    assert selector.order([1, 2], frozenset((1,)), NO_BROKERS, 11.0) == [2, 1]
     selector.record_request(1, 12.0)
     assert selector.is_unresponsive(1, 12.0), "the first question is still open"
     selector.record_response(1)

@@ -11,7 +11,7 @@ from flyq.client.cluster.hedging import AllFailed, hedge
 from flyq.model.errors import BrokerUnreachable
 
 
-class Ways:
+class Attempts:
     """Numbered; a letter selects the behaviour of each: ok, fails, silent, a bug."""
 
     def __init__(self, kinds: str) -> None:
@@ -21,7 +21,7 @@ class Ways:
         self.all: list[Callable[[], Awaitable[int]]] = [self.make(n, kind) for n, kind in enumerate(kinds)]
 
     def make(self, number: int, kind: str) -> Callable[[], Awaitable[int]]:
-        async def way() -> int:
+        async def attempt() -> int:
             self.begun.append(number)
             if len(self.begun) == len(self.all):
                 self.all_begun.set()
@@ -37,7 +37,7 @@ class Ways:
                 raise ZeroDivisionError
             return number
 
-        return way
+        return attempt
 
 
 @pytest.mark.parametrize(
@@ -45,13 +45,13 @@ class Ways:
     [("ok", 0, [0], []), ("fok", 1, [0, 1], []), ("sok", 1, [0, 1], [0]), ("sffo", 3, [0, 1, 2, 3], [0])],
 )
 async def test_the_first_that_succeeds_counts(kinds: str, found: int, begun: list[int], cancelled: list[int]) -> None:
-    attempts = Ways(kinds.replace("k", ""))
+    attempts = Attempts(kinds.replace("k", ""))
     assert await hedge(attempts.all, 0.01) == found
     assert (attempts.begun, attempts.cancelled) == (begun, cancelled)
 
 
 async def test_a_slow_attempt_may_still_win() -> None:
-    attempts = Ways("fs")
+    attempts = Attempts("fs")
 
     async def slow() -> int:
         await asyncio.sleep(0.05)
@@ -63,21 +63,21 @@ async def test_a_slow_attempt_may_still_win() -> None:
 
 async def test_total_failure_names_each_attempt() -> None:
     with pytest.raises(AllFailed) as caught:
-        await hedge(Ways("ff").all, 1)
+        await hedge(Attempts("ff").all, 1)
     assert [error.message for error in caught.value.errors] == ["way 0", "way 1"]
     with pytest.raises(AllFailed):
         await hedge([], 1)
 
 
 async def test_a_bug_is_not_a_failed_attempt() -> None:
-    attempts = Ways("sb")
+    attempts = Attempts("sb")
     with pytest.raises(ZeroDivisionError):
         await hedge(attempts.all, 0.01)
     assert attempts.cancelled == [0]
 
 
 async def test_cancellation_leaves_nothing_running() -> None:
-    attempts = Ways("ss")
+    attempts = Attempts("ss")
     task = asyncio.create_task(hedge(attempts.all, 0.01))
     async with asyncio.timeout(5):
         await attempts.all_begun.wait()

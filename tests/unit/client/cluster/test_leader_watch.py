@@ -25,10 +25,10 @@ class Cluster:
     def __init__(self, *leaders: tuple[int | None, int] | None) -> None:
         self.cache = MetadataCache()
         self.backoff = Backoff(0.001, 0.01, Random(1))
-        self.answers = list(leaders)
-        self.asked: list[tuple[set[str], set[int]]] = []
+        self.responses = list(leaders)
+        self.requests: list[tuple[set[str], set[int]]] = []
         self.watch = LeaderWatch(self, 0.1)
-        self.told = asyncio.Event()
+        self.notified = asyncio.Event()
         self.tasks: list[asyncio.Task[Any]] = []
         self.apply((1, 5))
 
@@ -43,15 +43,15 @@ class Cluster:
         return self.tasks[-1]
 
     async def refresh(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> None:
-        self.asked.append((set(topics), set(avoid)))
+        self.requests.append((set(topics), set(avoid)))
         await asyncio.sleep(0)
-        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
-        if answer == (0, 0):
+        response = self.responses.pop(0) if len(self.responses) > 1 else self.responses[0]
+        if response == (0, 0):
             raise e.BrokerUnreachable
-        self.apply(answer)
+        self.apply(response)
 
-    def tell(self) -> None:
-        self.told.set()
+    def notify(self) -> None:
+        self.notified.set()
 
     async def ended(self) -> None:
         async with asyncio.timeout(5):
@@ -60,47 +60,47 @@ class Cluster:
 
 async def test_other_brokers_are_polled_until_there_is_a_newer_leader() -> None:
     cluster = Cluster((1, 5), (0, 0), (None, 6), (2, 7))
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify)
     await cluster.ended()
-    assert cluster.told.is_set() and len(cluster.asked) == 4
-    assert all(asked == ({"t"}, {1}) for asked in cluster.asked)
+    assert cluster.notified.is_set() and len(cluster.requests) == 4
+    assert all(requests == ({"t"}, {1}) for requests in cluster.requests)
     assert cluster.watch.has_newer(TP, 5) and not cluster.watch.has_newer(TP, 7) and not cluster.watch.lost_leaders
 
 
 async def test_polling_stops_when_the_leader_recovers() -> None:
     cluster = Cluster((1, 5))
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell, after=10.0)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify, after=10.0)
     await asyncio.sleep(0.01)
-    assert cluster.asked == []
+    assert cluster.requests == []
     cluster.watch.stop_watching(TP)
     cluster.watch._schedule_changed.set()
     await cluster.ended()
-    assert cluster.asked == [] and not cluster.told.is_set()
+    assert cluster.requests == [] and not cluster.notified.is_set()
 
 
 async def test_a_suspected_leader_can_be_marked_lost_at_once() -> None:
     cluster = Cluster((2, 6))
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell, after=10.0)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify, after=10.0)
     await asyncio.sleep(0.01)
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify)
     await cluster.ended()
-    assert cluster.told.is_set()
+    assert cluster.notified.is_set()
 
 
 async def test_a_cancelled_waiter_does_not_cancel_the_others() -> None:
     cluster, other = Cluster((1, 5), (1, 5), (2, 6)), asyncio.Event()
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify)
     cluster.watch.report_failed_leader(TP, 1, 5, other.set)
-    cluster.watch.stop_watching(TP, cluster.tell)
+    cluster.watch.stop_watching(TP, cluster.notify)
     await cluster.ended()
-    assert other.is_set() and not cluster.told.is_set()
+    assert other.is_set() and not cluster.notified.is_set()
 
 
 async def test_a_deleted_topic_is_not_watched() -> None:
     cluster = Cluster(None)
-    cluster.watch.report_failed_leader(TP, 1, 5, cluster.tell)
+    cluster.watch.report_failed_leader(TP, 1, 5, cluster.notify)
     await cluster.ended()
-    assert not cluster.told.is_set() and not cluster.watch.lost_leaders
+    assert not cluster.notified.is_set() and not cluster.watch.lost_leaders
 
 
 async def test_silence_is_detected_within_half_a_request_timeout() -> None:

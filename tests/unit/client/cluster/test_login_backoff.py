@@ -21,11 +21,11 @@ class Broker:
     def __init__(self) -> None:
         self.now = 0.0
         self.error: FlyqError | None = AuthenticationFailed("the password is wrong")
-        self.asked: list[tuple[float, Address]] = []
+        self.attempts: list[tuple[float, Address]] = []
         self.gate: asyncio.Event | None = None
 
     async def __call__(self, address: Address) -> Any:
-        self.asked.append((self.now, address))
+        self.attempts.append((self.now, address))
         if self.gate is not None:
             await self.gate.wait()
         if self.error is not None:
@@ -41,7 +41,7 @@ async def test_a_refused_login_is_tried_less_and_less_often() -> None:
         with pytest.raises(AuthenticationFailed, match="the password is wrong"):
             await connect(HERE)
         broker.now += 0.5
-    times = [at for at, _ in broker.asked]
+    times = [at for at, _ in broker.attempts]
     pauses = [later - earlier for earlier, later in pairwise(times)]
     assert pauses[:4] == [1, 2, 4, 8] and pauses[-1] == MAX_BACKOFF_SECONDS
 
@@ -57,10 +57,10 @@ async def test_a_client_tries_once_and_not_once_for_each_of_its_connections() ->
     tries[0].cancel()  # a caller that abandons its attempt does not block the others
     await asyncio.wait(tries)
     broker.gate.set()
-    assert len(broker.asked) == 2
+    assert len(broker.attempts) == 2
     with pytest.raises(AuthenticationFailed):
         await connect(HERE)
-    assert len(broker.asked) == 3
+    assert len(broker.attempts) == 3
 
 
 async def test_backoff_is_per_broker_and_only_for_login_failures() -> None:
@@ -69,7 +69,7 @@ async def test_backoff_is_per_broker_and_only_for_login_failures() -> None:
     for address in (HERE, THERE):
         with pytest.raises(AuthenticationFailed):
             await connect(address)
-    assert len(broker.asked) == 2
+    assert len(broker.attempts) == 2
     broker.now, broker.error = 1.0, BrokerUnreachable("nobody listens")
     for _ in range(5):
         with pytest.raises(BrokerUnreachable):

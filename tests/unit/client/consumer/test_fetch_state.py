@@ -44,7 +44,7 @@ def start(fetch: FetchState, now: float = 0.0) -> FetchPlan:
     return plan
 
 
-def answer(fetch: FetchState, plan: FetchPlan, *data: bytes) -> list[bool]:
+def respond(fetch: FetchState, plan: FetchPlan, *data: bytes) -> list[bool]:
     fetch.finished(1, plan)
     frame = sum(map(len, data))
     return [
@@ -77,7 +77,7 @@ def test_one_request_covers_all_partitions_of_a_broker() -> None:
 
 def test_the_next_fetch_continues_from_the_last_offset_and_epoch() -> None:
     fetch = machine()
-    assert answer(fetch, start(fetch), batch(0, 5) + batch(5, 2, epoch=4)) == [True]
+    assert respond(fetch, start(fetch), batch(0, 5) + batch(5, 2, epoch=4)) == [True]
     (part,) = start(fetch).request.partitions
     assert (part.offset, part.last_epoch) == (7, 4)
     state = state_of(fetch)
@@ -91,13 +91,13 @@ def test_the_next_fetch_continues_from_the_last_offset_and_epoch() -> None:
 def test_a_batch_that_starts_before_the_offset_is_taken() -> None:
     fetch = machine()
     fetch.move(state_of(fetch), 3)
-    answer(fetch, start(fetch), batch(0, 5))
+    respond(fetch, start(fetch), batch(0, 5))
     assert state_of(fetch).fetch_from == 5 and state_of(fetch).error is None
 
 
 def test_holes_are_crossed() -> None:
     fetch = machine()
-    answer(fetch, start(fetch), bytes(hole_batch(0, 9, 3)) + batch(10, 1))
+    respond(fetch, start(fetch), bytes(hole_batch(0, 9, 3)) + batch(10, 1))
     assert state_of(fetch).fetch_from == 11
 
 
@@ -107,9 +107,9 @@ def test_a_response_to_an_older_position_is_dropped() -> None:
     fetch.move(state_of(fetch), 50)
     second = start(fetch)
     assert second.request.partitions[0].offset == 50, "a seek does not wait for the fetch under way"
-    assert answer(fetch, plan, batch(0, 5)) == [False]
+    assert respond(fetch, plan, batch(0, 5)) == [False]
     assert state_of(fetch).in_flight == 1 and fetch.buffered == 0
-    assert answer(fetch, second, batch(50, 1)) == [True]
+    assert respond(fetch, second, batch(50, 1)) == [True]
     assert state_of(fetch).in_flight == 0
 
 
@@ -124,11 +124,11 @@ def test_fetches_of_a_broker_are_bounded() -> None:
 
 def test_nothing_is_fetched_while_enough_is_buffered() -> None:
     fetch = machine(A, B, max_partition_fetch_bytes=2000, prefetch_bytes=3000)
-    answer(fetch, start(fetch), batch(0, 20, 100), b"")
+    respond(fetch, start(fetch), batch(0, 20, 100), b"")
     assert state_of(fetch).buffered > 2000
     assert [p.partition for p in start(fetch).request.partitions] == [1]
     fetch = machine(A, B, prefetch_bytes=2000)
-    answer(fetch, start(fetch), batch(0, 20, 100), b"")
+    respond(fetch, start(fetch), batch(0, 20, 100), b"")
     assert fetch.plan_fetches(0.0, leader) == {}
     take(fetch, state_of(fetch))
     assert len(start(fetch).request.partitions) == 2
@@ -136,13 +136,13 @@ def test_nothing_is_fetched_while_enough_is_buffered() -> None:
 
 def test_a_served_partition_moves_to_the_end() -> None:
     fetch = machine(A, B)
-    answer(fetch, start(fetch), batch(0, 1), b"")
+    respond(fetch, start(fetch), batch(0, 1), b"")
     assert [p.partition for p in start(fetch).request.partitions] == [1, 0]
 
 
 def test_partitions_take_turns() -> None:
     fetch = machine(A, B)
-    answer(fetch, start(fetch), batch(0, 1) + batch(1, 1), batch(0, 1))
+    respond(fetch, start(fetch), batch(0, 1) + batch(1, 1), batch(0, 1))
     order = []
     while (state := fetch.next_ready()) is not None:
         order.append(state.tp.partition)
@@ -152,7 +152,7 @@ def test_partitions_take_turns() -> None:
 
 def test_paused_partitions_are_neither_fetched_nor_handed_out() -> None:
     fetch = machine(A, B)
-    answer(fetch, start(fetch), batch(0, 1), b"")
+    respond(fetch, start(fetch), batch(0, 1), b"")
     state_of(fetch).paused = True
     assert fetch.next_ready() is None
     assert [p.partition for p in start(fetch).request.partitions] == [1]
@@ -164,7 +164,7 @@ def test_buffers_of_paused_partitions_are_evicted_for_others() -> None:
     fetch.move(state, 20)
     fetch.move(state_of(fetch, B), 7)
     moves = state.moves
-    answer(fetch, start(fetch), batch(20, 20, 100), b"")
+    respond(fetch, start(fetch), batch(20, 20, 100), b"")
     state.paused = True
     (part,) = start(fetch).request.partitions
     assert (part.partition, part.offset) == (1, 7)
@@ -176,14 +176,14 @@ def test_buffers_of_paused_partitions_are_evicted_for_others() -> None:
 
 def test_buffers_of_paused_partitions_are_kept_while_there_is_room() -> None:
     fetch = machine(A, B, prefetch_bytes=2000)
-    answer(fetch, start(fetch), batch(0, 15, 100), b"")
+    respond(fetch, start(fetch), batch(0, 15, 100), b"")
     state = state_of(fetch)
     state.paused = True
     held = state.buffered
     plan = start(fetch)
     assert 0 < held == fetch.buffered < 2000, "there is room for both"
     assert fetch.plan_fetches(0.0, leader) == {} and state.buffered == held, "all the others are asked for"
-    answer(fetch, plan, batch(0, 50, 100))
+    respond(fetch, plan, batch(0, 50, 100))
     assert state_of(fetch, B).buffered > 2000
     assert fetch.plan_fetches(0.0, leader) == {} and state.buffered == held, "it would make no room"
 
@@ -191,7 +191,7 @@ def test_buffers_of_paused_partitions_are_kept_while_there_is_room() -> None:
 def test_only_as_much_is_evicted_as_needed() -> None:
     c = TopicPartition("t", 2)
     fetch = machine(A, B, c, prefetch_bytes=2000)
-    answer(fetch, start(fetch), batch(0, 9, 100), batch(0, 15, 100), b"")
+    respond(fetch, start(fetch), batch(0, 9, 100), batch(0, 15, 100), b"")
     for tp in (A, B):
         state_of(fetch, tp).paused = True
     assert [t.state.tp for t in start(fetch).entries] == [c]
@@ -201,7 +201,7 @@ def test_only_as_much_is_evicted_as_needed() -> None:
 def test_a_reset_or_a_seek_is_distinguished_from_a_refetch() -> None:
     fetch = machine()
     state = state_of(fetch)
-    answer(fetch, start(fetch), batch(0, 5))
+    respond(fetch, start(fetch), batch(0, 5))
     before = (state.moves, state.generation)
     fetch.refetch(state)
     assert (state.moves, state.generation) == (before[0], before[1] + 1)
@@ -236,7 +236,7 @@ def test_a_small_piece_does_not_hold_a_large_frame() -> None:
 )
 def test_damage_is_named_and_can_be_skipped(data: bytes, good: int, skip_to: int, last: int) -> None:
     fetch = machine()
-    answer(fetch, start(fetch), data)
+    respond(fetch, start(fetch), data)
     state = state_of(fetch)
     assert len(state.ready) == good
     assert isinstance(state.error, CorruptBatch) and state.error.details["last_offset"] == last
@@ -251,12 +251,12 @@ def test_damage_is_named_and_can_be_skipped(data: bytes, good: int, skip_to: int
 
 def test_a_batch_that_cannot_be_decoded_is_skipped_behind_its_end() -> None:
     fetch = machine()
-    answer(fetch, start(fetch), batch(0, 5) + batch(5, 5))
+    respond(fetch, start(fetch), batch(0, 5) + batch(5, 5))
     state = state_of(fetch)
     plan = start(fetch)
     fetch.mark_corrupt(state, CorruptBatch("bad"), parse_header(state.ready[0]))
     assert fetch.buffered == 0 and fetch.next_ready() is state
-    assert answer(fetch, plan, batch(10, 1)) == [False]
+    assert respond(fetch, plan, batch(10, 1)) == [False]
     assert fetch.skip(state) == 5
     assert fetch.skip(state) == -1, "nothing is wrong any more"
 
@@ -268,7 +268,7 @@ def test_retriable_errors_are_retried() -> None:
     assert fetch.failed(plan.entries[0], NotLeader("moved"), 5.0)
     assert fetch.plan_fetches(5.01, leader) == {} and state_of(fetch).error is None
     assert 5.08 <= fetch.next_retry(5.0) <= 5.12
-    answer(fetch, start(fetch, 5.2), b"")
+    respond(fetch, start(fetch, 5.2), b"")
     assert state_of(fetch).attempts == 0 and state_of(fetch).last_retriable_error is None
 
 
@@ -295,7 +295,7 @@ def test_leaderless_partitions_are_distinguished() -> None:
 
 def test_assign_keeps_retained_partitions_and_forgets_removed_ones() -> None:
     fetch = machine(A, B)
-    answer(fetch, start(fetch), batch(0, 1), batch(0, 1))
+    respond(fetch, start(fetch), batch(0, 1), batch(0, 1))
     kept = state_of(fetch, B)
     new = TopicPartition("u", 0)
     fetch.assign([(B, 9), (new, 10)], Reset(AT_EARLIEST))
@@ -334,7 +334,7 @@ def test_delivered_records_have_no_gaps_for_any_history(history: list[tuple[str,
             plan = plans.pop(number % len(plans))
             offset = plan.request.partitions[0].offset
             first = offset - offset % 3  # batches of 3; some responses start before the offset
-            answer(fetch, plan, b"".join(batch(first + 3 * i, 3) for i in range(number)))
+            respond(fetch, plan, b"".join(batch(first + 3 * i, 3) for i in range(number)))
         elif kind == "take" and state.ready:
             header = take(fetch, state)
             assert header.base_offset <= expected < header.next_offset
@@ -354,7 +354,7 @@ def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_ba
     """Found by a benchmark: three long polls took all places, and the backlog stood still for fetch_max_wait_ms."""
     *ending, busy = tps = [TopicPartition("t", number) for number in range(4)]
     fetch = machine(*tps, max_partition_fetch_bytes=1024)
-    answer(fetch, start(fetch), *[batch(0, 99)] * 3, batch(0, 50, size=100))  # all buffers are full; 99 is the end
+    respond(fetch, start(fetch), *[batch(0, 99)] * 3, batch(0, 50, size=100))  # all buffers are full; 99 is the end
     for tp in ending[:2]:
         take(fetch, state_of(fetch, tp))
         start(fetch)
@@ -364,36 +364,36 @@ def test_partitions_at_their_end_do_not_take_the_last_request_from_one_with_a_ba
         state_of(fetch, busy).paused = True
     else:
         take(fetch, state_of(fetch, busy))
-    assert [asked.partition for asked in start(fetch).request.partitions] == ([2] if paused else [2, 3])
+    assert [requested.partition for requested in start(fetch).request.partitions] == ([2] if paused else [2, 3])
 
 
 @pytest.mark.parametrize("setting", ["prefetch_bytes", "max_partition_fetch_bytes"])
 def test_a_run_counts_as_buffered_until_its_memory_is_freed(setting: str) -> None:
     fetch = machine(**{setting: 1024})
     size = len(batch(0, 1, 600))
-    answer(fetch, start(fetch), batch(0, 1, 600) + batch(1, 1, 600))
+    respond(fetch, start(fetch), batch(0, 1, 600) + batch(1, 1, 600))
     assert not fetch.take(state_of(fetch), size) and fetch.buffered == 2 * size
     assert fetch.take(state_of(fetch), size) and fetch.buffered == 0
 
 
 def test_requests_are_trimmed_to_the_backlog_without_starving_any_partition() -> None:
     fetch = machine(*[TopicPartition("t", number) for number in range(50)], fetch_max_bytes=10_000)
-    answer(fetch, start(fetch), batch(0, 99, 100), *[b""] * 49)  # A has caught up
+    respond(fetch, start(fetch), batch(0, 99, 100), *[b""] * 49)  # A has caught up
     polled_at = []
     for step in range(49):
         plan = start(fetch, now := step / 16)
-        asked = [ticket.state.tp for ticket in plan.entries]
-        assert len(asked) <= 4 and fetch.plan_fetches(now, leader) == {}
-        polled_at += [step] * (A in asked)
-        served = next(tp for tp in asked if tp != A)
-        answer(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in asked])
+        requested = [ticket.state.tp for ticket in plan.entries]
+        assert len(requested) <= 4 and fetch.plan_fetches(now, leader) == {}
+        polled_at += [step] * (A in requested)
+        served = next(tp for tp in requested if tp != A)
+        respond(fetch, plan, *[batch(0, 2, 100) if tp == served else b"" for tp in requested])
     assert all(state.ready for state in fetch.partitions.values())
     assert polled_at == list(range(0, 49, 2))
 
 
 def test_a_backlog_that_a_new_leader_cannot_serve_yet_does_not_block_other_partitions() -> None:
     fetch = machine(*[TopicPartition("t", number) for number in range(50)], fetch_max_bytes=10_000)
-    answer(fetch, start(fetch), batch(0, 2, 100), *[b""] * 49)
+    respond(fetch, start(fetch), batch(0, 2, 100), *[b""] * 49)
     plan = start(fetch)
     fetch.finished(1, plan)
     for ticket in plan.entries:
@@ -408,5 +408,5 @@ def test_requests_shrink_as_the_buffer_fills() -> None:
     for offset in range(4):
         plan = start(fetch)
         limits.append(plan.request.max_bytes)
-        answer(fetch, plan, batch(offset, 1, 6_000))
+        respond(fetch, plan, batch(offset, 1, 6_000))
     assert limits == [10_000, (20_000 - size) // 2, (20_000 - 2 * size) // 2, 1_000]

@@ -29,7 +29,9 @@ class Bench:
         [request] = [out.request for out in self.tick(seconds) if isinstance(out, Send)]
         return request
 
-    def answer(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, le: int = 1, error: Any = None) -> Any:
+    def respond(
+        self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, le: int = 1, error: Any = None
+    ) -> Any:
         response = GroupHeartbeatResponse(
             seq=request.seq, leader_epoch=le, epoch=epoch, assigned=list(assigned), session_ms=10_000,
             heartbeat_ms=3_000, error=error.code if error else 0,
@@ -40,8 +42,8 @@ class Bench:
 
 def joined(*assigned: Any, **more: Any) -> Bench:
     bench = Bench(**more)
-    bench.answer(bench.sent(), 5)
-    bench.answer(bench.sent(), 6, *assigned)
+    bench.respond(bench.sent(), 5)
+    bench.respond(bench.sent(), 6, *assigned)
     return bench
 
 
@@ -49,11 +51,11 @@ def test_join_adopt_and_hand_out() -> None:
     bench = Bench()
     request = bench.sent()
     assert (request.epoch, request.member, request.topics, request.owned) == (0, b"m1", ["t"], [])
-    assert bench.answer(request, 5) == []
+    assert bench.respond(request, 5) == []
     assert bench.member.state is State.MEMBER
     again = bench.sent()  # at once: what it owns in this epoch is waited for
     assert again.epoch == 5
-    assert bench.answer(again, 6, A, B) == [Assigned((A, B), 6)]
+    assert bench.respond(again, 6, A, B) == [Assigned((A, B), 6)]
     assert bench.member.may_deliver(A, bench.now)
     assert not bench.member.may_deliver(C, bench.now)
     assert bench.sent().owned == [A, B]
@@ -64,26 +66,26 @@ def test_join_adopt_and_hand_out() -> None:
 
 def test_o4_within_an_epoch_the_assignment_only_shrinks() -> None:
     bench = joined(A, B)
-    assert bench.answer(bench.sent(), 6, A, C) == [Revoked((B,))]
+    assert bench.respond(bench.sent(), 6, A, C) == [Revoked((B,))]
     assert not bench.member.may_deliver(B, bench.now)
     assert bench.member.owned == {A, B}
-    assert bench.answer(bench.sent(3.1), 6, A, B) == []  # it is being released all the same
+    assert bench.respond(bench.sent(3.1), 6, A, B) == []  # it is being released all the same
     bench.member.released([B], bench.now)
     request = bench.sent()
     assert (request.owned, request.epoch) == ([A], 6)
-    assert bench.answer(request, 7, A, C) == [Assigned((C,), 7)]
+    assert bench.respond(request, 7, A, C) == [Assigned((C,), 7)]
 
 
 def test_o4_old_responses_are_ignored() -> None:
     bench = joined(A)
     first, second = bench.sent(), bench.sent(3.1)
-    assert bench.answer(second, 7, A, B, le=2) == [Assigned((B,), 7)]
+    assert bench.respond(second, 7, A, B, le=2) == [Assigned((B,), 7)]
     third = bench.sent()
-    assert bench.answer(first, 9, C, le=2) == []  # an older heartbeat
-    assert bench.answer(third, 9, C, le=1) == []  # an older coordinator
+    assert bench.respond(first, 9, C, le=2) == []  # an older heartbeat
+    assert bench.respond(third, 9, C, le=1) == []  # an older coordinator
     fourth = bench.sent(3.1)
-    assert bench.answer(fourth, 6, le=2) == []  # an older epoch
-    assert bench.answer(fourth, 9, le=2) == []  # twice
+    assert bench.respond(fourth, 6, le=2) == []  # an older epoch
+    assert bench.respond(fourth, 9, le=2) == []  # twice
     assert (bench.member.owned, bench.member.epoch) == ({A, B}, 7)
 
 
@@ -91,7 +93,7 @@ def test_o3_the_session_counts_from_the_heartbeat_send_time() -> None:
     bench = joined(A)
     request = bench.sent()
     bench.now += 4
-    bench.answer(request, 6, A)
+    bench.respond(request, 6, A)
     assert bench.member.holds_session(bench.now + 5.9)
     assert not bench.member.holds_session(bench.now + 6)
     bench.now += 6
@@ -106,7 +108,7 @@ def test_o3_a_response_after_the_session_expired_is_ignored() -> None:
     bench = joined()
     request = bench.sent()
     bench.now += 11
-    assert bench.answer(request, 7, A) == []
+    assert bench.respond(request, 7, A) == []
     assert bench.member.member_id == b"m2"
     assert bench.member.owned == set()
 
@@ -114,21 +116,21 @@ def test_o3_a_response_after_the_session_expired_is_ignored() -> None:
 def test_fenced_and_unknown_members_drop_their_partitions_and_rejoin() -> None:
     for error in (FencedMember, UnknownMember):
         bench = joined(A)
-        out = bench.answer(bench.sent(), 0, error=error)
+        out = bench.respond(bench.sent(), 0, error=error)
         assert isinstance(out[0], Lost)
         leaves = [o.request for o in out if isinstance(o, Send)]
         assert [(r.member, r.epoch) for r in leaves] == ([(b"m1", -1)] if error is FencedMember else [])
         assert bench.sent().member == b"m2"
         for leave in leaves:
-            assert bench.answer(leave, -1) == []
+            assert bench.respond(leave, -1) == []
         assert bench.member.state is State.JOINING
 
 
 def test_retriable_refusals_are_retried() -> None:
     bench = joined(A)
-    assert bench.answer(bench.sent(), 0, error=LeaseExpired) == []
+    assert bench.respond(bench.sent(), 0, error=LeaseExpired) == []
     assert bench.tick(0.2) == []
-    assert bench.answer(bench.sent(0.2), 0, error=NotCoordinator) == [FindCoordinator()]
+    assert bench.respond(bench.sent(0.2), 0, error=NotCoordinator) == [FindCoordinator()]
     bench.member.coordinator_found(4, bench.now)
     assert bench.sent().leader_epoch == 4
     bench.member.on_no_response(bench.sent(3.1), bench.now)
@@ -137,7 +139,7 @@ def test_retriable_refusals_are_retried() -> None:
 
 def test_a_member_refused_by_a_full_group_retries_slowly() -> None:
     bench = Bench()
-    [refused] = bench.answer(bench.sent(), 0, error=GroupFull)
+    [refused] = bench.respond(bench.sent(), 0, error=GroupFull)
     assert isinstance(refused, Rejected)
     assert bench.tick(9) == []
     assert bench.sent(2).member == b"m1"
@@ -145,7 +147,7 @@ def test_a_member_refused_by_a_full_group_retries_slowly() -> None:
 
 def test_a_member_without_read_permission_releases_its_partitions() -> None:
     bench = joined(A)
-    lost, leave, refused = bench.answer(bench.sent(), 0, error=NotAuthorized)
+    lost, leave, refused = bench.respond(bench.sent(), 0, error=NotAuthorized)
     assert isinstance(lost, Lost) and isinstance(refused, Rejected)
     assert isinstance(refused.error, NotAuthorized)
     assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
@@ -156,7 +158,7 @@ def test_a_member_without_read_permission_releases_its_partitions() -> None:
 def test_a_member_without_permission_to_leave_still_stops() -> None:
     bench = joined()
     bench.member.leave(bench.now)
-    bench.answer(bench.sent(), 0, error=NotAuthorized)
+    bench.respond(bench.sent(), 0, error=NotAuthorized)
     assert bench.member.state is State.LEFT
 
 
@@ -172,9 +174,9 @@ def test_heartbeats_without_a_response_are_repeated_and_their_memory_is_bounded(
 
 def test_max_poll_releases_all_partitions_until_the_next_poll() -> None:
     bench = joined(A, rebalance_timeout_ms=8_000)
-    bench.answer(bench.sent(), 6, A)
-    bench.answer(bench.sent(3.1), 6, A)
-    bench.answer(bench.sent(3.1), 6, A)
+    bench.respond(bench.sent(), 6, A)
+    bench.respond(bench.sent(3.1), 6, A)
+    bench.respond(bench.sent(3.1), 6, A)
     lost, leave = bench.tick(2.0)
     assert isinstance(lost, Lost)
     assert "max_poll" in lost.reason
@@ -193,18 +195,18 @@ def test_leaving_the_group() -> None:
     request = bench.sent()
     assert (request.epoch, request.instance) == (-2, b"i")
     assert bench.sent(1.5).epoch == -2  # until the response arrives
-    assert bench.answer(request, -2) == []
+    assert bench.respond(request, -2) == []
     assert bench.member.state is State.LEFT
     assert bench.tick(100) == []
     gone = joined(A)
     gone.member.leave(gone.now)
-    assert isinstance(gone.answer(gone.sent(), 0, error=UnknownMember)[0], Lost)
+    assert isinstance(gone.respond(gone.sent(), 0, error=UnknownMember)[0], Lost)
     assert gone.member.state is State.LEFT
 
 
 def test_subscriptions_travel_with_every_heartbeat() -> None:
     bench = joined(A)
-    bench.answer(bench.sent(), 6, A)
+    bench.respond(bench.sent(), 6, A)
     bench.member.subscribe(["u", "t", "u"], bench.now)
     assert bench.sent().topics == ["t", "u"]
 
@@ -215,7 +217,7 @@ def test_a_static_member_pauses_without_its_lease_and_keeps_its_partitions() -> 
     late = bench.sent()
     bench.tick(7)
     assert not bench.member.may_deliver(A, bench.now)
-    assert bench.answer(late, 7, A, B) == []
+    assert bench.respond(late, 7, A, B) == []
     assert not bench.member.may_deliver(A, bench.now)
-    assert bench.answer(bench.sent(), 7, A, B) == [Assigned((B,), 7)]
+    assert bench.respond(bench.sent(), 7, A, B) == [Assigned((B,), 7)]
     assert bench.member.may_deliver(A, bench.now)

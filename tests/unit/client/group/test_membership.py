@@ -38,9 +38,9 @@ class Bench:
     def _kick(self) -> None:
         self.kicks += 1
 
-    def heard(self) -> list[Event]:
-        heard, self.events[:] = list(self.events), []
-        return heard
+    def take_events(self) -> list[Event]:
+        take_events, self.events[:] = list(self.events), []
+        return take_events
 
     def step(self, seconds: float = 0.0) -> list[Send | FindCoordinator]:
         self.now += seconds
@@ -50,29 +50,29 @@ class Bench:
         [request] = [out.request for out in self.step(seconds) if isinstance(out, Send)]
         return request
 
-    def answer(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, error: Any = None) -> list[Event]:
+    def respond(self, request: GroupHeartbeatRequest, epoch: int, *assigned: Any, error: Any = None) -> list[Event]:
         response = GroupHeartbeatResponse(
             seq=request.seq, leader_epoch=1, epoch=epoch, assigned=list(assigned), session_ms=10_000,
             heartbeat_ms=3_000, error=error.code if error else 0,
         )  # fmt: skip
         self.membership.on_response(request, response)
-        return self.heard()
+        return self.take_events()
 
     def join(self, *assigned: Any) -> dict[Any, int]:
-        self.answer(self.sent(), 5)
-        [given] = self.answer(self.sent(), 6, *assigned)
+        self.respond(self.sent(), 5)
+        [given] = self.respond(self.sent(), 6, *assigned)
         assert isinstance(given, PartitionsAssigned)
         return dict(given.partitions)
 
 
 def test_partitions_are_assigned_revoked_and_released() -> None:
     bench = Bench()
-    assert bench.answer(bench.sent(), 5) == [Joined(b"m1"), Progress(frozenset({"t"}), ASSIGNED)]
-    assert bench.answer(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
+    assert bench.respond(bench.sent(), 5) == [Joined(b"m1"), Progress(frozenset({"t"}), ASSIGNED)]
+    assert bench.respond(bench.sent(), 6, A, B) == [PartitionsAssigned({A: 1, B: 2})]
     m = bench.membership
     assert m.may_deliver(A, 1)
     assert not m.may_deliver(A, 2)
-    assert bench.answer(bench.sent(), 6, B) == [PartitionsRevoked({A: 1})]
+    assert bench.respond(bench.sent(), 6, B) == [PartitionsRevoked({A: 1})]
     assert not m.may_deliver(A, 1)
     assert m.may_finish(A, 1)
     assert m.commit_identity({A: 1}).still_owned == {A}, "what is done may be committed until the release"
@@ -91,11 +91,11 @@ def test_an_earlier_adoption_is_not_the_present_one() -> None:
     bench = Bench()
     first = bench.join(A)
     assert first == {A: 1}
-    [taken] = bench.answer(bench.sent(3.1), 0, error=UnknownMember())
+    [taken] = bench.respond(bench.sent(3.1), 0, error=UnknownMember())
     assert isinstance(taken, PartitionsLost)
     assert taken.partitions == {A: 1}
-    assert bench.answer(bench.sent(), 8) == [Joined(b"m2")]
-    assert bench.answer(bench.sent(), 9, A) == [PartitionsAssigned({A: 2})]
+    assert bench.respond(bench.sent(), 8) == [Joined(b"m2")]
+    assert bench.respond(bench.sent(), 9, A) == [PartitionsAssigned({A: 2})]
     m = bench.membership
     assert not m.may_deliver(A, 1)
     assert m.commit_identity({A: 1}) == (b"m2", 0, 0, frozenset())
@@ -109,11 +109,11 @@ def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     m = bench.membership
     m.mark_waiting()
     for _ in range(8):
-        assert bench.answer(bench.sent(3.1), 6, A) == []
+        assert bench.respond(bench.sent(3.1), 6, A) == []
     m.is_busy()
-    assert bench.answer(bench.sent(3.1), 6, A) == []
+    assert bench.respond(bench.sent(3.1), 6, A) == []
     bench.step(2.0)
-    [taken] = bench.heard()
+    [taken] = bench.take_events()
     assert isinstance(taken, PartitionsLost)
     assert "max_poll" in taken.reason
     assert bench.step(60) == [], "nothing, until the user calls"
@@ -128,10 +128,10 @@ def test_a_handler_that_began_long_ago_counts_from_then() -> None:
     bench = Bench(rebalance_timeout_ms=5_000)
     bench.join(A)
     began = bench.now
-    bench.answer(bench.sent(3.1), 6, A)
+    bench.respond(bench.sent(3.1), 6, A)
     bench.membership.is_busy(began)
     bench.step(2.0)
-    assert [type(event) for event in bench.heard()] == [PartitionsLost]
+    assert [type(event) for event in bench.take_events()] == [PartitionsLost]
 
 
 def test_errors_are_reported_once() -> None:
@@ -140,13 +140,13 @@ def test_errors_are_reported_once() -> None:
     for error in (RequestTimedOut(), RequestTimedOut()):
         assert [type(out) for out in bench.membership.failed(request, error)] == [FindCoordinator]
     bench.membership.lookup_failed(NotAvailable())
-    assert [type(event.error) for event in bench.heard() if isinstance(event, HeartbeatFailed)] == [
+    assert [type(event.error) for event in bench.take_events() if isinstance(event, HeartbeatFailed)] == [
         RequestTimedOut, NotAvailable,
     ]  # fmt: skip
-    bench.answer(request, 5)
+    bench.respond(request, 5)
     bench.membership.lookup_failed(NotAvailable())
-    assert len(bench.heard()) == 1
-    [refused] = bench.answer(bench.sent(5.0), 0, error=GroupFull())
+    assert len(bench.take_events()) == 1
+    [refused] = bench.respond(bench.sent(5.0), 0, error=GroupFull())
     assert isinstance(refused, HeartbeatFailed)
     assert refused.fatal
 
@@ -157,6 +157,6 @@ def test_leaving_the_group() -> None:
     bench.membership.leave()
     request = bench.sent()
     assert (request.epoch, request.owned) == (-1, [])
-    assert bench.answer(request, -1) == [Left()]
+    assert bench.respond(request, -1) == [Left()]
     assert bench.membership.has_left
     assert bench.step(100) == []

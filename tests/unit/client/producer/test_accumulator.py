@@ -487,8 +487,8 @@ def test_each_record_keeps_its_key_and_timestamp(calls: list[tuple[bytes | None,
         records = list(read_records(bytes(batch.seal(0))))
         found += [(record.key, record.value, record.timestamp) for record in records]
         batch.finish(0, None)
-        told = [batch.metadata(at) for at in range(batch.count)]
-        assert [each.timestamp for each in told] == [record.timestamp for record in records]
+        reported = [batch.metadata(at) for at in range(batch.count)]
+        assert [each.timestamp for each in reported] == [record.timestamp for record in records]
         for start, stop in combinations(range(batch.count + 1), 2):
-            assert batch.results(start, stop - start) == told[start:stop]
+            assert batch.results(start, stop - start) == reported[start:stop]
     assert found == sent

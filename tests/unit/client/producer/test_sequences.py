@@ -179,17 +179,19 @@ def test_a_final_refusal_with_an_unknown_outcome(rig: Rig) -> None:
 
 def test_timeout_while_the_request_is_in_flight(rig: Rig) -> None:
     """The late response decides whether the sequence numbers were used."""
-    for answer, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
+    for late_outcome, following in (("written", (7, 0, 1)), ("refused", (7, 0, 0)), ("lost", None)):
         rig = Rig()
         rig.sequencer.set_identity(Identity(7, 0))
         (batch,) = rig.put(b"a")
         rig.take()
         assert rig.acc.expire(10.5) == [batch]
         rig.put(b"next", now=10.5)
-        if answer == "written":
+        if late_outcome == "written":
             rig.acc.succeeded(rig.queue, 3)
         else:
-            rig.fail(NotLeader() if answer == "refused" else ConnectionLost(), unknown=answer == "lost", now=10.5)
+            rig.fail(
+                NotLeader() if late_outcome == "refused" else ConnectionLost(), unknown=late_outcome == "lost", now=10.5
+            )
         assert rig.take(12.0) == ([] if following is None else [following]) or rig.acc.ready(12.0) == []
         assert rig.sequencer.needs_identity == (following is None)
 
@@ -320,7 +322,7 @@ class Run:
         if rig.acc.lacks_identity and self.rng.random() < 0.5:
             self.identify()
         if rig.queue.in_flight:
-            self.answer()
+            self.respond()
         elif rig.queue in rig.acc.ready(self.now):
             taken = rig.acc.take(rig.queue, self.rng.choice((300, 10**5)), self.now)
             self.request = b"".join(bytes(batch.sealed or b"") for batch in taken)
@@ -333,7 +335,7 @@ class Run:
             before = Identity(self.broker.next_pid, -1)
         self.rig.sequencer.set_identity(Identity(before.producer_id, before.epoch + 1))
 
-    def answer(self) -> None:
+    def respond(self) -> None:
         rig, kind = self.rig, self.rng.random()
         data = self.request
         if kind < 0.15:
@@ -367,16 +369,16 @@ class Run:
 
     def check(self) -> None:
         written = [value.rstrip(b".") for _, values in self.broker.batches for value in values]
-        copies = {value: written.count(value) for value in self.sent}
+        write_counts = {value: written.count(value) for value in self.sent}
         for value, batch in self.sent.items():
             if batch.done and batch.error is None:
-                assert copies[value] == 1, f"{value!r} was acknowledged and is there {copies[value]} times"
+                assert write_counts[value] == 1, f"{value!r} was acknowledged and is there {write_counts[value]} times"
             elif batch.done and batch.error is not None:
-                assert copies[value] <= 1, f"{value!r} is there {copies[value]} times"
+                assert write_counts[value] <= 1, f"{value!r} is there {write_counts[value]} times"
                 if batch.error.details.get("outcome") == "not written":
-                    assert copies[value] == 0, f"{value!r} is there, and was told not to be"
+                    assert write_counts[value] == 0, f"{value!r} is there, and was told not to be"
             else:
-                assert copies[value] <= 1, f"{value!r} is there {copies[value]} times"
+                assert write_counts[value] <= 1, f"{value!r} is there {write_counts[value]} times"
         order = [int(value) for value in written]
         assert order == sorted(order), "the order of the calls"
         seen = [(h.producer_id, h.producer_epoch, h.base_sequence) for h, _ in self.broker.batches]
@@ -395,13 +397,13 @@ def test_once_and_in_order_whatever_is_lost(seed: int, forgetful: bool) -> None:
 def test_the_check_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the newer epoch, or with one that sends again what may be there, records come twice or go missing."""
 
-    def careless(self: Sequencer, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
+    def faulty_reset(self: Sequencer, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
         queue.stale, self.needs_identity = True, True
         for batch in queue.batches:
             batch.sequence = -1
         return []
 
-    monkeypatch.setattr(Sequencer, "restart_sequence", careless)
+    monkeypatch.setattr(Sequencer, "restart_sequence", faulty_reset)
     with pytest.raises(AssertionError, match="times"):
         for seed in range(150):
             Run(seed, forgetful=False).run(150)

@@ -23,8 +23,8 @@ class Reader:
         self.left = b""
 
     @classmethod
-    async def open(cls, door: Any, query: str) -> Reader:
-        made = cls(*await door.connect())
+    async def open(cls, server: Any, query: str) -> Reader:
+        made = cls(*await server.connect())
         made.writer.write(f"GET /v1/live?{query} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
         async with asyncio.timeout(10):
             made.left = await made.reader.readuntil(b"\r\n\r\n")
@@ -56,27 +56,27 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("quick")
-async def test_responses_are_streamed_when_they_change(door: Any) -> None:
+async def test_responses_are_streamed_when_they_change(server: Any) -> None:
     count = 1
 
-    def answer(request: Request) -> Reply:
+    def respond(request: Request) -> Reply:
         return topics(count)
 
-    door.answer = answer
-    reader = await Reader.open(door, "path=/v1/topics&path=/v1/topics%3Fafter%3Da")
+    server.respond = respond
+    reader = await Reader.open(server, "path=/v1/topics&path=/v1/topics%3Fafter%3Da")
     first = dict([await reader.event(), await reader.event()])
-    assert {name: len(said["topics"]) for name, said in first.items()} == {"0": 1, "1": 1}
-    asked = len(door.requests)
+    assert {name: len(event_data["topics"]) for name, event_data in first.items()} == {"0": 1, "1": 1}
+    request_count = len(server.requests)
     async with asyncio.timeout(20):
-        while len(door.requests) < asked + 4:  # noqa: ASYNC110 (polled again, with no change)
+        while len(server.requests) < request_count + 4:  # noqa: ASYNC110 (polled again, with no change)
             await asyncio.sleep(0.05)
     count = 2
     assert len((await reader.event())[1]["topics"]) == 2
     reader.writer.close()
 
 
-async def test_errors_match_those_of_a_get(door: Any) -> None:
-    reader = await Reader.open(door, "path=/v1/nothing")
+async def test_errors_match_those_of_a_get(server: Any) -> None:
+    reader = await Reader.open(server, "path=/v1/nothing")
     assert (await reader.event())[1]["error"]["name"] == "InvalidRequest"
     reader.writer.close()
 
@@ -86,77 +86,77 @@ async def test_errors_match_those_of_a_get(door: Any) -> None:
     ["", "path=/metrics", "path=/v1/live%3Fpath%3D/v1/topics", "path=/v1/binary", "path=http://evil.example/v1/topics",
      "path=/v1/topics&every=0", "&".join(["path=/v1/topics"] * 9)],
 )  # fmt: skip
-async def test_only_paths_below_v1_can_be_streamed(door: Any, query: str) -> None:
-    status, body = await door.get(f"/v1/live?{query}")
+async def test_only_paths_below_v1_can_be_streamed(server: Any, query: str) -> None:
+    status, body = await server.get(f"/v1/live?{query}")
     assert (status, json.loads(body)["error"]["name"]) == (400, "InvalidRequest")
 
 
-async def test_streams_are_bounded(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_streams_are_bounded(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "MAX_STREAMS", 1)
     monkeypatch.setattr(live, "HEARTBEAT_SECONDS", 0.1)  # the next write detects that the client has disconnected
-    reader = await Reader.open(door, "path=/v1/topics")
-    status, body = await door.get("/v1/live?path=/v1/topics")
+    reader = await Reader.open(server, "path=/v1/topics")
+    status, body = await server.get("/v1/live?path=/v1/topics")
     assert (status, json.loads(body)["error"]["name"]) == (503, "BrokerBusy")
     reader.writer.close()
     async with asyncio.timeout(20):
-        while door.gateway.live.streams:  # noqa: ASYNC110 (the server detects the close later)
+        while server.gateway.live.streams:  # noqa: ASYNC110 (the server detects the close later)
             await asyncio.sleep(0.02)
 
 
-async def test_one_user_cannot_take_all_streams(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_user_cannot_take_all_streams(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "MAX_STREAMS_PER_USER", 1)
     session = Session("User:ann", Credential.PASSWORD, "ann")
     monkeypatch.setattr(live, "session_of", lambda request: session)
-    readers = [await Reader.open(door, "path=/v1/topics")]
-    status, body = await door.get("/v1/live?path=/v1/topics")
+    readers = [await Reader.open(server, "path=/v1/topics")]
+    status, body = await server.get("/v1/live?path=/v1/topics")
     assert (status, json.loads(body)["error"]["name"]) == (503, "BrokerBusy")
     session = Session("User:bob", Credential.PASSWORD, "bob")
-    readers.append(await Reader.open(door, "path=/v1/topics"))
+    readers.append(await Reader.open(server, "path=/v1/topics"))
     assert await readers[1].event()
     for reader in readers:
         reader.writer.close()
 
 
 @pytest.mark.usefixtures("quick")
-async def test_streams_count_towards_quotas(door: Any) -> None:
+async def test_streams_count_towards_quotas(server: Any) -> None:
     """A stream was one request, whatever came through it."""
-    quotas = door.registry.meter = Quotas()
+    quotas = server.registry.meter = Quotas()
     quotas.use({"address:*": Quota("address:*", {"bytes_out_per_second": 1024})})
-    door.answer = lambda _: topics(1, 20_000)
-    reader = await Reader.open(door, "path=/v1/topics")
+    server.respond = lambda _: topics(1, 20_000)
+    reader = await Reader.open(server, "path=/v1/topics")
     assert "topics" in (await reader.event())[1]
     assert (await reader.event())[1]["error"]["name"] == "BrokerBusy"
     reader.writer.close()
 
 
 @pytest.mark.usefixtures("quick")
-async def test_a_client_that_never_reads_is_dropped(door: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_client_that_never_reads_is_dropped(server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "WRITE_TIMEOUT_SECONDS", 0.5)
     size = 200_000
     at = 0
 
-    def answer(request: Request) -> Reply:
+    def respond(request: Request) -> Reply:
         nonlocal at
         at += 1
         return topics(at % 7 + 1, size)
 
-    door.answer = answer
-    reader = await Reader.open(door, "path=/v1/topics&path=/v1/topics")
+    server.respond = respond
+    reader = await Reader.open(server, "path=/v1/topics&path=/v1/topics")
     reader.writer.transport.pause_reading()  # type: ignore[attr-defined]
     most = 0
     async with asyncio.timeout(60):
-        while door.gateway.live.streams:
-            most = max(most, *(stream.queued_bytes for stream in door.gateway.live.streams))
+        while server.gateway.live.streams:
+            most = max(most, *(stream.queued_bytes for stream in server.gateway.live.streams))
             await asyncio.sleep(0.02)
     reader.writer.close()
     assert most <= 2 * 8 * (size + 200), "the newest answer of each path waits, and no other"
 
 
-async def test_streams_end_with_the_broker(door: Any) -> None:
-    reader = await Reader.open(door, "path=/v1/topics")
+async def test_streams_end_with_the_broker(server: Any) -> None:
+    reader = await Reader.open(server, "path=/v1/topics")
     await reader.event()
-    await door.gateway.stop_accepting()
+    await server.gateway.stop_accepting()
     async with asyncio.timeout(20):
         await reader.reader.read()
     reader.writer.close()
-    assert not door.gateway.live.streams
+    assert not server.gateway.live.streams

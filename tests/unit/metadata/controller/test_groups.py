@@ -258,8 +258,8 @@ def test_o4_a_static_instance_is_taken_over_after_it_left() -> None:
     cluster = Cluster()
     epoch = cluster.ok(join(instance=b"i"))["epoch"]
     cluster.ok(SetMember(1, G, b"m1", epoch, [(TOPIC, 2)]))
-    told = cluster.refused(join(b"m2", instance=b"i"), UnreleasedInstance)
-    assert told.startswith("instance id i is in use by member ")
+    error_message = cluster.refused(join(b"m2", instance=b"i"), UnreleasedInstance)
+    assert error_message.startswith("instance id i is in use by member ")
     epoch = cluster.epoch()
     cluster.ok(RemoveMember(1, G, b"m1", 5, left_temporarily=True))
     assert cluster.commit(1, seq=1, epoch=epoch, p=2) is UnknownMember
@@ -412,8 +412,8 @@ def test_deleting_a_group_leaves_tombstones() -> None:
     cluster = with_member(0, 1)
     cluster.commit(10, seq=1)
     cluster.commit(10, seq=2, p=1)
-    told = cluster.refused(DeleteGroup(1, G, 9), GroupHasMembers)
-    assert told == "group \x00any \\xff bytes has 1 members; stop them first"
+    error_message = cluster.refused(DeleteGroup(1, G, 9), GroupHasMembers)
+    assert error_message == "group \x00any \\xff bytes has 1 members; stop them first"
     left(cluster)
     assert cluster.ok(DeleteGroup(1, G, 9000)) == {"offsets": 2}
     partition = cluster.groups.partition_of(G)

@@ -47,22 +47,22 @@ class Metadata:
     def __init__(self, level: int = 2) -> None:
         self.machine = MetadataMachine("c")
         self.index = 0
-        self.ask(RegisterBroker(0, 1, bytes(16), {"client": BrokerEndpoint("h", 1)}, level=2))
+        self.apply_command(RegisterBroker(0, 1, bytes(16), {"client": BrokerEndpoint("h", 1)}, level=2))
         if level > 1:
-            self.ask(SetFeatureLevel(level))
+            self.apply_command(SetFeatureLevel(level))
 
-    def ask(self, command: Command) -> Reply:
+    def apply_command(self, command: Command) -> Reply:
         self.index += 1
         return self.machine.apply(self.index, encode_command(command)).reply
 
     def do(self, *commands: Command) -> None:
         for command in commands:
-            self.ask(command).unwrap()
+            self.apply_command(command).unwrap()
 
     def refused(self, command: Command, error: type[FlyqError]) -> str:
         before = self.machine.image
         with pytest.raises(error) as refused:
-            self.ask(command).unwrap()
+            self.apply_command(command).unwrap()
         assert self.machine.image is before
         return refused.value.message
 
@@ -208,11 +208,11 @@ def test_tokens_that_expired_long_ago_make_room(monkeypatch: pytest.MonkeyPatch)
 def test_acls_are_added_and_removed_in_one_step() -> None:
     metadata = guarded()
     deny = msgspec.structs.replace(READ_ORDERS, allow=False)
-    assert metadata.ask(AlterAcls([READ_ORDERS, READ_ORDERS])).unwrap() == {"added": 1, "removed": 0}
+    assert metadata.apply_command(AlterAcls([READ_ORDERS, READ_ORDERS])).unwrap() == {"added": 1, "removed": 0}
     index = metadata.view.index
-    assert metadata.ask(AlterAcls([READ_ORDERS], [deny])).unwrap() == {"added": 0, "removed": 0}
+    assert metadata.apply_command(AlterAcls([READ_ORDERS], [deny])).unwrap() == {"added": 0, "removed": 0}
     assert metadata.view.index == index
-    assert metadata.ask(AlterAcls([deny], [READ_ORDERS])).unwrap() == {"added": 1, "removed": 1}
+    assert metadata.apply_command(AlterAcls([deny], [READ_ORDERS])).unwrap() == {"added": 1, "removed": 1}
     assert not decide(metadata.view, "User:ann", Operation.READ, ResourceKind.TOPIC, "orders").allowed
 
 
@@ -236,9 +236,11 @@ def test_acls_with_invalid_resource_names_are_refused(entry: AclEntry) -> None:
 
 def test_quotas() -> None:
     metadata = guarded()
-    limits_now = metadata.ask(AlterQuota("User:*", {"connections": 5, "groups": 1})).unwrap()
+    limits_now = metadata.apply_command(AlterQuota("User:*", {"connections": 5, "groups": 1})).unwrap()
     assert limits_now == {"limits": {"connections": 5, "groups": 1}}
-    assert metadata.ask(AlterQuota("User:*", {"connections": 6}, ["groups"])).unwrap() == {"limits": {"connections": 6}}
+    assert metadata.apply_command(AlterQuota("User:*", {"connections": 6}, ["groups"])).unwrap() == {
+        "limits": {"connections": 6}
+    }
     index = metadata.view.index
     metadata.do(AlterQuota("User:*", {"connections": 6}))
     assert metadata.view.index == index

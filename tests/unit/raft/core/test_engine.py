@@ -80,16 +80,16 @@ def test_nothing_pickles_listens_dials_or_opens(monkeypatch: pytest.MonkeyPatch)
     import socket
     import threading
 
-    def door(what: str) -> Callable[..., Any]:
+    def watched_call(what: str) -> Callable[..., Any]:
         return lambda *args, **kwargs: pytest.fail(f"the library used {what}")
 
     with monkeypatch.context() as patch:  # undone before pytest reports the result, which may open files
-        patch.setattr(socket, "socket", door("a socket"))
-        patch.setattr(socket, "getaddrinfo", door("DNS"))
-        patch.setattr(threading.Thread, "start", door("a thread"))
-        patch.setattr(os, "pipe", door("a pipe"))
-        patch.setattr(os, "fork", door("fork"))
-        patch.setattr("builtins.open", door("a file"))
+        patch.setattr(socket, "socket", watched_call("a socket"))
+        patch.setattr(socket, "getaddrinfo", watched_call("DNS"))
+        patch.setattr(threading.Thread, "start", watched_call("a thread"))
+        patch.setattr(os, "pipe", watched_call("a pipe"))
+        patch.setattr(os, "fork", watched_call("fork"))
+        patch.setattr("builtins.open", watched_call("a file"))
         node = leading()
         for ticket in range(10):
             node.propose(ticket, KIND_COMMAND, b"\x80\x04\x95garbage.", 10**18)

@@ -195,16 +195,16 @@ def test_a_stalled_follower_reads_pending_messages_before_timing_out() -> None:
 
 
 def test_a_stalled_leader_steps_down_unless_acknowledged() -> None:
-    for answered in (True, False):
+    for responded in (True, False):
         bench = Bench()
         term = bench.lead()
         bench.sleep(5000)
         bench.feed(Stalled(5_000_000), Tick())
         assert bench.machine.role is Role.LEADER
-        if answered:
+        if responded:
             bench.accept(2, 0)
         bench.wait(300)
-        assert (bench.machine.role is Role.LEADER) == answered
+        assert (bench.machine.role is Role.LEADER) == responded
         assert bench.machine.term == term
 
 

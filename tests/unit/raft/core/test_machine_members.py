@@ -120,7 +120,7 @@ def wiped(voters: int = 3) -> Bench:
     return Bench(voters, LoadedState(full_member=False))
 
 
-def tell(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
+def report_term(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
     query = [m for to, m in bench.sent if isinstance(m, TermQuery) and to == peer][-1]
     bench.receive(peer, TermReply(term, query.nonce, rejoin))
 
@@ -140,11 +140,11 @@ def test_a_wiped_node_gives_no_vote_and_no_acknowledgement_that_counts() -> None
 def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
     bench = wiped()
     bench.wait(1)
-    tell(bench, 1, 6)
+    report_term(bench, 1, 6)
     bench.append(1, 6, (0, 0), 6, last=3)
     bench.write()
     assert bench.machine.status().full_member is False
-    tell(bench, 2, 4)
+    report_term(bench, 2, 4)
     assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(6, 0)]
     bench.append(1, 6, (1, 6), 6, last=3)
     bench.write()
@@ -164,26 +164,26 @@ def test_a_wiped_node_waits_for_all_peers() -> None:
     bench = wiped(5)
     bench.wait(1)
     for peer in (1, 2, 3):
-        tell(bench, peer, 2)
+        report_term(bench, peer, 2)
     assert bench.steps == []
     bench.feed(PeerDown(3), PeerUp(3, 2, b"another life of 3", False))
-    tell(bench, 4, 2)
+    report_term(bench, 4, 2)
     assert bench.steps == [], "what 3 said in its former life is void"
 
 
 def test_two_wiped_of_five_come_back_three_would_not() -> None:
     bench = wiped(5)
     bench.wait(1)
-    tell(bench, 1, 0, rejoin=True)
+    report_term(bench, 1, 0, rejoin=True)
     for peer in (2, 3, 4):
-        tell(bench, peer, 3)
+        report_term(bench, peer, 3)
     assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(3, 0)]
     bench = wiped(5)
     bench.wait(1)
     for peer in (1, 2):
-        tell(bench, peer, 0, rejoin=True)
+        report_term(bench, peer, 0, rejoin=True)
     for peer in (3, 4):
-        tell(bench, peer, 3)
+        report_term(bench, peer, 3)
     assert bench.steps == []
     bench.take(TermQuery)
     bench.wait(250)
@@ -237,7 +237,7 @@ def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     """RF19: only after that node had time to respond, and with its vote used up for all terms it may have voted in."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
-    tell(bench, 1, 6)
+    report_term(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.write()
     assert not bench.machine.full_member
@@ -254,11 +254,11 @@ def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
     """Alone, or only with other nodes that lost their state, it would start a new cluster in place of the old one."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(FORCED_REJOIN_DELAY_MS + 1000)
-    tell(bench, 1, 6, rejoin=True)
+    report_term(bench, 1, 6, rejoin=True)
     bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
     assert not bench.machine.full_member
-    tell(bench, 2, 6)
+    report_term(bench, 2, 6)
     bench.feed(PeerDown(2))  # it had one, and is gone again
     bench.wait(FORCED_REJOIN_DELAY_MS)
     bench.write()
@@ -269,7 +269,7 @@ def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
     bench = Bench(5, LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
     for peer in (1, 2, 3):
-        tell(bench, peer, 6)
+        report_term(bench, peer, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
@@ -285,7 +285,7 @@ def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
 def test_a_rejoin_without_all_does_not_wait_for_a_leader_that_fell_silent() -> None:
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(1)
-    tell(bench, 1, 6)
+    report_term(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)

@@ -100,7 +100,7 @@ def leader_with_snapshot(size: int) -> Bench:
     return bench
 
 
-def answer(bench: Bench, offset: int) -> None:
+def respond(bench: Bench, offset: int) -> None:
     message = bench.take(SnapshotChunk, 1)[-1]
     bench.receive(1, SnapshotReply(message.term, message.index, message.crc, offset, message.sent_at, False))
 
@@ -110,7 +110,7 @@ def test_a_transfer_resumes_at_the_peers_offset() -> None:
     assert [len(m.data) for m in bench.sent if isinstance(m, SnapshotChunk)] == [] and bench.sent
     first = [m for _, m in bench.sent if isinstance(m, SnapshotChunk)]
     assert [(m.offset, m.data) for m in first] == [(0, b"")]
-    answer(bench, 200)
+    respond(bench, 200)
     piece = [m for _, m in bench.sent if isinstance(m, SnapshotChunk)]
     assert [(m.offset, len(m.data)) for m in piece] == [(200, 100)]
     bench.feed(PeerDown(1), PeerUp(1, 1, process_id(1), False))
@@ -120,7 +120,7 @@ def test_a_transfer_resumes_at_the_peers_offset() -> None:
 
 def test_one_piece_at_a_time_and_again_after_five_heartbeats() -> None:
     bench = leader_with_snapshot(300)
-    answer(bench, 0)
+    respond(bench, 0)
     assert [len(m.data) for m in bench.take(SnapshotChunk, 1)] == [100]
     for _ in range(8):
         bench.wait(100)
@@ -131,7 +131,7 @@ def test_one_piece_at_a_time_and_again_after_five_heartbeats() -> None:
 def test_a_newer_snapshot_does_not_start_a_transfer_over() -> None:
     """RF9: a large snapshot cannot start over for ever."""
     bench = leader_with_snapshot(300)
-    answer(bench, 100)
+    respond(bench, 100)
     bench.take(SnapshotChunk)
     bench.propose(1)
     bench.write()

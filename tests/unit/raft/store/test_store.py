@@ -325,7 +325,7 @@ def test_a_read_only_directory_is_named() -> None:
 # -- crashes ----------------------------------------------------------------------------------------------
 
 
-class Story:
+class Scenario:
     """A node's run in fixed steps. `acked` is the last index that was confirmed, `proposed` the last one tried."""
 
     def __init__(self, fs: SimFileSystem) -> None:
@@ -360,9 +360,9 @@ class Story:
         self.acked = len(found)  # what a restart has shown must stay
 
 
-def _run(story: Story, failure: type[BaseException]) -> bool:
+def _run(scenario: Scenario, failure: type[BaseException]) -> bool:
     try:
-        story.run()
+        scenario.run()
     except failure:
         return False
     return True
@@ -370,47 +370,47 @@ def _run(story: Story, failure: type[BaseException]) -> bool:
 
 @pytest.mark.parametrize("fate", ["lose", "keep", "random", "kill"])
 def test_a_crash_in_every_operation_loses_nothing_that_was_confirmed(fate: str) -> None:
-    whole = Story(SimFileSystem())
+    whole = Scenario(SimFileSystem())
     before = whole.fs.operations
     whole.run()
     total = whole.fs.operations - before
     assert total > 80
     for n in range(1, total + 1):
         for seed in range(8 if fate in ("random", "kill") else 1):
-            story = Story(SimFileSystem(seed * 1000 + n))
-            story.fs.crash_at(n)
-            assert not _run(story, SimulatedCrash)
-            _come_back(story, fate)
+            scenario = Scenario(SimFileSystem(seed * 1000 + n))
+            scenario.fs.crash_at(n)
+            assert not _run(scenario, SimulatedCrash)
+            _restart_and_finish(scenario, fate)
 
 
-def _come_back(story: Story, fate: str) -> None:
-    """Restart, perhaps crash again in the recovery, and go on to the end."""
-    for again in (story.fs.operations % 11 + 1, None):
+def _restart_and_finish(scenario: Scenario, fate: str) -> None:
+    """Restart, perhaps crash again in the recovery, and continue to the end."""
+    for again in (scenario.fs.operations % 11 + 1, None):
         if fate == "kill":
-            story.fs.kill()
+            scenario.fs.kill()
         else:
-            story.fs.crash(fate)  # type: ignore[arg-type]
-        story.fs.crash_at(again)
-        if _run(story, SimulatedCrash):
+            scenario.fs.crash(fate)  # type: ignore[arg-type]
+        scenario.fs.crash_at(again)
+        if _run(scenario, SimulatedCrash):
             break
-    story.fs.crash_at(None)
-    story.fs.crash("lose")
-    story.check(opened(story.fs)[1])
+    scenario.fs.crash_at(None)
+    scenario.fs.crash("lose")
+    scenario.check(opened(scenario.fs)[1])
 
 
 @pytest.mark.parametrize("kind", ["append", "truncate", "sync", "create", "rename", "unlink", "sync_dir", "read"])
 def test_an_error_of_every_operation_loses_nothing_that_was_confirmed(kind: str) -> None:
     """RF2: an error ends the process; the next one, on the same page cache, then a power cut, has it all."""
     for n in range(1, 200):
-        story = Story(SimFileSystem(n))
-        story.fs.fail(kind, n)
-        if _run(story, FlyqError):
+        scenario = Scenario(SimFileSystem(n))
+        scenario.fs.fail(kind, n)
+        if _run(scenario, FlyqError):
             assert n > 1 or kind in ("truncate", "unlink")  # this story has none
             break
-        story.fs.kill()
-        story.run()
-        story.fs.crash("lose")
-        story.check(opened(story.fs)[1])
+        scenario.fs.kill()
+        scenario.run()
+        scenario.fs.crash("lose")
+        scenario.check(opened(scenario.fs)[1])
 
 
 def test_every_flip_in_a_rewritten_journal_is_refused_without_a_hint() -> None:

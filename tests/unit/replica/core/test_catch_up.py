@@ -42,8 +42,8 @@ def lagging(rate: int) -> Bench:
     return bench
 
 
-def take_in(bench: Bench) -> int:
-    """Follower 3 takes all that comes at this moment; the bytes of it."""
+def deliver_pushes(bench: Bench) -> int:
+    """Deliver all current pushes to follower 3, and return their size in bytes."""
     size = 0
     while True:
         bench.run()
@@ -58,11 +58,11 @@ def take_in(bench: Bench) -> int:
 
 def test_a_lagging_follower_is_limited_to_the_throttle_rate() -> None:
     bench = lagging(RATE)
-    sent = take_in(bench)
+    sent = deliver_pushes(bench)
     began = bench.now.seconds
     while sent < RECORDS * RECORD:
         bench.advance(0.25)
-        sent += take_in(bench)
+        sent += deliver_pushes(bench)
         seconds = bench.now.seconds - began
         assert sent <= BURST + RATE * seconds + 2 * RECORD
         assert seconds < 2 * (RECORDS * RECORD - BURST) / RATE, "it stands still"
@@ -70,12 +70,12 @@ def test_a_lagging_follower_is_limited_to_the_throttle_rate() -> None:
 
 
 def test_without_a_limit_everything_goes_at_once() -> None:
-    assert take_in(lagging(0)) >= RECORDS * RECORD
+    assert deliver_pushes(lagging(0)) >= RECORDS * RECORD
 
 
 def test_an_in_sync_follower_is_never_throttled() -> None:
     bench = lagging(RATE)
-    take_in(bench)
+    deliver_pushes(bench)
     assert bench.shared.throttle.is_exhausted(bench.now.seconds)
     bench.produce("a")
     bench.run()
@@ -200,11 +200,11 @@ def test_awaited_pushes_do_not_use_the_catch_up_budget(monkeypatch: pytest.Monke
     assert sum(len(push.data) for push in bench.pushes(2)) > 2 * MIB and link.has_room()
     bench.pushes(3)
     bench.ack(3, 1, round=1)
-    assert MIB <= take_in(bench) <= MIB + 2 * RECORD and not link.has_room()
+    assert MIB <= deliver_pushes(bench) <= MIB + 2 * RECORD and not link.has_room()
     [frame] = link.frames([PartitionPush(*[0] * 11, data=bytes(2 * MIB))], [], bench.now.seconds)
     assert link.record_frame(PeerFrame(3, 1, 1, frame.seq))
     bench.advance(BACKLOG_RETRY_SECONDS)
-    assert take_in(bench) >= MIB
+    assert deliver_pushes(bench) >= MIB
 
 
 def test_an_unreachable_follower_is_checked_only_occasionally(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -45,8 +45,8 @@ def produce(partition: Partition, *batches: bytearray, acks: int = -1) -> Result
 
 
 async def outcome(result: Result) -> Places:
-    answer = result if isinstance(result, WriteOutcome) else await result
-    return answer.base_offset, answer.next_offset, answer.offsets
+    outcome = result if isinstance(result, WriteOutcome) else await result
+    return outcome.base_offset, outcome.next_offset, outcome.offsets
 
 
 def values(partition: Partition) -> list[bytes | None]:

@@ -51,9 +51,9 @@ def test_acks_all_waits_for_the_disks_of_the_isr(bench: Bench) -> None:
 def test_acks_one_waits_for_the_own_disk_and_needs_the_lease(bench: Bench) -> None:
     with pytest.raises(LeaseExpired):
         bench.produce("a", 1)
-    beat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
-    assert beat is not None
-    bench.shared.lease.acknowledged(beat.number)
+    heartbeat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
+    assert heartbeat is not None
+    bench.shared.lease.acknowledged(heartbeat.number)
     bench.produce("a", 1)
     assert bench.outcomes() == {}
     bench.run()
@@ -125,8 +125,8 @@ def test_l1_waiters_get_an_unknown_outcome(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.apply_state(leader_epoch=2, leader=2)
-    [answer] = bench.out.outcomes
-    assert isinstance(answer.error, NotLeader) and answer.error.details == {"outcome": "unknown"}
+    [outcome] = bench.out.outcomes
+    assert isinstance(outcome.error, NotLeader) and outcome.error.details == {"outcome": "unknown"}
     with pytest.raises(NotLeader):
         bench.produce("b")
 
@@ -161,8 +161,8 @@ def test_l3_a_watermark_that_keeps_moving_travels_with_the_records_and_the_last_
         for peer in (2, 3):
             bench.ack(peer, end)
     assert set(bench.outcomes()) == {"a", "b", "c"}
-    told = [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)]
-    assert told == [(0, True), (1, False), (1, True), (2, True)]
+    reported = [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)]
+    assert reported == [(0, True), (1, False), (1, True), (2, True)]
     assert bench.replica.next_due() == bench.now.seconds + WATERMARK_SECONDS
     bench.advance(WATERMARK_SECONDS)
     assert [(push.high_watermark, bool(push.data)) for push in bench.pushes(2)] == [(3, False)]
@@ -421,9 +421,9 @@ def test_c2_a_new_leader_does_not_know_the_end_yet(bench: Bench) -> None:
     bench.produce("a")
     bench.run()
     bench.apply_state(leader_epoch=2)
-    beat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
-    assert beat is not None
-    bench.shared.lease.acknowledged(beat.number)
+    heartbeat = bench.shared.lease.next_heartbeat(bench.now.seconds, 0)
+    assert heartbeat is not None
+    bench.shared.lease.acknowledged(heartbeat.number)
     leader = bench.replica.leader
     assert leader.check_fetch(1, 2, -1) == 0
     with pytest.raises(NotAvailable):

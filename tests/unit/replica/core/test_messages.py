@@ -62,8 +62,8 @@ acks = st.builds(
 
 @settings(deadline=None, max_examples=100)
 @given(st.lists(pushes, max_size=4), st.lists(acks, max_size=4), st.integers(1, 2**62), st.integers(0, 2**62))
-def test_round_trip(sent: list[PartitionPush], told: list[PartitionAck], seq: int, echo: int) -> None:
-    frame = PeerFrame(3, 7, seq, echo, tuple(sent), tuple(told))
+def test_round_trip(sent: list[PartitionPush], sent_acks: list[PartitionAck], seq: int, echo: int) -> None:
+    frame = PeerFrame(3, 7, seq, echo, tuple(sent), tuple(sent_acks))
     metadata, parts = encode_frame(frame)
     assert decode_frame(metadata, b"".join(parts)) == frame
 

@@ -94,8 +94,8 @@ class Broker:
 async def append(partition: Partition, key: bytes, value: bytes | None) -> int:
     batch = encode_batch([1_700_000_000_000], [key], [value])
     result = partition.produce(memoryview(batch), check_produced(batch), -1, -1)
-    answer = result if isinstance(result, WriteOutcome) else await result
-    return answer.base_offset
+    outcome = result if isinstance(result, WriteOutcome) else await result
+    return outcome.base_offset
 
 
 async def fill(partition: Partition, rounds: int, keys: int = 4) -> None:

@@ -167,12 +167,12 @@ async def test_a_disconnect_ends_calls_as_unknown_and_a_late_response_is_dropped
     assert await two.next() == ("lost", 1, None)
     wires.peers.heal(1, 2)
     assert await one.next() == ("connected", 2, None)
-    answers: list[object] = []
-    one.network._calls.complete = lambda *answer: answers.append(answer)  # type: ignore[method-assign]
+    responses: list[object] = []
+    one.network._calls.complete = lambda *response: responses.append(response)  # type: ignore[method-assign]
     gate.set()
     assert two.network.send_frame(1, frame(2))
     assert (await one.next())[0] == "frame"
-    assert answers == []
+    assert responses == []
 
 
 async def test_no_response_in_time(wires: Wires) -> None:
@@ -305,9 +305,9 @@ async def test_calls_served_are_bounded(wires: Wires) -> None:
 
     two = wires.brokers[2]
     two.serve = serve
-    ask = memoryview(b"".join(encode_message(PeerKind.CALL, 1, 1, b"")))
+    call_frame = memoryview(b"".join(encode_message(PeerKind.CALL, 1, 1, b"")))
     for _ in range(MAX_PEER_CALLS):
-        two.network.peer_message(1, ask)
+        two.network.peer_message(1, call_frame)
     with pytest.raises(BrokerBusy, match="nothing was changed"):
         await wires.brokers[1].network.call(2, 1, b"", timeout=TIMEOUT)
     gate.set()

@@ -30,7 +30,7 @@ from tests.support.sim_filesystem import SimFileSystem
 LOGIN_OF_ANN = Event(LOGIN, "ann", "10.0.0.1:5000")
 
 
-class Hand(Executor):
+class ManualExecutor(Executor):
     """A thread that runs only on request."""
 
     def __init__(self) -> None:
@@ -55,8 +55,8 @@ class Rig:
         self.fs = fs or SimFileSystem()
         self.now = 1_000_000
         self.lost = 0
-        self.hand = Hand()
-        self.log = AuditLog(self.fs, "/data", lambda: self.now, self._lose, self.hand)
+        self.executor = ManualExecutor()
+        self.log = AuditLog(self.fs, "/data", lambda: self.now, self._lose, self.executor)
 
     def _lose(self, count: int) -> None:
         self.lost += count
@@ -64,7 +64,7 @@ class Rig:
     def note(self, *events: Event) -> None:
         for event in events:
             self.log.note(event)
-        self.hand.run()
+        self.executor.run()
 
     def lines(self) -> list[Line]:
         return [read_line(line) for _, content in contents(self.fs, "/data") for line in content.splitlines()]
@@ -132,7 +132,7 @@ def test_the_chain_continues_after_a_restart() -> None:
     rig.log.stop()
     again = Rig(rig.fs)
     again.log.start("broker 1")
-    again.hand.run()
+    again.executor.run()
     assert again.events() == [STARTED, LOGIN, STOPPED, STARTED]
     assert verify(contents(again.fs, "/data")).faults == ()
 
@@ -209,8 +209,8 @@ def test_changes_are_never_merged() -> None:
 def test_tracked_refusals_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("flyq.security.audit.log.MAX_REPEATED", 10)
     repeats = EventDeduplicator()
-    told = [event for number in range(100) for event in repeats.take(Event(LOGIN, str(number)), 5)]
-    assert len(told) == 100
+    reported = [event for number in range(100) for event in repeats.take(Event(LOGIN, str(number)), 5)]
+    assert len(reported) == 100
     assert len(repeats._seen) == 10
 
 
@@ -218,7 +218,7 @@ def test_events_that_find_no_room_are_counted() -> None:
     rig = Rig()
     for _ in range(MAX_QUEUED + 3):
         rig.log.note(Event(CHANGE))
-    rig.hand.run()
+    rig.executor.run()
     assert rig.lost == 3
     assert rig.lines()[0].event == LOST
     assert rig.lines()[0].about == "3 events could not be written"

@@ -37,7 +37,7 @@ class Cluster:
     def __init__(self) -> None:
         self.wall_ms = 1_700_000_000_000
         self.now = 100.0
-        self.told: list[tuple[str, str]] = []
+        self.reported: list[tuple[str, str]] = []
         anna = User("anna", make_credential("pencil", b"salt" * 4, 4096), created_ms=5, changed_index=7)
         token = Token("ab" * 8, "User:anna", secret_hash(SECRET), (Operation.READ,))
         everything = Acl("User:anna", Operation.ALL, ResourceKind.ALL, "*")
@@ -48,7 +48,7 @@ class Cluster:
             lambda: self.now,
             rules=[parse_rule("CN=*")],
             session_ms=1000,
-            observer=lambda outcome, _, name: self.told.append((outcome, name)),
+            observer=lambda outcome, _, name: self.reported.append((outcome, name)),
         )
 
     def enter(self) -> Session:
@@ -189,7 +189,7 @@ def test_failures_delay_logins_from_their_source(cluster: Cluster) -> None:
     cluster.enter()
     logins.failed(HERE, "anna")
     logins.check_login_backoff(HERE, "anna")
-    assert cluster.told[0] == ("refused", "anna") and ("paused", "anna") in cluster.told
+    assert cluster.reported[0] == ("refused", "anna") and ("paused", "anna") in cluster.reported
 
 
 def test_an_invalid_token_locks_out_no_user(cluster: Cluster) -> None:
@@ -264,7 +264,7 @@ def test_impossible_names_are_not_stored_in_full(cluster: Cluster) -> None:
         cluster.logins.failed(HERE, "\U0001f600" * 4_000)
     with pytest.raises(BrokerBusy):
         cluster.logins.check_login_backoff(HERE, "\U0001f600" * 4_000)
-    names = [name for _, name in (*cluster.logins._attempts._failures, *cluster.told) if name]
+    names = [name for _, name in (*cluster.logins._attempts._failures, *cluster.reported) if name]
     assert max(map(len, names)) == MAX_USER_NAME + 1
 
 

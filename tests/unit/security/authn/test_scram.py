@@ -69,8 +69,8 @@ def test_a_wrong_password_and_an_unknown_user_get_the_same_response() -> None:
 
 def test_the_salt_of_an_unknown_user_is_always_the_same_and_only_its_own() -> None:
     def salt(user: str, secret: bytes = SECRET) -> str:
-        answer = ScramServer(USERS.get, secret, SERVER_NONCE).first(ScramClient(user, "x", CLIENT_NONCE).first())
-        return answer.decode().split(",")[1]
+        response = ScramServer(USERS.get, secret, SERVER_NONCE).first(ScramClient(user, "x", CLIENT_NONCE).first())
+        return response.decode().split(",")[1]
 
     assert salt("nobody") == salt("nobody")
     assert len({salt("nobody"), salt("somebody"), salt("nobody", b"another cluster"), salt("user")}) == 4

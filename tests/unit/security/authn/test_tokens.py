@@ -24,7 +24,7 @@ def test_a_token_is_good_until_it_expires() -> None:
 
 
 def test_all_refusals_are_identical() -> None:
-    said = set()
+    messages = set()
     for view, text, now in (
         (VIEW, token_text(TOKEN.token_id, bytes(32)), 0),
         (VIEW, token_text("0" * 16, SECRET), 0),
@@ -33,8 +33,8 @@ def test_all_refusals_are_identical() -> None:
     ):
         with pytest.raises(AuthenticationFailed) as refused:
             check_token(view, text, now)
-        said.add(refused.value.message)
-    assert len(said) == 1
+        messages.add(refused.value.message)
+    assert len(messages) == 1
 
 
 @pytest.mark.parametrize("text", ["", "flyq_", TEXT[:-1], TEXT + "A", TEXT.replace("_", "-", 1), TEXT + "\n", "ä" * 70])

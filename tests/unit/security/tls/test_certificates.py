@@ -94,13 +94,13 @@ def test_both_ends_see_each_other(tmp_path: Path) -> None:
 
 
 def test_another_authority_is_refused_by_either_end(tmp_path: Path) -> None:
-    ours, theirs = TestAuthority(tmp_path / "a"), TestAuthority(tmp_path / "b")
+    ours, other = TestAuthority(tmp_path / "a"), TestAuthority(tmp_path / "b")
     with pytest.raises(ssl.SSLError):
-        handshake(ours.tls(0), theirs.tls(1))
+        handshake(ours.tls(0), other.tls(1))
     with pytest.raises(ssl.SSLError):
-        handshake(ours.tls(0), theirs.tls(1, authority=ours.file))
+        handshake(ours.tls(0), other.tls(1, authority=ours.file))
     with pytest.raises(ssl.SSLError):
-        handshake(theirs.tls(1, authority=ours.file), ours.tls(0))
+        handshake(other.tls(1, authority=ours.file), ours.tls(0))
 
 
 def test_expired_and_not_yet_valid_certificates_are_refused(tmp_path: Path) -> None:

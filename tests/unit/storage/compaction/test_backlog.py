@@ -29,7 +29,7 @@ def config(**changes: object) -> TopicConfig:
     return TopicConfig(**{"cleanup_policy": "compact", **changes})  # type: ignore[arg-type]
 
 
-def look(
+def make_backlog(
     *sizes: int,
     settings: TopicConfig | None = None,
     clean: int = 0,
@@ -45,7 +45,7 @@ def look(
 
 
 def test_the_active_segment_is_held_back() -> None:
-    found = look(100, 50, 7)
+    found = make_backlog(100, 50, 7)
     assert (found.size, found.clean, found.dirty, found.cleanable) == (157, 0, 157, 150)
     assert (found.pass_bytes, found.segments, found.ratio) == (150, 2, 1.0)
     assert found.held == (HeldBack(ACTIVE, 7, 1),)
@@ -54,34 +54,34 @@ def test_the_active_segment_is_held_back() -> None:
 
 
 def test_compacted_segments_are_clean() -> None:
-    found = look(300, 100, 10, clean=10)
+    found = make_backlog(300, 100, 10, clean=10)
     assert (found.clean, found.dirty, found.cleanable, found.ratio) == (300, 110, 100, 0.25)
     state, reason = compaction_status(found, config())
     assert state == BELOW_DIRTY_RATIO
     assert "0.25" in reason and "0.5" in reason
     assert found.has_work  # on demand it is done all the same
-    done = look(300, 100, 0, clean=20)
+    done = make_backlog(300, 100, 0, clean=20)
     assert (done.dirty, done.cleanable, done.held, done.has_work) == (0, 0, (), False)
     assert compaction_status(done, config())[0] == CLEAN
 
 
 def test_above_the_high_watermark() -> None:
-    found = look(100, 100, 100, 5, high=15)
+    found = make_backlog(100, 100, 100, 5, high=15)
     assert found.cleanable == 100
     assert found.held == (HeldBack(ABOVE_HIGH_WATERMARK, 200, 2), HeldBack(ACTIVE, 5, 1))
-    nothing = look(100, 5, high=5)
+    nothing = make_backlog(100, 5, high=5)
     assert compaction_status(nothing, config())[0] == ABOVE_HIGH_WATERMARK
     assert not nothing.has_work
 
 
 def test_a_young_segment_blocks_later_ones() -> None:
     settings = config(min_compaction_lag_ms=10_000)
-    found = look(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
+    found = make_backlog(100, 100, 100, 5, settings=settings, newest=NOW - 10_001)
     # the first two are old enough: at NOW - 10,001 and NOW - 10,000
     assert found.cleanable == 200
     assert found.held == (HeldBack(WITHIN_MIN_LAG, 100, 1), HeldBack(ACTIVE, 5, 1))
     assert found.next_eligible_in_ms == 1
-    young = look(100, 5, settings=settings, newest=NOW)
+    young = make_backlog(100, 5, settings=settings, newest=NOW)
     state, reason = compaction_status(young, settings)
     assert state == WITHIN_MIN_LAG
     assert "10 s" in reason
@@ -98,29 +98,29 @@ def test_an_old_segment_behind_a_young_one_waits_with_it() -> None:
 
 
 def test_tombstones_alone_are_a_reason() -> None:
-    found = look(100, 0, clean=10, due=True)
+    found = make_backlog(100, 0, clean=10, due=True)
     assert (found.cleanable, found.has_work, found.due) == (0, True, True)
     assert "tombstones" in compaction_status(found, config())[1]
 
 
 def test_a_topic_that_is_not_compacted() -> None:
     settings = config(cleanup_policy="delete")
-    found = look(100, 100, 5, settings=settings, due=True)
+    found = make_backlog(100, 100, 5, settings=settings, due=True)
     assert (found.cleanable, found.segments, found.due, found.has_work) == (0, 0, False, False)
     assert found.held == (HeldBack(NOT_COMPACTED, 205, 3),)
     assert compaction_status(found, settings) == (NOT_COMPACTED, "cleanup.policy is delete")
 
 
 def test_only_the_active_segment() -> None:
-    found = look(50)
+    found = make_backlog(50)
     assert found.held == (HeldBack(ACTIVE, 50, 1),)
     assert compaction_status(found, config())[0] == ACTIVE
-    assert compaction_status(look(0), config())[0] == CLEAN
+    assert compaction_status(make_backlog(0), config())[0] == CLEAN
 
 
 def test_an_unknown_strategy() -> None:
     with pytest.raises(InvalidConfig, match="compaction"):
-        look(100, 5, settings=config(compaction_strategy="none-such"))
+        make_backlog(100, 5, settings=config(compaction_strategy="none-such"))
 
 
 def test_on_demand_all_eligible_segments_are_selected() -> None:

@@ -22,8 +22,8 @@ def test_the_map_acts_like_a_dict(batches: list[list[bytes]], base: int, other: 
         found.put(newest)
         known.update(newest)
         offset += len(batch)
-    asked = [*known, other, None]
-    assert found.newest(asked) == [known.get(key, -1) if key is not None else -1 for key in asked]
+    requested = [*known, other, None]
+    assert found.newest(requested) == [known.get(key, -1) if key is not None else -1 for key in requested]
     assert len(found) == len(known)
 
 

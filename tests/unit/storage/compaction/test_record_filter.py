@@ -30,7 +30,7 @@ def batch(base: int, *records: tuple[bytes | None, bytes | None], epoch: int = 1
     )
 
 
-def thinned(
+def filtered(
     batches: list[bytearray],
     *,
     below: int = 10**9,
@@ -64,7 +64,7 @@ A, B, C = (b"a", b"1"), (b"b", b"1"), (b"c", b"1")
 
 
 def test_the_newest_stays_where_it_was() -> None:
-    written, thinner = thinned([batch(0, A, B), batch(2, A), batch(3, C)])
+    written, thinner = filtered([batch(0, A, B), batch(2, A), batch(3, C)])
     assert shape(written) == [(0, 2, [1]), (2, 3, [2]), (3, 4, [3])]
     assert [w.unchanged for w in written] == [False, True, True]
     assert (thinner.records_before, thinner.records_after) == (4, 3)
@@ -72,21 +72,21 @@ def test_the_newest_stays_where_it_was() -> None:
 
 def test_emptied_neighbours_of_one_epoch_become_one_hole() -> None:
     old = [batch(0, A), batch(1, A), batch(2, A, epoch=2), batch(3, A, epoch=2), batch(4, B, A, epoch=2)]
-    written, _ = thinned(old)
+    written, _ = filtered(old)
     assert shape(written) == [(0, 2, []), (2, 4, []), (4, 6, [4, 5])]
     assert [parse_header(w.data).attributes for w in written] == [HOLE, HOLE, 0]
     assert [parse_header(w.data).leader_epoch for w in written] == [1, 2, 2]
 
 
 def test_a_hole_grows_and_one_that_stands_is_unchanged() -> None:
-    written, _ = thinned([hole_batch(0, 3, 1), batch(4, A), batch(5, A), hole_batch(6, 7, 1), batch(8, B)])
+    written, _ = filtered([hole_batch(0, 3, 1), batch(4, A), batch(5, A), hole_batch(6, 7, 1), batch(8, B)])
     assert shape(written) == [(0, 5, []), (5, 6, [5]), (6, 8, []), (8, 9, [8])]
     assert [w.unchanged for w in written] == [False, True, True, True]
 
 
 def test_last_batches_of_a_producer_stay_as_empty_ones() -> None:
     old = [batch(0, A, producer=7), batch(1, A, B, producer=7), batch(3, A, B)]
-    written, _ = thinned(old, protected={1})
+    written, _ = filtered(old, protected={1})
     assert shape(written) == [(0, 1, []), (1, 3, []), (3, 5, [3, 4])]
     empty = parse_header(written[1].data)
     assert not empty.is_hole
@@ -94,40 +94,40 @@ def test_last_batches_of_a_producer_stay_as_empty_ones() -> None:
     assert (empty.producer_id, empty.producer_epoch, empty.base_sequence, empty.last_offset_delta) == (
         before.producer_id, before.producer_epoch, before.base_sequence, before.last_offset_delta,
     )  # fmt: skip
-    again, _ = thinned([bytearray(w.data) for w in written], protected={1})
+    again, _ = filtered([bytearray(w.data) for w in written], protected={1})
     assert all(w.unchanged for w in again)
-    later, _ = thinned([bytearray(w.data) for w in written])
+    later, _ = filtered([bytearray(w.data) for w in written])
     assert shape(later) == [(0, 3, []), (3, 5, [3, 4])]
 
 
 def test_no_hole_reaches_across_the_logs_start() -> None:
-    written, _ = thinned([batch(0, A), batch(1, A), batch(2, A)], log_start=1)
+    written, _ = filtered([batch(0, A), batch(1, A), batch(2, A)], log_start=1)
     assert shape(written) == [(0, 1, []), (1, 2, []), (2, 3, [2])]
 
 
 def test_tombstones_stay_until_their_time_is_over() -> None:
     old = [batch(0, (b"a", b"1"), (b"a", None)), batch(2, (b"b", None)), batch(3, C)]
-    written, thinner = thinned(old, expired=2)
+    written, thinner = filtered(old, expired=2)
     assert shape(written) == [(0, 2, []), (2, 3, [2]), (3, 4, [3])]
     assert (thinner.horizon, thinner.last_tombstone) == (2, 2)
-    written, thinner = thinned(old)
+    written, thinner = filtered(old)
     assert shape(written) == [(0, 2, [1]), (2, 3, [2]), (3, 4, [3])]
     assert (thinner.horizon, thinner.last_tombstone) == (0, 2)
 
 
 def test_a_superseded_tombstone_needs_no_horizon() -> None:
-    written, thinner = thinned([batch(0, (b"a", None)), batch(1, A)], expired=5)
+    written, thinner = filtered([batch(0, (b"a", None)), batch(1, A)], expired=5)
     assert shape(written) == [(0, 1, []), (1, 2, [1])]
     assert thinner.horizon == 0
 
 
 def test_records_beyond_the_key_map_are_untouched() -> None:
-    written, _ = thinned([batch(0, A), batch(1, A, A), batch(3, A)], below=1)
+    written, _ = filtered([batch(0, A), batch(1, A, A), batch(3, A)], below=1)
     assert shape(written) == [(0, 1, [0]), (1, 3, [1, 2]), (3, 4, [3])]
 
 
 def test_records_without_a_key_stay() -> None:
-    written, _ = thinned([batch(0, (None, b"1"), A), batch(2, (None, b"2")), batch(3, A)])
+    written, _ = filtered([batch(0, (None, b"1"), A), batch(2, (None, b"2")), batch(3, A)])
     assert shape(written) == [(0, 2, [0]), (2, 3, [2]), (3, 4, [3])]
 
 
@@ -157,14 +157,14 @@ def test_filtering_is_idempotent(contents: list[list[tuple[bytes | None, bytes |
         written_at.update({offset + at: record for at, record in enumerate(records)})
         offset += len(records)
     protected = {parse_header(data).base_offset for data in old} & chosen
-    once, _ = thinned(old, protected=protected)
+    once, _ = filtered(old, protected=protected)
     newest = {key: at for at, (key, _) in written_at.items()}
     wanted = [at for at, (key, _) in written_at.items() if key is None or newest[key] == at]
     assert [at for _, _, offsets in shape(once) for at in offsets] == wanted
     bases = [w.base_offset for w in once]
     assert bases == [0, *[w.next_offset for w in once][:-1]] and once[-1].next_offset == offset
     assert protected <= set(bases)
-    twice, _ = thinned([bytearray(w.data) for w in once], protected=protected)
+    twice, _ = filtered([bytearray(w.data) for w in once], protected=protected)
     assert [bytes(w.data) for w in twice] == [bytes(w.data) for w in once]
 
 

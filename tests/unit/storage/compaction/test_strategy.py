@@ -113,8 +113,8 @@ def test_marks_are_bounded_and_only_lengthen_times() -> None:
         marks = marks_after(marks, 0, number * 10, NOW + number * number, has_tombstones=True)
         assert len(marks) <= MAX_MARKS and marks_are_ordered(marks)
     for offset, at in begun.items():
-        told = next(time for mark, time in marks if mark >= offset)
-        assert told >= at
+        mark_time = next(time for mark, time in marks if mark >= offset)
+        assert mark_time >= at
 
 
 def test_policies_and_ratios_have_one_form() -> None:

@@ -8,7 +8,7 @@ from flyq.model.limits import MIB
 from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
-BALLAST = f"/d/{RESERVE_FILE}"
+RESERVE_PATH = f"/d/{RESERVE_FILE}"
 
 
 def directory(capacity: int) -> SimFileSystem:
@@ -28,7 +28,7 @@ def test_the_disk_reserve_is_made_once_and_takes_a_share_of_small_disks() -> Non
     fs = directory(50 * MIB)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.refresh()
-    assert fs.file_size(BALLAST) == 2 * MIB
+    assert fs.file_size(RESERVE_PATH) == 2 * MIB
     operations = fs.operations
     room.refresh()
     assert fs.operations == operations
@@ -37,7 +37,7 @@ def test_the_disk_reserve_is_made_once_and_takes_a_share_of_small_disks() -> Non
 def test_no_reserve_creates_no_file() -> None:
     fs = directory(50 * MIB)
     DiskReserve(fs, "/d", 0).refresh()
-    assert not fs.exists(BALLAST)
+    assert not fs.exists(RESERVE_PATH)
 
 
 def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
@@ -47,11 +47,11 @@ def test_a_disk_without_space_for_it_is_full_until_there_is() -> None:
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.refresh()
     assert room.full
-    assert not fs.exists(BALLAST)
+    assert not fs.exists(RESERVE_PATH)
     fs.unlink("/d/data")
     room.refresh()
     assert not room.full
-    assert fs.exists(BALLAST)
+    assert fs.exists(RESERVE_PATH)
 
 
 def test_a_full_disk_releases_the_reserve_until_it_can_be_restored() -> None:
@@ -70,7 +70,7 @@ def test_a_full_disk_releases_the_reserve_until_it_can_be_restored() -> None:
     fs.unlink("/d/data")
     room.refresh()
     assert not room.full
-    assert fs.exists(BALLAST)
+    assert fs.exists(RESERVE_PATH)
 
 
 def test_space_that_comes_back_without_a_disk_reserve_is_enough_when_none_is_wanted() -> None:
@@ -87,10 +87,10 @@ def test_space_that_comes_back_without_a_disk_reserve_is_enough_when_none_is_wan
 
 def test_a_disk_reserve_that_cannot_be_made_leaves_nothing_behind() -> None:
     fs = directory(50 * MIB)
-    fs.fail("append", 1, 28, BALLAST)
+    fs.fail("append", 1, 28, RESERVE_PATH)
     room = DiskReserve(fs, "/d", 64 * MIB)
     room.refresh()
-    assert not fs.exists(BALLAST)
+    assert not fs.exists(RESERVE_PATH)
     assert room.full
     room.refresh()
     assert not room.full
@@ -107,32 +107,32 @@ def test_a_partial_reserve_file_left_by_a_kill_is_completed() -> None:
         with pytest.raises(SimulatedCrash):
             DiskReserve(fs, "/d", MIB).refresh()
         fs.kill()
-        parts.add(0 < fs.file_size(BALLAST) < MIB)
+        parts.add(0 < fs.file_size(RESERVE_PATH) < MIB)
         room = DiskReserve(fs, "/d", MIB)
         room.refresh()
-        assert fs.file_size(BALLAST) == MIB and not room.full
+        assert fs.file_size(RESERVE_PATH) == MIB and not room.full
     assert True in parts
 
 
 def test_a_part_of_a_disk_reserve_is_not_enough_but_counts_towards_the_whole() -> None:
     fs = directory(8 * MIB)
-    fs.reserve(BALLAST, MIB // 2)
+    fs.reserve(RESERVE_PATH, MIB // 2)
     fill(fs, MIB + MIB // 2 - 1)
     room = DiskReserve(fs, "/d", MIB)
     room.refresh()
-    assert room.full and fs.file_size(BALLAST) == MIB // 2
+    assert room.full and fs.file_size(RESERVE_PATH) == MIB // 2
     fs.unlink("/d/data")
     fill(fs, MIB + MIB // 2)
     room.refresh()
-    assert fs.file_size(BALLAST) == MIB
+    assert fs.file_size(RESERVE_PATH) == MIB
 
 
 def test_an_oversized_reserve_file_stays() -> None:
     fs = directory(8 * MIB)
-    fs.reserve(BALLAST, 2 * MIB)
+    fs.reserve(RESERVE_PATH, 2 * MIB)
     room = DiskReserve(fs, "/d", MIB)
     room.refresh()
-    assert fs.file_size(BALLAST) == 2 * MIB and not room.full
+    assert fs.file_size(RESERVE_PATH) == 2 * MIB and not room.full
 
 
 def admitted_until_full(fs: SimFileSystem, room: DiskReserve, size: int) -> int:
@@ -150,7 +150,7 @@ def test_records_are_admitted_until_only_the_reserve_is_free(size: int) -> None:
     room = DiskReserve(fs, "/d", 2 * MIB)
     room.refresh()
     assert admitted_until_full(fs, room, size) == 8 * MIB // size
-    assert room.full and not room.admit(1) and fs.exists(BALLAST)
+    assert room.full and not room.admit(1) and fs.exists(RESERVE_PATH)
 
 
 def test_admitting_rarely_reads_the_free_space(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -282,7 +282,7 @@ def test_a_new_segment_costs_the_same_in_a_long_log(tmp_path: Any, monkeypatch: 
 def test_a_full_disk_refuses_a_truncation_before_anything_has_changed(
     tmp_path: Any, monkeypatch: MonkeyPatch, change: str, again: bool
 ) -> None:
-    """It was fatal: a follower on a full disk ended when its leader asked it to cut. `again`: after a restart, when the
+    """A follower on a full disk must survive a truncation requested by its leader. `again`: after a restart, when the
     log's high watermark is the checkpoint's and its own file has an older one."""
     log = new_log(tmp_path)
     fill(log, 6)

@@ -322,11 +322,11 @@ def test_producer_state_of_a_reset_waits_for_space_too() -> None:
     fs = SimFileSystem(1)
     fs.make_dirs("/data")
     log = Log.create(fs, "/data/p-0", IDENTITY, config(), ManualClock(NOW))
-    told = ProducerTable()
-    told.appended(7, 0, 5, 0, 399, 0)
+    expected_table = ProducerTable()
+    expected_table.appended(7, 0, 5, 0, 399, 0)
     fill_up(fs, 2, for_long=True)  # the reported result matches the decision
-    log.reset_to(400, producers=told.rows(0))
-    assert log.producer_rows(400) == told.rows(0)
+    log.reset_to(400, producers=expected_table.rows(0))
+    assert log.producer_rows(400) == expected_table.rows(0)
     with pytest.raises(StorageFull):
         log.reset_to(500)  # this needs the same file
     fs.on_operation = None
@@ -335,7 +335,7 @@ def test_producer_state_of_a_reset_waits_for_space_too() -> None:
     log.sync()
     fs.crash("lose")
     log = Log.open(fs, "/data/p-0", IDENTITY, config(), ManualClock(NOW), recovery=RecoveryPoint())
-    assert log.log_end_offset == 401 and log.producer_rows(401) == told.rows(0)
+    assert log.log_end_offset == 401 and log.producer_rows(401) == expected_table.rows(0)
 
 
 def open_after_crash(fs: SimFileSystem, step: int, power: bool, point: RecoveryPoint) -> tuple[int, int]:

@@ -83,13 +83,13 @@ def test_an_invalid_index_is_rebuilt(log: Log) -> None:
 
 
 @pytest.mark.parametrize(
-    ("entry", "said"),
+    ("entry", "expected_message"),
     [((1, 5), "offset 1, byte 5, where no batch begins"), ((10**6, 10**7), "offset 1000000, byte 10000000")],
 )
-def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], said: str) -> None:
+def test_entries_that_name_no_batch(log: Log, entry: tuple[int, int], expected_message: str) -> None:
     segment = log._segments.all[0]
     replaced(segment, OFFSETS.entry.pack(*entry), b"")
-    assert said in index_fault(segment)
+    assert expected_message in index_fault(segment)
 
 
 def test_overstated_index_timestamps(log: Log) -> None:
@@ -118,7 +118,7 @@ def test_another_strategy_leaves_gaps_until_it_is_built(log: Log) -> None:
     assert log.index_state().gaps == () and log.index_state().built_ms == NOW
 
 
-def told(log: Log) -> tuple[int, int, int]:
+def reported(log: Log) -> tuple[int, int, int]:
     """The stale segments according to each way in which a log reports them."""
     described = log.describe()
     flags = sum(segment.stale for segment in described.segments)
@@ -132,11 +132,11 @@ def test_another_strategy_holds_for_the_newest_segment_too(tmp_path: Path) -> No
     fill(log, 20)
     assert [segment.index_tag for segment in log.describe().segments] == ["sparse-time:1000"], "it was empty"
     log.apply_config(config(segment_bytes=1 << 20, index_strategy="per-batch"))
-    assert told(log) == (1, 1, 1)
+    assert reported(log) == (1, 1, 1)
     log.apply_index_strategy_to_active_segment()
     fill(log, 20)
     log.reindex_step()
-    assert told(log) == (0, 0, 0)
+    assert reported(log) == (0, 0, 0)
     assert [(segment.index_tag, segment.index_entries) for segment in log.describe().segments] == [
         ("per-batch", 20)
     ] * 2
@@ -152,12 +152,12 @@ def test_without_room_for_a_new_segment_the_newest_one_is_stale(log: Log, monkey
         log.apply_config(config(index_strategy="per-batch"))
         log.apply_index_strategy_to_active_segment()
     log.reindex_step(100)
-    assert told(log) == (1, 1, 1)
+    assert reported(log) == (1, 1, 1)
     assert log.index_state().gaps[0].next_offset == log.log_end_offset
     assert log.index_state().since_ms == NOW and log.index_state().to_build == 0
     log.roll()
     log.reindex_step()
-    assert told(log) == (0, 0, 0)
+    assert reported(log) == (0, 0, 0)
 
 
 def test_rebuilding_on_request(log: Log) -> None:
@@ -177,7 +177,7 @@ def test_rebuilding_on_request(log: Log) -> None:
 def test_a_segment_that_was_truncated_has_its_index_already(log: Log) -> None:
     log.rebuild_indexes()
     log.truncate_to(1)
-    assert len(log.segments) == 1 and told(log) == (0, 0, 0)
+    assert len(log.segments) == 1 and reported(log) == (0, 0, 0)
 
 
 def test_without_space_the_index_stays_in_memory_and_is_reported(log: Log) -> None:

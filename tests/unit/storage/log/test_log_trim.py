@@ -26,7 +26,7 @@ DIRECTORY = "/data/orders-0"
 CONFIG = TopicConfig(retention_ms=-1)
 
 
-def made(number, size, kafka=False, timestamp=NOW):
+def make_batch(number, size, kafka=False, timestamp=NOW):
     """Two records of one of three producers."""
     values, producer_id, sequence = [b"%d" % number + bytes(size // 2)] * 2, number % 3, number // 3 * 2
     if not kafka:
@@ -47,8 +47,8 @@ def sealed(batches, seed=1):
     return fs, log
 
 
-def forty(size=32 * KIB, kafka=False, seed=1):
-    return sealed([made(number, size, kafka) for number in range(40)], seed)
+def forty_batch_log(size=32 * KIB, kafka=False, seed=1):
+    return sealed([make_batch(number, size, kafka) for number in range(40)], seed)
 
 
 def opened(fs):
@@ -77,7 +77,7 @@ def swap_files(fs):
 @pytest.mark.parametrize("kafka", [False, True], ids=["native", "kafka"])
 @pytest.mark.parametrize("start", [60, 61, 79], ids=["between batches", "within a batch", "last record"])
 def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
-    fs, log = forty(kafka=kafka)
+    fs, log = forty_batch_log(kafka=kafka)
     log.advance_log_start(start)
     before, free = contents(log), fs.disk_usage("/data").free
     assert [offset for offset, _ in before[2]] == list(range(start, 80))
@@ -90,7 +90,7 @@ def test_trimming_frees_space_and_changes_nothing_else(start, kafka):
 
 
 def test_producer_state_is_rebuilt_from_emptied_batches():
-    fs, log = forty()
+    fs, log = forty_batch_log()
     log.advance_log_start(79)
     replicated_state = log.producers.replicated_state()
     assert trim(log) and len(replicated_state) == 3
@@ -103,7 +103,7 @@ def test_producer_state_is_rebuilt_from_emptied_batches():
 
 
 def test_less_than_half_is_not_worth_a_rewrite():
-    fs, log = forty()
+    fs, log = forty_batch_log()
     assert not log.may_trim
     log.advance_log_start(36)
     operations = fs.operations
@@ -114,15 +114,15 @@ def test_less_than_half_is_not_worth_a_rewrite():
 
 
 def test_small_active_and_uncommitted_segments_are_not_trimmed():
-    _, small = forty(KIB)
+    _, small = forty_batch_log(KIB)
     small.advance_log_start(70)
-    _, active = sealed([made(0, 10)])
+    _, active = sealed([make_batch(0, 10)])
     active.delete_segments(1)
-    put(active, *(made(number, 32 * KIB) for number in range(1, 40)))
+    put(active, *(make_batch(number, 32 * KIB) for number in range(1, 40)))
     active.high_watermark = 80
     active.advance_log_start(70)
     assert not small.may_trim and not active.may_trim
-    put(active, made(40, 10))
+    put(active, make_batch(40, 10))
     active.roll()
     assert not active.may_trim
     active.high_watermark = 82
@@ -130,7 +130,7 @@ def test_small_active_and_uncommitted_segments_are_not_trimmed():
 
 
 def test_the_headers_of_emptied_batches_do_not_cause_another_rewrite(monkeypatch):
-    _, log = sealed([made(number, 20) for number in range(1000)])
+    _, log = sealed([make_batch(number, 20) for number in range(1000)])
     monkeypatch.setattr(log_module, "MIN_RECLAIM_BYTES", KIB)
     log.advance_log_start(1600)
     assert trim(log)
@@ -140,7 +140,7 @@ def test_the_headers_of_emptied_batches_do_not_cause_another_rewrite(monkeypatch
 
 
 def test_without_room_for_the_rest_nothing_changes():
-    fs, log = forty()
+    fs, log = forty_batch_log()
     log.advance_log_start(60)
     before = contents(log)
     fs.limit_space(MIB + 100 * KIB)
@@ -152,7 +152,7 @@ def test_without_room_for_the_rest_nothing_changes():
 
 
 def test_a_swap_that_finds_the_disk_full_is_retried():
-    fs, log = forty()
+    fs, log = forty_batch_log()
     log.advance_log_start(60)
     prepared = prepare(log)
     fs.limit_space(0)
@@ -163,7 +163,7 @@ def test_a_swap_that_finds_the_disk_full_is_retried():
 
 
 def test_a_segment_that_was_deleted_meanwhile_does_not_return():
-    fs, log = forty()
+    fs, log = forty_batch_log()
     log.advance_log_start(60)
     prepared = prepare(log)
     log.delete_segments(1)
@@ -174,7 +174,7 @@ def test_a_segment_that_was_deleted_meanwhile_does_not_return():
 @pytest.mark.parametrize("power", [False, True], ids=["kill", "power failure"])
 def test_a_crash_at_any_file_operation_loses_nothing(power):
     for operation in count(1):
-        fs, log = forty(seed=operation)
+        fs, log = forty_batch_log(seed=operation)
         log.advance_log_start(61)
         before = contents(log)
         fs.crash_at(operation)
@@ -200,7 +200,7 @@ def retained_from(log, *, disk_low=False, **settings):
 
 
 def test_retention_bytes_keeps_its_size_and_at_most_one_batch_more():
-    _, log = forty(128 * KIB)
+    _, log = forty_batch_log(128 * KIB)
     for promised in (4 * MIB, 3 * MIB + 1, 2 * MIB, MIB, 200 * KIB):
         log.advance_log_start(retained_from(log, retention_bytes=promised))
         kept = sum(len(piece) for piece in log.stream_from_offset(log.log_start_offset))
@@ -213,7 +213,7 @@ def test_retention_bytes_keeps_its_size_and_at_most_one_batch_more():
 
 def test_limits_from_before_a_trim_delete_nothing():
     """A swap can come between the choice on the event loop and the lookup in a worker."""
-    _, log = forty(128 * KIB)
+    _, log = forty_batch_log(128 * KIB)
     log.advance_log_start(retained_from(log, retention_bytes=2 * MIB))
     limits = limits_within_segment(log, NOW, disk_low=False)
     assert trim(log)
@@ -223,11 +223,11 @@ def test_limits_from_before_a_trim_delete_nothing():
 @pytest.mark.parametrize("young", [0, 7, 30])
 def test_on_a_low_disk_retention_ms_deletes_up_to_the_first_unexpired_record(young):
     times = [NOW - 1000 if number == young else NOW - 1001 for number in range(40)]
-    _, log = sealed([made(number, 32 * KIB, timestamp=time) for number, time in enumerate(times)])
+    _, log = sealed([make_batch(number, 32 * KIB, timestamp=time) for number, time in enumerate(times)])
     assert retained_from(log, retention_ms=1000) == 0
     assert 0 <= retained_from(log, retention_ms=1000, disk_low=True) <= 2 * young
 
 
 def test_on_a_low_disk_expired_records_go_from_a_segment_that_stays():
-    _, log = sealed([made(number, 32 * KIB, timestamp=NOW - 40 + number) for number in range(40)])
+    _, log = sealed([make_batch(number, 32 * KIB, timestamp=NOW - 40 + number) for number in range(40)])
     assert retained_from(log, retention_ms=10, disk_low=True) == 60

@@ -151,18 +151,18 @@ def test_a_shorter_sealed_segment_is_corrupt(tmp_path: Any) -> None:
 def test_sealed_segments_are_not_read(tmp_path: Any, monkeypatch: MonkeyPatch) -> None:
     log = new_log(tmp_path)
     fill(log, 400)
-    asked: list[str] = []
+    requested: list[str] = []
     real = OsFile.pread
 
     def pread(file: OsFile, length: int, offset: int) -> bytearray:
-        asked.append(file.path)
+        requested.append(file.path)
         return real(file, length, offset)
 
     monkeypatch.setattr(OsFile, "pread", pread)
     again = reopen(log)
     monkeypatch.undo()
     assert len(again.segments) > 8
-    assert {path for path in asked if path.endswith(".log")} == {last_file(log)}
+    assert {path for path in requested if path.endswith(".log")} == {last_file(log)}
     check_dense(again)
 
 

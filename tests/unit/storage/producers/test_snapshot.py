@@ -153,8 +153,8 @@ def test_a_reset_adopts_the_leaders_producer_state(tmp_path: Path) -> None:
 
 
 def test_a_new_replica_gets_the_producer_state_at_the_log_start(tmp_path: Path) -> None:
-    """F6, P5: of batches that push older ones out of the window, and of a newer epoch, a copy must know nothing: they
-    may be cut yet, and then it must be as it was."""
+    """F6, P5: a replica must not learn of batches that push older ones out of the window, or of a newer epoch: they
+    may still be truncated, which must restore the earlier state."""
     leader, follower = new_log(tmp_path / "a"), new_log(tmp_path / "b")
     put(leader, numbered(0), numbered(1), numbered(0, pid=9))
     stood = leader.producers.replicated_state()

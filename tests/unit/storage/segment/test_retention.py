@@ -132,13 +132,13 @@ def test_the_choice_is_the_longest_run_of_segments_that_may_go(
     last = len(sizes) - 1
     segments = [SegmentInfo(10 * i, 10 * i + 10, size, NOW - ages[i], sealed=i < last) for i, size in enumerate(sizes)]
 
-    def may_go(i: int) -> bool:
+    def is_deletable(i: int) -> bool:
         rest = sum(sizes[i + 1 :])
         old = retention_ms != FOREVER and ages[i] > retention_ms
         return old or (retention_bytes != FOREVER and rest >= retention_bytes)
 
     expected = 0
-    while expected < last and 10 * expected + 10 <= high_watermark and may_go(expected):
+    while expected < last and 10 * expected + 10 <= high_watermark and is_deletable(expected):
         expected += 1
     count = chosen(segments, retention_ms=retention_ms, retention_bytes=retention_bytes, high_watermark=high_watermark)
     assert count == expected

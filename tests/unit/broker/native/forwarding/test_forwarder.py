@@ -57,7 +57,7 @@ class Calls:
         self.made: list[tuple[int, bytes]] = []
         self.errors: dict[int, FlyqError] = {}
         self.hold: asyncio.Event | None = None
-        self.under_way = 0
+        self.in_flight = 0
         self.most = 0
 
     async def call(
@@ -67,21 +67,21 @@ class Calls:
         self.made.append((peer, body))
         if peer in self.errors:
             raise self.errors[peer]
-        self.under_way += 1
-        self.most = max(self.most, self.under_way)
+        self.in_flight += 1
+        self.most = max(self.most, self.in_flight)
         try:
             forwarding = self.cluster.pipelines[peer].forwarding
             assert forwarding is not None
-            answer = forwarding.receive(self.me, body, memoryview(b"".join(payload)))
+            response = forwarding.receive(self.me, body, memoryview(b"".join(payload)))
             if self.hold is not None:
                 await self.hold.wait()
             async with asyncio.timeout(timeout):
-                head, buffers = await answer
+                head, buffers = await response
             return head, memoryview(b"".join(buffers))
         except TimeoutError:
             raise RequestTimedOut(f"broker {peer} did not answer") from None
         finally:
-            self.under_way -= 1
+            self.in_flight -= 1
 
 
 class Cluster:
@@ -127,7 +127,7 @@ class Cluster:
 
         return get
 
-    async def ask(
+    async def send_request(
         self, api: apis.Api, message: m.Message, payload: bytes = b"", *, at: int = 1, peer: Peer | None = None
     ) -> Any:
         request = Request(api, 1, 7, message, memoryview(bytearray(payload)), peer or Peer("r", "dialed", 1, "ann"))
@@ -137,11 +137,11 @@ class Cluster:
     def produce(self, *partitions: int, acks: int = -1, at: int = 1, timeout_ms: int = 5_000) -> Any:
         data = [batch(b"p%d" % n) for n in partitions]
         refs = [m.ProducePartition(TOPIC, n, len(d)) for n, d in zip(partitions, data, strict=True)]
-        return self.ask(apis.PRODUCE, m.ProduceRequest(refs, acks, timeout_ms), b"".join(data), at=at)
+        return self.send_request(apis.PRODUCE, m.ProduceRequest(refs, acks, timeout_ms), b"".join(data), at=at)
 
     def fetch(self, *partitions: int, at: int = 1, **fields: Any) -> asyncio.Task[Any]:
         refs = [m.FetchPartition(TOPIC, n) for n in partitions]
-        return asyncio.create_task(self.ask(apis.FETCH, m.FetchRequest(refs, **fields), at=at))
+        return asyncio.create_task(self.send_request(apis.FETCH, m.FetchRequest(refs, **fields), at=at))
 
 
 @pytest.fixture
@@ -173,15 +173,15 @@ async def test_the_leader_authorizes_the_original_principal(cluster: Cluster) ->
     cluster.security = SecurityView(enabled=True, acls=(rule,), index=1)
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, len(batch()))])
     for principal, error in (("User:ann", 0), ("User:bob", NotAuthorized.code)):
-        reply = await cluster.ask(apis.PRODUCE, message, batch(), peer=Peer(principal=principal))
+        reply = await cluster.send_request(apis.PRODUCE, message, batch(), peer=Peer(principal=principal))
         assert [result.error for result in reply.message.partitions] == [error]
     assert len(cluster.calls[1].made) == 1
     request = Request(apis.PRODUCE, 1, 1, message, memoryview(bytearray(batch())), Peer(principal="User:bob"))
     leader = cluster.pipelines[2].forwarding
     assert leader is not None
     head, _ = await leader.receive(1, encode_forwarded(request, message), request.payload)
-    answer = decode_message(m.ProduceResponse, head)
-    assert [result.error for result in answer.partitions] == [NotAuthorized.code]
+    response = decode_message(m.ProduceResponse, head)
+    assert [result.error for result in response.partitions] == [NotAuthorized.code]
     assert len(cluster.partitions[1].produced) == 1
 
 
@@ -218,7 +218,7 @@ async def test_a_leaderless_partition_reports_the_reason(cluster: Cluster) -> No
 
 async def test_a_smart_client_gets_a_leader_hint(cluster: Cluster) -> None:
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, len(batch()))])
-    reply = await cluster.ask(apis.PRODUCE, message, batch(), peer=Peer(forward=False))
+    reply = await cluster.send_request(apis.PRODUCE, message, batch(), peer=Peer(forward=False))
     (result,) = reply.message.partitions
     assert result.error == NotLeader.code
     assert result.details == {"leader": 2, "leader_epoch": 4, "host": "h2", "port": 7002}
@@ -259,12 +259,12 @@ async def test_a_smart_client_learns_of_the_wrong_leader_with_acks_0(cluster: Cl
     """acks=0: else it would go on until its metadata is old."""
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, len(batch()))], 0)
     with pytest.raises(NotLeader) as caught:
-        await cluster.ask(apis.PRODUCE, message, batch(), peer=Peer(forward=False))
+        await cluster.send_request(apis.PRODUCE, message, batch(), peer=Peer(forward=False))
     assert (caught.value.details["leader"], caught.value.details["port"]) == (2, 7002)
 
 
 @pytest.mark.parametrize(
-    ("error", "told", "outcome"),
+    ("error", "expected_error", "outcome"),
     [
         (BrokerUnreachable("no link"), NotAvailable, None),
         (OutcomeUnknown("the link broke"), RequestTimedOut, "unknown"),
@@ -273,19 +273,23 @@ async def test_a_smart_client_learns_of_the_wrong_leader_with_acks_0(cluster: Cl
     ],
 )
 async def test_an_unresponsive_leader(
-    cluster: Cluster, error: FlyqError, told: type[FlyqError], outcome: str | None
+    cluster: Cluster, error: FlyqError, expected_error: type[FlyqError], outcome: str | None
 ) -> None:
     cluster.calls[1].errors[2] = error
     here, there = (await cluster.produce(0, 1)).message.partitions
     assert here.error == 0
-    assert there.error == told.code and (there.details or {}).get("outcome") == outcome and told.retriable
-    assert "broker 2" in there.message or told is BrokerBusy
+    assert (
+        there.error == expected_error.code
+        and (there.details or {}).get("outcome") == outcome
+        and expected_error.retriable
+    )
+    assert "broker 2" in there.message or expected_error is BrokerBusy
 
 
 async def test_inconsistent_sizes_are_not_forwarded(cluster: Cluster) -> None:
     message = m.ProduceRequest([m.ProducePartition(TOPIC, 1, 3), m.ProducePartition(TOPIC, 0, 3)])
     with pytest.raises(InvalidRequest):
-        await cluster.ask(apis.PRODUCE, message, b"1234567")
+        await cluster.send_request(apis.PRODUCE, message, b"1234567")
     assert cluster.calls[1].made == []
 
 
@@ -314,7 +318,9 @@ async def test_the_receiving_side_is_bounded_and_releases_its_memory(cluster: Cl
 
 async def test_a_request_without_a_principal_is_not_forwarded(cluster: Cluster) -> None:
     with pytest.raises(NotAuthorized):
-        await cluster.ask(apis.PRODUCE, m.ProduceRequest([m.ProducePartition(TOPIC, 1, 0)]), peer=Peer(principal=""))
+        await cluster.send_request(
+            apis.PRODUCE, m.ProduceRequest([m.ProducePartition(TOPIC, 1, 0)]), peer=Peer(principal="")
+        )
     assert cluster.calls[1].made == []
 
 
@@ -389,7 +395,7 @@ async def test_reads_of_one_leader_take_turns(cluster: Cluster) -> None:
     calls.hold = asyncio.Event()
     tasks = [cluster.fetch(1) for _ in range(20)]
     await turns()
-    assert calls.under_way == READS_PER_LEADER
+    assert calls.in_flight == READS_PER_LEADER
     calls.hold.set()
     for reply in await asyncio.gather(*tasks):
         assert b"".join(reply.payload) == b"abc"
@@ -437,7 +443,7 @@ async def test_repairable_corruption_is_a_retriable_error(cluster: Cluster) -> N
 async def test_offsets_of_all_leaders(cluster: Cluster) -> None:
     cluster.partitions[1].append(b"a", b"b")
     queries = [m.OffsetQuery(TOPIC, n) for n in (1, 0, 2)]
-    reply = await cluster.ask(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
+    reply = await cluster.send_request(apis.LIST_OFFSETS, m.ListOffsetsRequest(queries))
     assert [(r.partition, r.offset) for r in reply.message.partitions] == [(1, 2), (0, 0), (2, 0)]
 
 
@@ -447,7 +453,7 @@ async def test_records_are_deleted_by_their_leader(cluster: Cluster) -> None:
 
     cluster.partitions[2].delete_records = delete
     message = lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(TOPIC, 2, 7)])
-    reply = await cluster.ask(apis.DELETE_RECORDS, message)
+    reply = await cluster.send_request(apis.DELETE_RECORDS, message)
     assert [(r.error, r.log_start_offset) for r in reply.message.partitions] == [(0, 7)]
 
 
@@ -456,38 +462,38 @@ async def test_logs_are_described_by_their_leaders(cluster: Cluster, fake_partit
     for n in (0, 1, 2):
         end = 10 + n
         cluster.partitions[n].describe = lambda end=end: LogDescription(0, end, end, end, 1, 0, 0, 0, 0, ())
-    reply = await cluster.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
+    reply = await cluster.send_request(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
     rows = reply.message.partitions
     assert [(r.partition, r.error, r.log_end_offset) for r in rows] == [
         (0, 0, 10), (1, 0, 11), (2, 0, 12), (3, NotLeader.code, -1)
     ]  # fmt: skip
     assert [r.topic for r in rows] == ["orders"] * 4
 
-    def copy(partition_id: PartitionId) -> Any:
+    def local_replica(partition_id: PartitionId) -> Any:
         made = fake_partition(*partition_id)
         made.describe = lambda: LogDescription(0, 5, 5, 5, 1, 0, 0, 0, 0, ())
         return made
 
-    cluster.worlds[1].partitions.local = copy
-    reply = await cluster.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
+    cluster.worlds[1].partitions.local = local_replica
+    reply = await cluster.send_request(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]))
     assert [r.log_end_offset for r in reply.message.partitions][1:3] == [11, 12], "not the copy of a follower"
-    alone = await cluster.ask(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]), peer=Peer(forward=False))
+    alone = await cluster.send_request(apis.DESCRIBE_LOGS, m.DescribeLogsRequest(["orders"]), peer=Peer(forward=False))
     assert [r.log_end_offset for r in alone.message.partitions] == [5] * 4
 
 
 async def test_a_request_for_another_broker_is_forwarded(cluster: Cluster) -> None:
-    def ask(broker: int | None, api: apis.Api = apis.DESCRIBE_PARTITIONS) -> Any:
+    def send_request(broker: int | None, api: apis.Api = apis.DESCRIBE_PARTITIONS) -> Any:
         message = c.DescribePartitionsRequest(led_only=True)
         request = Request(api, 1, 7, message, memoryview(b""), Peer("r", "dialed", 1, "ann"), broker=broker)
         return cluster.pipelines[1](request)
 
     for broker in (2, 3):
-        reply = await ask(broker)
+        reply = await send_request(broker)
         assert {state.leader for state in reply.message.partitions} == {broker}
-    assert {state.leader for state in ask(1).message.partitions} == {1}
-    assert ask(None).message.partitions == ask(1).message.partitions
+    assert {state.leader for state in send_request(1).message.partitions} == {1}
+    assert send_request(None).message.partitions == send_request(1).message.partitions
     cluster.calls[1].errors[2] = BrokerUnreachable("no link")
     with pytest.raises(BrokerUnreachable, match="broker 2 cannot be reached from broker 1"):
-        await ask(2)
+        await send_request(2)
     with pytest.raises(InvalidRequest, match="cannot be addressed to a specific broker"):
-        ask(2, apis.DELETE_TOPICS)
+        send_request(2, apis.DELETE_TOPICS)

@@ -42,7 +42,7 @@ def test_one_group_is_a_document() -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "told"),
+    ("data", "expected_message"),
     [
         (b"", "expected a CSV header"),
         (b"topic,partition\n", "expected a CSV header"),
@@ -67,8 +67,8 @@ def test_one_group_is_a_document() -> None:
         (b"{" * 100_000, "JSON"),
     ],
 )
-def test_invalid_files_are_reported(data: bytes, told: str) -> None:
-    with pytest.raises(UsageError, match=told):
+def test_invalid_files_are_reported(data: bytes, expected_message: str) -> None:
+    with pytest.raises(UsageError, match=expected_message):
         parse_offsets(data)
 
 

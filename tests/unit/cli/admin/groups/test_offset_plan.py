@@ -14,7 +14,7 @@ TP = TopicPartition("orders", 0)
 
 
 @pytest.mark.parametrize(
-    ("goal", "bounds", "before", "after", "asked"),
+    ("goal", "bounds", "before", "after", "requested"),
     [
         (ResetTarget(ResetKind.EARLIEST), Bounds(3, 10), 5, 3, 3),
         (ResetTarget(ResetKind.LATEST), Bounds(3, 10), 5, 10, 10),
@@ -27,10 +27,10 @@ TP = TopicPartition("orders", 0)
         (ResetTarget(ResetKind.TIME, 1000), Bounds(3, 10, None), 5, 10, 10),
     ],
 )
-def test_target_offsets(goal: ResetTarget, bounds: Bounds, before: int | None, after: int, asked: int) -> None:
+def test_target_offsets(goal: ResetTarget, bounds: Bounds, before: int | None, after: int, requested: int) -> None:
     current = {} if before is None else {TP: CurrentOffset(before, 77)}
     [move] = plan(goal, {TP: bounds}, current)
-    assert (move.tp, move.before, move.after, move.requested) == (TP, before, after, asked)
+    assert (move.tp, move.before, move.after, move.requested) == (TP, before, after, requested)
     assert move.commit_index == (0 if before is None else 77)
     assert move.lag == bounds.end - after
 
