@@ -216,7 +216,7 @@ async def test_history_is_stored_and_served(monkeypatch: pytest.MonkeyPatch) -> 
         return {(b"g", "t", 0): 5, (b"g", "t", 1): 2}
 
     rows = [Lag(b"g", "t", 0, 5, 1.5), Lag(b"g", "t", 1, 2, None)]
-    lag: Any = SimpleNamespace(rows=rows, refresh=refresh, in_sync=in_sync)
+    lag: Any = SimpleNamespace(rows=rows, refresh=refresh, lags_of_in_sync_replicas=in_sync)
     history = History(3, metrics, RecentEvents(wall_ms), lag, wall_ms)
     history.start()
     wanted = request(apis.DESCRIBE_HISTORY, DescribeHistoryRequest(groups=True))
@@ -238,8 +238,8 @@ async def test_lag_history_covers_partitions_taken_over_from_another_leader() ->
     """The leader that died took that with it, and the group seemed to have had less lag."""
     lag: Any = SimpleNamespace(rows=[Lag(b"g", "t", 0, 30, None)])
     history = History(1, Metrics(), RecentEvents(lambda: 0), lag, lambda: 0)
-    for group_trends in (10, 20, 30):
-        history.record_lags({(b"g", "t", 0): group_trends, (b"g", "t", 1): 100 + group_trends})
+    for records in (10, 20, 30):
+        history.record_lags({(b"g", "t", 0): records, (b"g", "t", 1): 100 + records})
     assert await history.group_trends() == [GroupTrend(b"g", 1, 30, trend=[10, 20, 30])]
     lag.rows.append(Lag(b"g", "t", 1, 130, 1.5))  # its leader is gone
     assert await history.group_trends() == [GroupTrend(b"g", 2, 160, 1500, trend=[120, 140, 160])]

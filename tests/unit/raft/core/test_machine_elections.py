@@ -322,7 +322,7 @@ def test_an_unacknowledged_probe_is_repeated_without_its_entries() -> None:
 def test_timeout_now_from_the_leader_starts_a_flagged_election_at_once() -> None:
     bench = follower(1)
     bench.receive(2, TimeoutNow(1))
-    assert bench.steps == [], "only the leader may ask"
+    assert bench.steps == [], "only the leader may request it"
     bench.receive(1, TimeoutNow(1))
     bench.write()
     assert [(r.term, r.pre_vote, r.transfer) for r in bench.take(VoteRequest)] == [(2, False, True)] * 2
