@@ -92,7 +92,7 @@ async def reload_certificates(peer: PeerCertificateCheck, listener: ClientListen
     reported = ""
     while True:
         await asyncio.sleep(RELOAD_INTERVAL_SECONDS)
-        problem = await asyncio.to_thread(peer.problem)
+        problem = await asyncio.to_thread(peer.problem)  # also reloads the peer files if they changed
         if problem and problem != reported:
             _log.error("keeping the current peer certificate: %s", problem)
         reported = problem

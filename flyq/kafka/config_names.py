@@ -47,6 +47,7 @@ LIST_KEYS = {"cleanup.policy", "index.secondary", "index.strategy.partitions", "
 }
 
 _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "group": 8}
+"""Kafka's config source for each origin of a value. `dynamic` is a value set at run time for one broker."""
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")

@@ -17,7 +17,7 @@ RESTORE_LEVEL = 5
 DISK_STATE_LEVEL = 6
 """Brokers that report a full or stalled disk."""
 UNUSED_GROUPS_LEVEL = 6
-"""Groups without members or offsets."""
+"""Keeping a group without members or offsets until it expires, instead of deleting it at once."""
 DATA_LOSS_LEVEL = 6
 """Acknowledging a data loss, and rewinding committed offsets after one."""
 CLIENT_QUOTAS_LEVEL = 6

@@ -107,6 +107,7 @@ class ConnectionRegistry:
         self.meter: Meter | None = None
         """None if there are no quotas, in which case nothing is charged."""
         self.unsent = 0
+        """The bytes of responses that are waiting to be sent, over all connections."""
         self.connections: set[TrackedConnection] = set()
         self.slow_readers: set[ResponseBuffer] = set()
         """Connections outside `connections`, such as HTTP ones, whose clients are not reading their responses."""
@@ -164,7 +165,7 @@ class ConnectionRegistry:
         return peer.session is not None and self._session_policy.needs_reauthentication(peer.session)
 
     def stages_of(self, api: NamedApi, received: float) -> Stages | None:
-        """Return a stage timer if the request is sampled, or else None. `received` is a `stopwatch` time."""
+        """Return a stage timer if the request is sampled, or else None. `received` is a `perf_counter` time."""
         left = self._until_next_sample.get(api.name, 0)
         if left:
             self._until_next_sample[api.name] = left - 1

@@ -72,12 +72,16 @@ class Extractor:
             return [Extracted((), (), 0)] * len(self.fields)
         try:
             with open_slices(batch, header) as slices:
+                # `layout` is None if the batch was small enough to be decoded whole, as a single slice.
                 return self.extract(slices[0].columns) if slices.layout is None else self._extract_slices(slices)
         except (CorruptBatch, UnsupportedCodec):
             return [Extracted((), (), header.record_count)] * len(self.fields)
 
     def extract_slice(self, part: Slice) -> Iterator[list[Extracted]]:
-        """Like `extract`, in several steps for a large record, which may have a million headers."""
+        """Like `extract`, for one slice (consecutive records) of a batch.
+
+        A large record (`part.raw` is set) may have a million headers, so its terms are yielded in several steps.
+        """
         columns = part.columns
         if part.raw is None or columns.headers is None:
             yield self.extract(columns)

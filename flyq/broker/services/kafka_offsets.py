@@ -99,7 +99,7 @@ class KafkaOffsetHandlers:
 
     async def delete(self, request: ServiceRequest[DeleteOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Delete the offsets of topics that no member subscribes to."""
-        await self._directory.kafka_groups()
+        await self._directory.kafka_groups()  # raises the feature level to the one that Kafka groups need
         message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
         if group is None:

@@ -98,6 +98,7 @@ class OffsetRewinder:
                 # states.
                 if entry.index <= recovered_at and not 0 <= epoch < state.recovery_epoch:
                     epoch = state.recovery_epoch - 1
+                # `divergence` returns the first lost offset if the group has read lost records.
                 if (offset := divergence(state, partition, entry.offset, epoch)) is not None:
                     rewinds.append(Rewind(group_id, entry.index, offset))
             for start in range(0, len(rewinds), _REWINDS_PER_COMMAND):

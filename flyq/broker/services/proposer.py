@@ -104,7 +104,7 @@ class Proposer:
 
         In a cluster, this broker may lag behind the broker through which the client has just made a change.
         """
-        if self._context.consensus_until is not None:
+        if self._context.consensus_until is not None:  # set only in a cluster
             await self._context.within(deadline).barrier()
 
     async def _commit(self, command: Command, deadline: float | None) -> dict[str, Any]:
@@ -116,7 +116,7 @@ class Proposer:
                 # A full disk must not prevent freeing space (S7). Nothing was written, so a retry is safe.
                 if not isinstance(command, DeleteTopic | AlterTopicConfigs | SetFeatureLevel):
                     raise
-                if not await asyncio.to_thread(self._context.make_room):
+                if not await asyncio.to_thread(self._context.make_room):  # releases the disk reserve
                     raise
                 applied = await consensus.propose(data)
         outcome = applied.result

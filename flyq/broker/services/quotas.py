@@ -39,6 +39,7 @@ def _producer_ids_needed(request: ServiceRequest[InitProducerIdRequest], image: 
     message = request.message
     if message.producer_id == NO_ID:
         return [1]
+    # `number` is the id without the part that identifies its owner, or None if the caller is not that owner.
     number = number_of(message.producer_id, request.peer.principal, image)
     # A new id is allocated if this one belongs to another principal or has no further epoch.
     return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]

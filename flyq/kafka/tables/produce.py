@@ -1,4 +1,7 @@
-"""Produce and InitProducerId. The Produce handler parses and encodes by hand; tests compare it with these classes."""
+"""Produce and InitProducerId. The Produce handler parses and encodes by hand; tests compare it with these classes.
+
+`V(n)` marks a field that exists from API version n on.
+"""
 
 from __future__ import annotations
 

@@ -90,7 +90,8 @@ class MemberState(msgspec.Struct, frozen=True):
     def resolve_epoch(self, short: int) -> int | None:
         """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `kafka_member_epoch`.
 
-        Returns None if `short` is not positive, the epoch predates the join, or this is not a KIP-848 member.
+        Returns None if `short`, the epoch as sent, is not positive, if the epoch predates the join, or if this is not a
+        KIP-848 member.
         """
         epoch = self.epoch - (kafka_member_epoch(self.epoch) - short) % MAX_KAFKA_MEMBER_EPOCH
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None

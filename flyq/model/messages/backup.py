@@ -137,7 +137,10 @@ class RestoreTopicResponse(Message):
 
 
 class RestoreRecordsRequest(PartitionRef):
-    """Append the payload if it starts at the log end. Move the log start to `log_start_offset` once that is reached."""
+    """Append the payload if it starts at the log end.
+
+    Once the log end has reached `log_start_offset`, the records below that offset are deleted.
+    """
 
     log_start_offset: Id = 0
     leader_epoch: Epoch = NO_EPOCH

@@ -48,6 +48,8 @@ class ReadAhead(Step, frozen=True):
 
     Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
     producer state before that batch (F6). Otherwise it is None.
+
+    `round` counts the times that the leader has gone back to an earlier offset for this follower.
     """
 
     peer: int
@@ -95,7 +97,8 @@ class Reset(Step, frozen=True):
     """Discard the log and restart it empty at `offset` (F6).
 
     `previous_epoch` is the epoch of the preceding record, and `learned_in` the current leader epoch. The log adopts the
-    leader's tombstone horizon and its producer state at `offset`.
+    leader's tombstone horizon (the offset below which tombstones were removed) and its producer state at `offset`.
+    `generation` is the leader's compaction generation (S8).
     """
 
     offset: int
@@ -180,6 +183,7 @@ class Outbox:
         self.outcomes: list[WriteOutcome] = []
         self.isr_proposals: list[IsrProposal] = []
         self.resigns: list[PartitionAtEpoch] = []
+        """Partitions that this broker leads and for which it asks the controller to elect another leader."""
         self.drops: list[PartitionAtEpoch] = []
         """Damaged replicas that the controller must remove from the ISR and ELR (S5)."""
         self.advanced: list[PartitionId] = []
@@ -202,7 +206,7 @@ class Outbox:
         )
 
     def push(self, peer: int, push: PartitionPush) -> None:
-        """Queue a push to a follower."""
+        """Queue a push, the message in which a leader sends batches and offsets to a follower."""
         self.pushes.setdefault(peer, []).append(push)
 
     def ack(self, peer: int, ack: PartitionAck) -> None:

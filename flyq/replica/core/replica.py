@@ -3,6 +3,8 @@
 A step is a disk operation that runs in a worker thread. A new role (leader or follower) starts once the log is idle. A
 step from the previous leader epoch may still be in flight until then, but nothing more is appended for that epoch
 (I10). A damaged log is set aside: moved to `set-aside/` and replaced by an empty one.
+
+Followers do not fetch: the leader sends them batches and offsets in messages called pushes.
 """
 
 from __future__ import annotations
@@ -56,10 +58,11 @@ class Replica:
         self._drop_requested_at = float("-inf")
         self._must_mark_damage = False
         self._early_push: tuple[int, PartitionPush] | None = None
-        """The sender and latest empty push received between roles. Dropping a new leader's first push would delay
-        replication by its 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
+        """The latest push without a payload that arrived while this replica had no role, and its sender. Dropping a new
+        leader's first push would delay replication until the leader resends it, 0.5 s later. A stale push is harmless,
+        because its leader epoch is still checked (F1)."""
         self._retry_at = FOREVER
-        """When to retry the exclusive step, which found the disk full."""
+        """When to retry a step that found the disk full. The log stays busy until that step succeeds."""
         self._update_flush()
         self._start_role(now)
 

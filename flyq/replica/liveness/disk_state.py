@@ -19,7 +19,9 @@ HUNG_WRITE_SECONDS = 5.0
 RECOVERY_SECONDS = 5.0
 """How long the disk must be fast before the stall ends, so that leadership does not move back and forth."""
 REPORT_SECONDS = 0.5
+"""The minimum interval between reports of the disk state."""
 HANDOVER_SECONDS = 3.0
+"""The minimum interval between attempts to hand the controller role to another voter."""
 
 
 class StallDetector:

@@ -117,6 +117,7 @@ class Indexer:
         return self._not_before.get(partition.id, 0.0) <= self._loop.time()
 
     def _state_of(self, log: Log) -> object:
+        """Return a value that changes whenever there may be new indexing work for the log."""
         fields = log.config.index_secondary
         if not fields:
             return id(log), fields

@@ -116,7 +116,8 @@ class ProducerTable:
         self.expire(now_ms)
         while len(self._states) > self.limit:
             producer_id, state = next(iter(self._states.items()))
-            self.evicted.add(producer_id, state.seen_ms)  # before the delete, so that a worker never misses the id
+            # Add before deleting, so that a worker thread always finds the id in `_states` or in `evicted`.
+            self.evicted.add(producer_id, state.seen_ms)
             del self._states[producer_id]
 
     def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
@@ -185,7 +186,7 @@ class ProducerTable:
             found.append((now_ms - idle_ms, producer_id, ProducerState(epoch, last, now_ms - idle_ms, window)))
         found.sort(key=lambda item: item[0])
         for _, producer_id, state in found:
-            if producer_id >= FIRST_PAGE_ROW:
+            if producer_id >= FIRST_PAGE_ROW:  # not a producer: the row holds a bitmap of evicted ids
                 self.evicted.load_row(producer_id, state.window, state.seen_ms)
             else:
                 self._states[producer_id] = state
@@ -196,5 +197,5 @@ class ProducerTable:
 
 
 def window_base_offsets(rows: Iterable[tuple[int, int, int, bytes]]) -> frozenset[int]:
-    """Return the base offsets of all batches in the windows of `rows`."""
+    """Return the base offsets of all batches in the windows of `rows`, skipping the bitmaps of evicted ids."""
     return frozenset(base for row in rows if row[0] < FIRST_PAGE_ROW for _, _, base in _ENTRY.iter_unpack(row[3]))
