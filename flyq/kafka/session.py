@@ -31,7 +31,7 @@ OPERATIONS = {
     7: Operation.ALTER, 8: Operation.DESCRIBE, 9: Operation.CLUSTER_ACTION, 10: Operation.DESCRIBE_CONFIGS,
     11: Operation.ALTER_CONFIGS, 12: Operation.IDEMPOTENT_WRITE,
 }  # fmt: skip
-"""By Kafka's ACL operation code."""
+"""The FlyQ operation for each of Kafka's ACL operation codes."""
 _OPERATION_CODES_BY_KIND = {
     ResourceKind.TOPIC: (3, 4, 5, 6, 7, 8, 10, 11),
     ResourceKind.GROUP: (3, 6, 8, 10, 11),
@@ -143,6 +143,7 @@ class Call:
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call a service with a message that is known to be within the limits of its type."""
+        # True is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 
     async def run(self, message: Message, response: type[R]) -> R:

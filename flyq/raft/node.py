@@ -44,8 +44,8 @@ class ClusterNode:
     """The implementation of `interfaces.Consensus` for a cluster member.
 
     Args:
-        directory: `<data>/raft`. If it has no marker file, the node rejoins (RF18). `MemberStore.initialise` creates
-            the directories of a new cluster.
+        directory: `<data>/raft`. If it has no marker file, the node assumes that it has lost its state and rejoins: it
+            does not vote until it has caught up (RF18). `MemberStore.initialise` creates a new cluster's directories.
         on_failure: Called once after a fatal error. The node is then unusable, but `stop` still shuts it down.
         incarnation: The broker's incarnation, which must be higher than in every earlier run. A peer that has seen an
             earlier run with the same or a higher one makes this node rejoin (RF19).

@@ -59,7 +59,8 @@ class BudgetLock:
 
 
 MEDIUM = BudgetLock()
-"""Permits holding a decompressed body of up to `MEDIUM_BODY_BYTES` in memory, and the decoded records of one slice."""
+"""Permits holding a decompressed body of up to `MEDIUM_BODY_BYTES` in memory, and the decoded records of one slice
+(a run of the batch's records that is decoded at once; see `flyq.records.slices`)."""
 LARGE = BudgetLock()
 """Like `MEDIUM`, for a body of up to `MAX_DECOMPRESSED_BYTES`."""
 

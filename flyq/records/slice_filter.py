@@ -16,8 +16,8 @@ from flyq.records.slices import Slices, offsets_and_timestamps
 
 
 def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
-    """Like `filter_batch`, for a batch opened with `open_slices`."""
-    if slices.layout is None:
+    """Return the batch with only the records at the indexes `kept`. `slices` is its body, from `open_slices`."""
+    if slices.layout is None:  # the body was small enough to be decoded whole
         return filter_batch(batch, header, slices[0].columns, list(kept))
     new_header = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))
     for codec in (header.codec, codec_number("zstd")):

@@ -7,11 +7,12 @@
     names        for each block: length (1) and its first term
     marks        for each entry: the CRC-16/XMODEM of its term (2)
     field        the field's text, UTF-8
-    footer       92 bytes, see `Footer`; includes a CRC-32C of table through field, and one of the footer itself
+    footer       92 bytes, see `Footer`; includes a CRC-32C of the four sections above, and one of itself
 
-All integers are big-endian. A term with many offsets has several entries. The marks (short hashes of the terms) usually
-rule out a term, or locate it in its block, without reading the block. Blocks are columnar, so that one can be built in
-a few C calls.
+Sizes in parentheses are in bytes, and all integers are big-endian. A term is an indexed value of the record field that
+the index covers. An entry is a term with offsets; a term with many offsets has several entries. The marks (short hashes
+of the terms) usually rule out a term, or locate it in its block, without reading the block. Blocks are columnar, so
+that one can be built in a few C calls.
 """
 
 from __future__ import annotations

@@ -36,6 +36,7 @@ def bootstrap(facts: Facts) -> Iterator[Finding]:
             observation = f"broker {probe.broker_id} of cluster {probe.cluster_id} responded in {probe.took_ms:g} ms"
             yield Finding(OK, codes.BOOTSTRAP_UNREACHABLE, subject, observation)
         elif probe.error_name == "NotUpgraded":
+            # Something answered at this address, but did not upgrade the connection to the FlyQ protocol.
             advice = "use the client port (listen.port, 7171 by default) and a host name that the broker allows"
             yield Finding(ERROR, codes.NOT_FLYQ, subject, probe.error, advice)
         else:
@@ -147,6 +148,7 @@ def brokers(facts: Facts) -> Iterator[Finding]:
     # `about` holds the diagnostics that a broker reported about itself, or None if the request failed.
     for described in facts.cluster.brokers if facts.cluster else ():
         about = facts.brokers.get(described.broker_id, BrokerFacts()).about
+        # Add the disk problems known from the cluster metadata, unless the broker has reported them itself.
         for code, observation in disk_reasons(described, [reason.code for reason in about.reasons] if about else ()):
             yield Finding(ERROR, code, f"broker {described.broker_id}", observation, "see the runbook")
     for broker_id, broker in sorted(facts.brokers.items()):

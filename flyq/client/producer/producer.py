@@ -96,8 +96,8 @@ class Producer(Generic[K, V]):
         self._yield = CooperativeYield()
         self._yield_at = 0.0
         self._appender: _records.Appender | None = None
-        # An `Appender` is the compiled fast path. It accepts records only during its millisecond `now_ms`. `send` has
-        # a separate one, because it must also disable the fast path while other callers wait for buffer space.
+        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`.
+        # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self._send_appender: _records.Appender | None = None
         if accelerator.ENABLED and clock is None:
             self._appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
@@ -489,6 +489,7 @@ class Producer(Generic[K, V]):
                 parts.append((subset_positions, spans))
                 if partition is not None:
                     for span in spans:
+                        # Record the index range of the records whose partition the caller chose.
                         span.batch.explicit += (span.start, span.start + span.length)
         if accumulator.wake_at < self._sender.next_send_at:
             self._sender.schedule_send(accumulator.wake_at)
@@ -606,6 +607,7 @@ class Producer(Generic[K, V]):
                 batches = self._accumulator.skip_linger(self._time())
                 self._sender.send_if_due()
                 await wait_all(batches)
+                # With acks=0 there is no response, so also wait until the brokers have read the requests.
                 await self._sender.wait_until_read()
         except TimeoutError:
             raise DeliveryTimeout(

@@ -123,7 +123,8 @@ class RestGroups:
     async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
         """Return each group's lag, summed over the leaders that respond, and the ms between the samples of a trend.
 
-        If a group has committed offsets in more partitions than are counted here, its total lag is unknown.
+        If a group has committed offsets in more partitions than its `GroupTrend.partitions` counts, its total lag
+        is unknown.
         """
         message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
         responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)

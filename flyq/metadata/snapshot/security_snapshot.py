@@ -2,7 +2,8 @@
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
 user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]],
-           from version 6 followed by the SCRAM-SHA-512 credential, if any, and by true if the passwords differ
+           from snapshot version 6 followed by the SCRAM-SHA-512 credential, if any, and then by true if that
+           credential and the first one (SCRAM-SHA-256) have separate passwords
 token    = [id, principal, hash, [operation ...], expires_ms, created_ms, note]
 acl      = [principal, operation, resource kind, pattern, prefix, allow]
 quota    = [subject, {limit: number}]

@@ -96,7 +96,7 @@ class Leader:
             self._add_target()
 
     def on_observer_changed(self, peer: int) -> None:
-        """Start or stop replicating to an observer."""
+        """Start or stop replicating to an observer, a node that receives the log but does not vote."""
         if peer in self._peers.observers:
             self.observers[peer] = Progress(peer, self._state, self._peers, self._library)
         else:

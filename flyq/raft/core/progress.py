@@ -27,6 +27,7 @@ class Progress:
     def __init__(self, peer: int, state: PersistentState, peers: Peers, library: Library) -> None:
         self._peer, self._state, self._peers, self._library = peer, state, peers, library
         self.rejoin = False
+        """Whether the follower is rejoining: it may have lost state, so it does not count towards a quorum (RF18)."""
         self.sender: SnapshotSender | None = None
         self.responded_at: int | None = None
         self.caught_up_at: int | None = None

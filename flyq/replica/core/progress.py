@@ -85,7 +85,8 @@ class Progress:
         self.catch_up_target = log_end
         """The leader's log end offset at the time `catch_up_target_at`."""
         self.last_matched, self.matched_changed_at = NONE, now
-        """The follower's latest reported `matched`, which a reset lowers, and when that last changed."""
+        """The latest `matched` that the follower reported, and when that last changed. Unlike `self.matched`, it
+        decreases if the follower's log is reset."""
         self.new_replica: NewReplica | None = None
         """Set while a reassignment is adding this follower."""
 

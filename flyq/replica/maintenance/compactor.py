@@ -209,7 +209,7 @@ class Compactor:
             await self._attempt(partition, self._on_demand(partition))
 
     async def _attempt(self, partition: Partition, work: Awaitable[None]) -> None:
-        """Run one attempt, which the log's history counts whatever its outcome."""
+        """Run one attempt, which is counted in the log's history whatever its outcome."""
         self._current_partition = partition.id
         try:
             await self._catch_errors(partition, work)

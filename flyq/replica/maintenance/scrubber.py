@@ -45,7 +45,7 @@ SCRUB_DEFAULTS = ScrubSettings()
 
 
 class Scrubber:
-    """Start `run` as a task once partitions are served, and cancel it before the logs are closed."""
+    """Verifies sealed segments. Start `run` as a task once partitions are served; cancel it before the logs close."""
 
     def __init__(self, context: ReplicaContext, fs: FileSystem, settings: ScrubSettings) -> None:
         self.read_bytes = 0

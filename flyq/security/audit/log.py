@@ -35,7 +35,9 @@ LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (
     "login", "denied", "change", "damage", "started", "stopped", "lost"
 )  # fmt: skip
 EVENTS = (LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST)
+"""The values of the `event` field. `LOST` reports audit events that could not be written."""
 _MERGED_OUTCOME = f"refused, as more than {MAX_DISTINCT_REFUSALS} different ones within a minute"
+"""The outcome of the event that stands for all of a source's refusals beyond `MAX_DISTINCT_REFUSALS`."""
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):

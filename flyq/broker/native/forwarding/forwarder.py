@@ -336,7 +336,7 @@ class Forwarding:
                 return b"", ()
             # If this future is set, the request's payload stays in use, and counts as received bytes, until it is done.
             settled = reply.settled
-            if wait_only:
+            if wait_only:  # the forwarding broker wants to know only that records are available
                 return _without_records(reply), ()
             return encode_message(reply.message), reply.payload
         except asyncio.CancelledError:

@@ -77,6 +77,7 @@ class ClusterController:
             results.append(_result(election, leader=state.leader, leader_epoch=state.leader_epoch))
             if state.leader != state.replicas[0]:
                 moves[index] = PartitionAtEpoch(election.topic_id, election.partition, state.leader_epoch)
+                # A dry run reports that the leader would change. Otherwise this result is replaced below.
                 results[index].changed = dry_run
         if dry_run or not moves:
             return results
@@ -175,6 +176,7 @@ class ClusterController:
             required_feature_level(configs, for_topic=False),
         )
         level = SetFeatureLevel(required_level) if active_level < required_level else None
+        # The compression and timestamp settings cannot be set below their feature level, so there is none to remove.
         unsupported_keys = RECORD_SETTINGS if active_level < RECORD_SETTINGS_LEVEL else ()
         removed = [key for key in request.remove_configs if key not in unsupported_keys]
         command = AlterClusterConfigs(configs, removed, request.expected)

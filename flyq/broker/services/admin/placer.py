@@ -1,4 +1,4 @@
-"""Keeps new partitions off fenced and impaired brokers (M7).
+"""Keeps new partitions off fenced brokers, and off impaired ones, whose disk is full or stalled (M7).
 
 A command without a replica assignment gets the default placement when it is applied. That algorithm must never change,
 because stored commands are replayed. To avoid a broker, the proposer therefore adds an explicit assignment.
@@ -24,7 +24,10 @@ C = TypeVar("C", CreateTopic, AddPartitions)
 
 
 class Placer:
-    """Assigns replicas. Partitions still being created count too, so concurrent topics start on different brokers."""
+    """Assigns replicas. The first broker is chosen from the cluster's partition count.
+
+    That count includes partitions still being created, so topics created concurrently start on different brokers.
+    """
 
     def __init__(self, image: Callable[[], MetadataImage]) -> None:
         self._image = image
