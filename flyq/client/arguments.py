@@ -150,7 +150,7 @@ def _predicate(hint: Any) -> Callable[[Any], bool]:
         return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
-        # If the union also has str, as `ssl` does, the function branches on the type, so only a real bool is accepted.
+        # If a parameter can be a bool or a str, like `ssl`, its type decides its meaning, so only a real bool counts.
         options = [
             _predicate(Literal[True] if argument is bool and str in arguments else argument) for argument in arguments
         ]

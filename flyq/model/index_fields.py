@@ -9,9 +9,9 @@ from flyq.model.errors import ConfigError
 MAX_INDEX_FIELDS = 16
 """Indexed fields per topic. Each one adds work for every record."""
 MAX_FIELD_TEXT = 200
-"""Bytes of a field's text."""
+"""The maximum length in bytes of a field as it is written, such as `json:user.id`."""
 MAX_PATH_DEPTH = 16
-"""Names in a path."""
+"""The maximum number of dot-separated names in a `json:` or `cbor:` path."""
 
 KEY, HEADER, JSON, CBOR = "key", "header", "json", "cbor"
 

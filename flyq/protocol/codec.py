@@ -1,4 +1,7 @@
-"""Encodes and decodes messages and errors as strict CBOR."""
+"""Encodes and decodes messages and errors as strict CBOR.
+
+"Metadata" here means the part of a frame that holds the encoded message, not the cluster metadata.
+"""
 
 from __future__ import annotations
 

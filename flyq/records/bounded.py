@@ -1,4 +1,7 @@
-"""Decompresses and compresses batch bodies within the broker's memory budget."""
+"""Decompresses and compresses batch bodies within the broker's memory budget.
+
+A batch whose magic byte is `MAGIC` has FlyQ's native format; any other batch has Kafka's.
+"""
 
 from __future__ import annotations
 

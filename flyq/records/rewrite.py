@@ -1,6 +1,7 @@
 """Rewrites a batch with fewer or no records for compaction (S8).
 
-The format, base offset, last offset delta, leader epoch and producer fields are preserved.
+The format, base offset, last offset delta, leader epoch and producer fields are preserved. The format is FlyQ's if the
+magic byte is `MAGIC`, and otherwise Kafka's.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ _WRITE_BUFFER_BYTES = 256 * KIB
 
 
 class PartSummary(NamedTuple):
-    """The range and statistics of the file to write; see `Footer`."""
+    """The indexed field, offset range and statistics of the index file to write; see `Footer`."""
 
     field: str
     base: int
@@ -82,7 +82,7 @@ class _Writer:
         self._pace = pace
         self._table = bytearray()
         self._first_terms = bytearray()
-        self._term_hashes = bytearray()
+        self._term_hashes = bytearray()  # the file format calls these hashes "marks"
         self._terms: list[bytes] = []
         self._offsets: list[Offsets] = []
         self._buffered_blocks: list[bytes] = []

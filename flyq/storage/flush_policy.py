@@ -40,7 +40,7 @@ class FlushPolicy:
         self._marks: deque[_Mark] = deque()
         self._urgent = False
         self.eager = False
-        """If set, flush as with flush.policy=group, whatever the topic's policy is (A3)."""
+        """Set while a reassignment adds this replica: flush as with flush.policy=group, whatever the policy (A3)."""
         self.apply_config(config)
 
     def apply_config(self, config: TopicConfig) -> None:

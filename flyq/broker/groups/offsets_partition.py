@@ -39,7 +39,7 @@ class OffsetsPartition:
         self.log = log
         self.leader_epoch = 0
         self.damage = ""
-        """Always empty, because a corrupt offsets log is rebuilt."""
+        """A description of the log's corruption. Always empty, because a corrupt offsets log is rebuilt."""
         self.rebuilding = False
         self._rebuild = rebuild
         self._context = context
@@ -66,7 +66,7 @@ class OffsetsPartition:
 
     @property
     def lease_held(self) -> bool:
-        """Always true: applied metadata may be stale, but is never wrong."""
+        """Always true. Reads need no leader lease: this log comes from committed metadata, so at worst it is stale."""
         return True
 
     def latest_offset(self) -> int:

@@ -28,8 +28,9 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 NEW_PATTERN_SECONDS = 5.0
+"""How long a heartbeat that changes the subscription waits for its pattern to be matched against the topic names."""
 UNCHANGED_PATTERN_SECONDS = 0.3
-"""How long a heartbeat waits for an unchanged pattern. It is short, so that slow patterns cannot expire a session."""
+"""The same wait for an unchanged subscription. It is short, so that slow matching cannot make a session expire."""
 
 
 class KafkaGroupHandlers:
@@ -118,6 +119,7 @@ class KafkaGroupHandlers:
     async def _resolve(
         self, request: ServiceRequest[ConsumerHeartbeatRequest], subscription: Subscription, *, changed: bool
     ) -> list[str] | None:
+        """Return the subscribed topics, or None to keep the current ones if an unchanged pattern cannot be matched."""
         needs = ((Operation.READ, ResourceKind.TOPIC, name) for name in subscription.topics)
         self._authorizer.require("consumer_heartbeat", request, needs)
         topics = set(subscription.topics)

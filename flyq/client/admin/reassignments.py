@@ -40,7 +40,7 @@ _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
 _HEADROOM_FRACTION, _MAX_HEADROOM = 0.05, 1 << 30
-"""A move must leave this fraction of a disk free, up to the maximum in bytes, for metadata and new records."""
+"""A move must leave this fraction of a disk free for metadata and new records, or `_MAX_HEADROOM` bytes if less."""
 _UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 

@@ -25,7 +25,7 @@ class Chunk:
     def is_valid(self) -> bool:
         """Whether the records may still be returned: no seek, reset or refetch has happened since they were decoded.
 
-        This also stops any open cursor, which brings `at` up to date.
+        This also closes any cursor that is iterating over the partition's records, which brings `at` up to date.
         """
         self.state.close_cursor()
         return self.generation == self.state.generation

@@ -59,6 +59,7 @@ class Rebalance:
         self.topics: dict[str, TopicView] = {}
         """The subscribed topics, as they were when this consumer subscribed."""
         self.should_store_start_offsets = False
+        """Whether to store where the group starts, so that a crash before the first commit skips no records."""
         self.fallback_starts: Mapping[PartitionKey, Reset] = {}
         """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
         self.listener_enabled = asyncio.Event()
@@ -92,8 +93,9 @@ class Rebalance:
 
     @property
     def has_initial_assignment(self) -> bool:
-        """Whether `start` can return: every partition that needs no release by another member is being fetched.
+        """Whether the consumer's `start` can return.
 
+        True once all of this member's partitions are being fetched, except those that another member must release.
         Also true after a failed heartbeat, since joining then continues in the background.
         """
         return self._heartbeat_failed or (
@@ -114,7 +116,7 @@ class Rebalance:
         }
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Start the `expected_partitions` partitions at these offsets."""
+        """Remember the offsets at which to start partitions that are still to arrive (see `expected_partitions`)."""
         self._seeks = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
 
     def _not_yet_fetching(self) -> set[PartitionKey]:

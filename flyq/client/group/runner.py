@@ -400,7 +400,10 @@ class Runner:
         self._dispatch()
 
     async def _handle(self, order_key: Hashable, item: _Item, replay: Handler | None = None) -> None:
-        """Handle a record, including retries. `replay` returns or raises as a first attempt made in a pass did."""
+        """Handle a record, including retries.
+
+        If a pass has already made the first attempt, `replay` stands in for that call and repeats its outcome.
+        """
         done = False
         try:
             await self._call_with_retries(item, replay)

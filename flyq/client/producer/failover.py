@@ -1,4 +1,4 @@
-"""Producer failover: reports failed leaders to `LeaderWatch` and redirects records to their successors.
+"""Producer failover: reports failed leaders to `LeaderWatch` and redirects records to the new leaders.
 
 A request in flight to the old leader is then abandoned with an unknown outcome: its epoch is stale, and it could hang
 for as long as that broker is paused or partitioned.

@@ -12,9 +12,9 @@ def place(brokers: Sequence[BrokerState], first: int, count: int, replication_fa
 
     `replication_factor` must not exceed the number of brokers. The brokers form a ring (see `_ring`). Leaders are
     assigned round-robin from ring position `first`, so consecutive partitions have different leaders, also across
-    topics if `first` keeps counting. Followers are the next brokers on the ring after a shift that grows with each
-    round, which spreads each leader's followers. Brokers in racks that the partition does not use yet are preferred,
-    and a broker without a rack counts as a separate rack.
+    topics if each topic's `first` is the position at which the previous topic ended. Followers are the next brokers on
+    the ring after a shift that grows with each round, which spreads each leader's followers. Brokers in racks that the
+    partition does not use yet are preferred, and a broker without a rack counts as a separate rack.
     """
     ring = _ring(brokers)
     size = len(ring)

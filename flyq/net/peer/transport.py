@@ -35,8 +35,10 @@ class Hello(msgspec.Struct, frozen=True):
     cluster_id: str
     node_id: int
     incarnation: int
+    """A number that the broker increases at every start."""
     process_id: bytes
     rejoin: bool = False
+    """Set by a Raft node that is not a full member yet, because it may have lost votes and log entries (RF18)."""
     voters: tuple[int, ...] = ()
     """The Raft voter ids, or empty if no voter was ever added. Both sides must send the same value (RF21)."""
     duplicate: bool = False

@@ -1,6 +1,8 @@
 """Authenticate SCRAM passwords, tokens and client certificates for all listeners, without blocking.
 
-A session ends when its user is deleted, its password changes, or its token is deleted or expires.
+A session ends when its user is deleted, its password changes, or its token is deleted or expires. To detect a changed
+credential, `Session.proof` holds a value from the time of login: the token's hash, or the user's `changed_index` (for a
+password) or `created_ms` (for a certificate).
 """
 
 from __future__ import annotations
@@ -49,7 +51,8 @@ class Logins:
         rules: The rules that map client certificates to users.
         session_ms: How long a password login lasts before the connection must reauthenticate.
         observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password), `token`,
-            `certificate`, `refused` or `paused` (rate-limited); `metrics` reports a denied request for metrics.
+            `certificate`, `refused` or `paused` (rate-limited). It is also called with the outcome `metrics` when a
+            request for metrics is denied.
         starting: Returns whether the security metadata may not be loaded yet.
         private: Hide metrics and health details from all clients while the broker is starting and has no ACLs yet.
     """

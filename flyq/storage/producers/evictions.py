@@ -15,12 +15,14 @@ from collections import OrderedDict
 from flyq.model.limits import MAX_EVICTED_PAGES, PRODUCER_EXPIRY_MS, PRODUCER_NUMBER_BITS
 
 FIRST_PAGE_ROW = 2**63
+"""The producer id of the snapshot row that stores page 0. Page N has this id plus N."""
 PAGE_IDS = 512
 _PAGE_BYTES = PAGE_IDS // 8
 _PADDING = bytes(16)
 """In a snapshot row, the bitmap takes the place of a producer's last five batches (its window). It is padded to that
 size so that the row passes validation."""
 _NUMBER_MASK = 2**PRODUCER_NUMBER_BITS - 1
+"""Selects the consecutively allocated bits of a producer id. The higher bits identify the user that owns the id."""
 
 
 class EvictedProducers:

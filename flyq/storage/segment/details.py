@@ -13,6 +13,7 @@ from flyq.storage.segment.sealed_index import SealedIndex
 from flyq.storage.segment.segment import Segment
 
 _FIRST_TIMESTAMP = 7
+"""An index into the fields of an unpacked `HEADER`, like `LENGTH` and `RECORD_COUNT`."""
 _HEADERS_PER_CHECK = 64
 """Number of batch headers read between deadline checks."""
 

@@ -81,6 +81,7 @@ def _topic(topic: TopicState) -> b.ExportedTopic:
 
 
 def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
+    # `START_MEMBER` marks a start offset: where the group starts in a partition before its first commit.
     offsets = [
         b.ExportedOffset(*key, entry.offset, entry.metadata, entry.member == START_MEMBER)
         for key, entry in group.offsets.items()
