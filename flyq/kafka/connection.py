@@ -145,6 +145,7 @@ class KafkaConnection(BaseServerConnection):
 
     def _is_unacknowledged(self, frame: Frame) -> bool:
         version = frame.header.api_version
+        # `mechanism` is set only while a SASL exchange is in progress.
         if frame.header.api_key != _PRODUCE or version < 3 or self._session.mechanism:
             return False
         reader = Reader(frame.payload, APIS[_PRODUCE].is_flexible(version))

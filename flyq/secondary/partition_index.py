@@ -76,7 +76,10 @@ class PartitionIndex:
     def find(
         self, part: AnyPart, term: bytes, *, prefix: bool, low: int, high: int
     ) -> tuple[int, Sequence[int] | None]:
-        """Return a part's next offset and its candidate offsets (see `IndexPart`). Raises `IndexDamaged`, `OSError`."""
+        """Return the end of the part's range, and the offsets that may match `term` (see `IndexPart.find`).
+
+        Raises `IndexDamaged`, `OSError`.
+        """
         if isinstance(part, IndexFile):
             return part.next_offset, part.find(term, prefix=prefix, low=low, high=high)
         with self._lock:
@@ -246,7 +249,7 @@ class PartitionIndex:
                 _remove(part)
 
     def _sealed_end(self, offset: int, end: int) -> int | None:
-        """Return the next offset of the segment containing `offset` if it is sealed and below `end`, else None."""
+        """Return the end offset of the segment containing `offset` if it is sealed and below `end`, else None."""
         for segment in self.log.segments:
             if segment.base_offset <= offset < segment.next_offset:
                 return segment.next_offset if segment.sealed and segment.next_offset <= end else None

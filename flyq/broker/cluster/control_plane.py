@@ -40,7 +40,10 @@ class RequestConsensus(Protocol):
 
 
 class ControlPlaneContext(NamedTuple):
-    """What a control plane needs from its broker. `on_failure` stops it; `make_room` releases the disk reserve."""
+    """What a control plane needs from its broker.
+
+    `on_failure` stops the broker, and `make_room` releases the disk reserve.
+    """
 
     fs: FileSystem
     clock: Clock

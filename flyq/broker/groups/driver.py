@@ -66,7 +66,7 @@ class GroupDriver:
         self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
         self.patterns = TopicPatterns()
         self.commit_numbers = count()
-        """Orders the commits of Kafka clients (O9). It may restart at 0, as a restart also raises the leader epochs."""
+        """Orders the commits of Kafka clients (O9). Not persisted, because a broker restart raises leader epochs."""
         self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._proposal_slots = asyncio.Semaphore(MAX_PROPOSALS_IN_FLIGHT)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -165,7 +165,7 @@ class GroupDriver:
     async def _propose_for_coordinator(self, proposal: Propose) -> None:
         try:
             async with self._proposal_slots:
-                # Below this feature level, the command could remove a group as a side effect.
+                # Raise the feature level first if the command would otherwise delete a group that it leaves empty.
                 if should_keep_unused_groups(self._image, proposal.command):
                     await self._try_propose(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
                 error = await self._try_propose(proposal.command)

@@ -34,7 +34,7 @@ def read_totals(metrics: Metrics) -> Totals:
         received_records=_sum(metrics, "flyq_topic_received_records_total"),
         sent_bytes=_sum(metrics, "flyq_topic_sent_bytes_total"),
         requests=sum(value for _, value in requests),
-        errors=sum(value for labels, value in requests if labels[-1] != "0"),
+        errors=sum(value for labels, value in requests if labels[-1] != "0"),  # the last label is the error code
         produce=_histogram(metrics, "flyq_request_duration_seconds", ("produce", "total")),
         fsync=_histogram(metrics, "flyq_log_fsync_duration_seconds", ()),
         loop_lag=_histogram(metrics, "flyq_event_loop_lag_seconds", ()),

@@ -53,9 +53,10 @@ class Probe(msgspec.Struct):
 
 
 class BrokerFacts(msgspec.Struct):
-    """A broker's diagnostics (`about`), or the error in fetching them. The bundle contains these field names.
+    """A broker's diagnostics (`about`), or the error in fetching them.
 
-    The broker's clock is `ahead_ms` ahead of the local clock, plus or minus `unsure_ms`.
+    The broker's clock is `ahead_ms` ahead of the local clock, plus or minus `unsure_ms`. These field names appear in
+    the output of `flyq doctor --bundle`.
     """
 
     about: b.DescribeBrokerResponse | None = None

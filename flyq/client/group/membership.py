@@ -85,7 +85,7 @@ class CommitIdentity(NamedTuple):
 
 
 class View(NamedTuple):
-    """The partitions whose records may be delivered, and until when (seconds of the boot clock)."""
+    """The partitions whose records may be delivered, and until when (monotonic seconds, including system suspend)."""
 
     serials: Serials
     until: float
@@ -183,7 +183,7 @@ class Membership:
     # -- for the heartbeat thread ----------------------------------------------------------------------------
 
     def step(self) -> tuple[list[Send | FindCoordinator], float]:
-        """Return the requests to send now, and the latest time (boot clock) at which to call this again."""
+        """Return the requests to send now, and the latest time on `clock` at which to call this again."""
         with self._lock:
             now = self._clock()
             self._poll(now)
@@ -196,7 +196,10 @@ class Membership:
             return self._process_outputs(), due
 
     def _poll(self, now: float) -> None:
-        """Pass the application's last poll time to the member. An idle member rejoins only after a new poll."""
+        """Pass the application's last poll time to the member.
+
+        An `IDLE` member left the group because it exceeded `max_poll_interval_ms`. It rejoins only after a new poll.
+        """
         busy = self._busy_since
         if self._member.state is not State.IDLE:
             self._member.polled(now if busy is None else busy)

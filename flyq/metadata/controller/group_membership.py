@@ -1,4 +1,7 @@
-"""Handlers for group membership and configuration (O4)."""
+"""Handlers for group membership and configuration (O4).
+
+`index` is the Raft index of the command. It becomes the epoch of a member that joins or gets a new assignment.
+"""
 
 from __future__ import annotations
 

@@ -39,6 +39,7 @@ class PersistentState:
         self.snapshot = loaded.snapshot
         base = loaded.snapshot or SnapshotData(0, 0, b"")
         self.log = RaftLog(base.index, base.term, loaded.entries)
+        # `_hinted_commit` is the commit index that need not be written to the hints file again (see `NoteCommit`).
         self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
         self.durable = self._queued_index = self.log.last_index
         """The last index that is on disk."""

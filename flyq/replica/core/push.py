@@ -195,14 +195,17 @@ class Pusher:
         return max(resume_at, link.next_retry_at(now.seconds))
 
     def _needs_producer_state(self, start: int) -> bool:
-        """Return whether a follower may reset to a push from `start`, which must then carry producer state (F6)."""
+        """Return whether a push from `start` must carry producer state (F6).
+
+        It must if the follower might discard its log and restart it at `start`.
+        """
         return 0 < start <= self._store.log.log_start_offset
 
     def _needs_worker_read(self, start: int) -> bool:
         """Return whether a worker must read the push from `start`.
 
-        A worker is needed if the push must carry producer state. It is also needed if a `MoveStart` step in flight may
-        delete these batches, because the read is then queued behind that step.
+        A worker is needed if the push must carry producer state. It is also needed if a `MoveStart` step in flight,
+        which advances the log start offset, may delete these batches: the read is then queued behind that step.
         """
         busy = self._store.busy
         return self._needs_producer_state(start) or (type(busy) is MoveStart and start <= busy.offset)

@@ -41,13 +41,13 @@ class CompactionFilter:
     """Filters consecutive batches. Call `feed` for each in order, then `end`; both return the batches to write.
 
     Args:
-        key_map: The latest offset of each key between `compacted_to` and `below`.
+        key_map: The latest offset of each key in the range not yet compacted, up to `below`.
         below: Batches from this offset on are left unchanged.
         expired: Tombstones below this offset are removed.
         protected: The base offsets of batches that must not become holes.
         log_start: Holes are not merged across this offset.
-        evicted: Evicted producers. Their batch headers are kept too, or a replica that catches up would mistake a
-            retry for a new batch.
+        evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too, or
+            a replica that catches up would mistake a retry for a new batch.
     """
 
     def __init__(
