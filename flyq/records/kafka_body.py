@@ -23,7 +23,7 @@ _PIECE_BYTES = 256 * KIB
 
 
 class Scan(NamedTuple):
-    """What validation needs to know about a well-formed body of either format."""
+    """What validation needs to know about a well-formed body, in Kafka's format or FlyQ's."""
 
     largest_timestamp_delta: int
     keyless: Sequence[int] = ()

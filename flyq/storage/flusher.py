@@ -18,8 +18,8 @@ from flyq.host.filesystem import FileSystem
 from flyq.model.errors import LogClosed, StorageFailed
 
 WRITE_BACK_THRESHOLD = 24
-"""Number of dirty logs from which writing back the whole file system first saves time: 36 ms instead of 88 ms for 500
-logs on ext4. The drawback is that other programs' dirty data is written too."""
+"""With at least this many dirty logs, a syncfs before their fsyncs saves time: 36 ms instead of 88 ms for 500 logs
+on ext4. The drawback is that other programs' dirty data is written too."""
 
 FlushCallback = Callable[[int], None]
 

@@ -1,7 +1,8 @@
 """Opens, creates, removes and closes the logs of a broker.
 
 Methods may block, so call them from worker threads. `_lock` serializes changes; any thread may read `logs`. This module
-orders the updates to the manifest (B1), markers (B3) and clean-shutdown file (B4) in `datadir`.
+orders the updates to the manifest (B1), markers (B3) and clean-shutdown file (B4) in `datadir`. A marker is a
+file that lists partitions: `unflushed` (appends may not be on disk), `lossy` (records may have been lost) or `damaged`.
 """
 
 from __future__ import annotations

@@ -150,7 +150,7 @@ class Delivery:
             )
 
     def _set_waiter(self, waiter: Callable[[], None]) -> None:
-        """Set a completion callback and mark the record urgent. Call this before putting it into the inbox."""
+        """Set a completion callback, and have the record sent without lingering. Call this before `Inbox.put`."""
         self._tell = [waiter]
         self._urgent = True
 
@@ -161,6 +161,7 @@ class Delivery:
         # This thread can then withdraw the record safely.
         self._tell = []
         self._inbox.put(self)
+        # The deadline belongs to the calling thread; -1 means that it has none.
         limit = seconds_left()
         try:
             self._inbox.background.call_soon(lambda: self._inbox.call_when_transferred(self, buffered.set))
@@ -261,8 +262,8 @@ def _copy_error(error: FlyqError) -> FlyqError:
 
 
 _MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000
-"""The limit on records taken in one loop iteration. It is more than an application thread can send before it must
-release the GIL, so the loop keeps up."""
+"""The most records passed to the producer in one loop iteration. It is more than an application thread can send before
+it must release the GIL, so the loop keeps up."""
 _LOAD_INTERVAL = 0.001
 """Seconds between the send rate checks of adaptive batching. With a check in every loop iteration, application threads
 might not get the GIL in between, and a busy producer would look idle."""

@@ -43,7 +43,7 @@ from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 
 _RECHECK_SECONDS = 0.05
-"""The longest wait, in seconds, before a partition that may not deliver records is checked again."""
+"""The longest wait, in seconds, before checking again whether a partition is allowed to deliver records."""
 
 _Records = dict[TopicPartition, list[AnyRecord]]
 
@@ -227,6 +227,7 @@ class GroupConsumer(Consumer[K, V]):
         assignments = self._session.assignments
         for tp in partitions:
             owned = assignments.by_tp.get(tp)
+            # `moved_to` is the target of the latest seek or offset reset, or -1 if there was none.
             if owned is not None and owned.state is not None and owned.state.moved_to >= 0:
                 if self._runner is not None and owned.state.position > owned.state.moved_to:
                     # `run` kept reading while other positions were looked up. It discards those records, so seek back.
@@ -259,7 +260,7 @@ class GroupConsumer(Consumer[K, V]):
             check_not_past_end(unverified, await self.end_offsets(unverified))
         outcome = await session.committer.commit(to_commit) if to_commit else {}
         for owned, error in outcome.items():
-            # Keep `done` if the application advanced or seeked during the commit.
+            # `done` is the offset up to which records are processed. Keep it if it changed during the commit.
             if error is None and owned.done is done_before[owned]:
                 owned.done = to_commit[owned]
         for error in filter(None, outcome.values()):
@@ -284,7 +285,10 @@ class GroupConsumer(Consumer[K, V]):
         for tp, key in keys.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is not None and key == owned.key and key in found:
-                owned.index = found[key].index  # with manual assignment, the next commit may now overwrite this offset
+                # With manual assignment, a commit is a compare-and-set on the stored offset's Raft index (O1), so the
+                # next commit may now overwrite this offset.
+                owned.index = found[key].index
+        # An `initial` offset is the group's stored start offset, which no consumer has committed.
         return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
 
     # -- records ------------------------------------------------------------------------------------------
@@ -399,7 +403,7 @@ class GroupConsumer(Consumer[K, V]):
         owned.mark_delivered(first_offset, last.offset + 1, last.leader_epoch)
         session.assignments.processing[owned] = None
         if session.membership is not None:
-            session.membership.is_busy()
+            session.membership.is_busy()  # restarts the `max_poll_interval_ms` timer
 
     def _on_poll(self) -> None:
         if self._runner is not None:
@@ -484,7 +488,7 @@ class GroupConsumer(Consumer[K, V]):
                 await session.changed(_RECHECK_SECONDS)
         finally:
             if membership is not None:
-                membership.is_busy()
+                membership.is_busy()  # restarts the `max_poll_interval_ms` timer
 
     def _raise_pending_error(self) -> None:
         if not self._collected.count:  # otherwise the collected records come first, and the next call raises

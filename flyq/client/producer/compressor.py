@@ -65,7 +65,7 @@ class Compressor:
         size = 0
         while self._batches and size < _MAX_BYTES_PER_THREAD and self._loop.time() < until:
             batch = self._batches.popleft()
-            if batch.done or batch.moved:
+            if batch.done or batch.moved:  # `moved`: other batches have taken over its records
                 continue
             uncompressed = batch.seal(NONE)
             if len(uncompressed) <= _INLINE_BYTES:

@@ -52,8 +52,8 @@ class TopicQueues:
             partitioner chooses.
         pending_calls: The number of suspended calls that are about to add records.
         recently_used: Whether a produce request has included the topic since the last periodic metadata refresh.
-        old_queues: The queues from before the topic was recreated, until their records have moved. Nothing is sent
-            meanwhile, so that newer records cannot overtake them.
+        old_queues: The queues from before the topic was recreated, until their records have moved to the new queues.
+            Nothing is sent meanwhile, so that newer records cannot overtake them.
     """
 
     __slots__ = (

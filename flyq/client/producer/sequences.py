@@ -19,7 +19,7 @@ from flyq.model.errors import DeliveryUnknown, FencedProducer, FlyqError
 from flyq.records.header import stamp_producer
 
 MAX_NUMBERED = 5
-"""The limit on a partition's numbered, unacknowledged batches. Brokers remember this many (P3, P4)."""
+"""The limit on a partition's numbered, unacknowledged batches. Brokers remember this many per producer (P3, P4)."""
 _SEQUENCE_MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1
 
@@ -101,6 +101,7 @@ class Sequencer:
         if not numbered:
             return []
         later = [batch for batch in queue.batches if batch.sequence >= 0]
+        # `unknown` counts the attempts with an unknown outcome, each of which may have written the batch.
         if all(batch.identity is queue.identity and not batch.unknown for batch in (*numbered, *later)):
             queue.next_sequence = numbered[0].sequence
             for batch in later:

@@ -60,6 +60,7 @@ def _assignor(group: o.GroupInfo) -> str:
 
 
 def _member_id(group: o.GroupInfo, member: o.MemberInfo) -> str:
+    # A native member's id is binary, so it is shown in hex. Only Kafka clients have a `subscription`.
     return text(member.member) if group.classic or member.subscription else member.member.hex()
 
 
@@ -145,6 +146,7 @@ async def _consumer_group(call: Call, name: str) -> t.ConsumerGroup:
         current_or_target for member in members for current_or_target in (member.assignment, member.target_assignment)
     )
     topics = {topic.topic_name for assignment in assignments for topic in assignment.topic_partitions}
+    # `missing_topic_error` is used only for its permission check; the topics need not be missing.
     if any(call.missing_topic_error(topic) == Code.TOPIC_AUTHORIZATION_FAILED for topic in topics):
         return t.ConsumerGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
     epoch = kafka_member_epoch(max((member.epoch for member in info.members), default=0))

@@ -46,7 +46,10 @@ class ReasonInfo(Message):
 
 
 class ExpiredInfo(Message):
-    """Counts a topic's records that arrived in a batch already older than `retention.ms`, since the broker started."""
+    """Counts a topic's records that arrived in a batch already older than `retention.ms`, since the broker started.
+
+    `last_ms` is when the latest such batch arrived.
+    """
 
     topic: str
     records: int

@@ -14,9 +14,9 @@ MAX_GAPS = 100
 MAX_GAPS_PER_RESPONSE = 2_000
 """The most gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
 MAX_INDEXES = 5_000
-"""The approximate limit of indexes per response, at about 400 bytes each."""
+"""The approximate limit on the number of indexes per response. Each takes about 400 bytes."""
 OFFSETS_AND_TIMES = "offset,time"
-"""The `kind` of the offset and time indexes that every log has. The kind of a secondary index is its field."""
+"""The `kind` of the offset and time indexes that every log has. A secondary index's kind is the indexed field."""
 
 Kind = Annotated[str, Meta(max_length=MAX_FIELD_TEXT)]
 Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -36,9 +36,9 @@ class IndexGap(Message):
 class IndexInfo(PartitionResult):
     """One index of a replica.
 
-    The `stale_*` fields measure data that is written but not yet indexed as configured, and for how long that has been
-    so. `rebuilding` counts the segments that are still to be built. `built_ms` is the wall clock time of the last
-    rebuild, or -1 if there was none since the broker started.
+    The `stale_*` fields measure how much data is written but not yet indexed as configured, and how long the index has
+    been stale. `rebuilding` counts the segments whose indexes are still to be built. `built_ms` is the wall clock time
+    of the last rebuild, or -1 if there was none since the broker started.
 
     For a secondary index, `entries` counts values, `size` is the size of its `files`, `memory` is the part that is not
     in files yet, and `failures` counts records that could not be read. All offsets below `indexed_to` are indexed.

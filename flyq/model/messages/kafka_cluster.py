@@ -10,7 +10,7 @@ from flyq.model.security import ResourceKind
 
 
 class BrokerResource(ConfigResource):
-    """The cluster's settings and the throttles of one broker or `ALL_BROKERS`.
+    """The cluster's settings, and one broker's replication throttles or, for `ALL_BROKERS`, their defaults.
 
     Throttles that are set for the broker itself have the origin `dynamic`.
     """
@@ -44,7 +44,10 @@ class DescribeQuorumRequest(Message):
 
 
 class QuorumMember(Message):
-    """A voter or observer. `matched` is the index of its last durable entry. -1 means unknown in this term."""
+    """A voter or observer. `matched` is the index of its last durable entry.
+
+    A field is -1 if the leader has not learned its value in the current term.
+    """
 
     node_id: int
     matched: int = -1

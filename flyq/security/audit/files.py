@@ -123,7 +123,7 @@ class AuditLog:
         missing = self._overflowed + self._unwritten - self._reported_lost
         if missing:
             events = [(self._wall_ms(), Event(LOST, about=f"{missing} events could not be written")), *batch]
-        before = chain.n, chain.prev
+        before = chain.n, chain.prev  # the number of the next line, and the hash of the previous one
         data = b"".join(chain.line(event, at_ms) for at_ms, event in events)
         if self._file is None or self._size + len(data) > FILE_BYTES:
             self._rotate(before[0])
@@ -135,7 +135,7 @@ class AuditLog:
         self._reported_lost += missing
 
     def _open(self) -> Chain:
-        """Resume the chain after the last complete line, truncating any partial line left by a crash."""
+        """Resume the hash chain after the last complete line, truncating any partial line left by a crash."""
         self._fs.make_dirs(f"{self._data_dir}/{DIRECTORY}")
         paths = files_of(self._fs, self._data_dir)
         self._chain = Chain()

@@ -116,7 +116,7 @@ COMPACTION_FREE_BYTES = 64 * MIB
 _TRUNCATIONS = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
 _MIN_JOURNAL_ENTRIES = 512
-"""Index entries are written at least a page at a time."""
+"""`sync` writes new index entries to the index files only once there are this many, about a page."""
 _MAX_OFFSETS = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
 
@@ -551,7 +551,7 @@ class Log:
         )
 
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
-        """Validate sequences just before a leader appends (P3). None means that all batches are new."""
+        """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`."""
         return check_sequences(self.producers, batches, self._now_ms(), may_evict)
 
     def producer_limit_problem(self, may_evict: bool) -> str:
@@ -698,7 +698,7 @@ class Log:
     # -- Read -----------------------------------------------------------------------------------------------------
 
     def read(self, offset: int, max_bytes: int, up_to: int, *, cached_only: bool = False) -> ReadResult | None:
-        """Read about `max_bytes` of complete batches, but at least one, starting with the batch that contains `offset`.
+        """Read about `max_bytes` of complete batches (at least one batch), from the batch that contains `offset`.
 
         Only batches whose last offset is below `up_to` are returned. Checksums, offset contiguity and leader epochs are
         verified (S5). With `cached_only`, return None instead of waiting for the disk. Raises `OffsetOutOfRange`
@@ -1142,6 +1142,7 @@ class Log:
             [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self._high_watermark
         )
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
+        # Whether some tombstones have been kept for delete.retention.ms and can be removed.
         due = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, due)
@@ -1346,6 +1347,7 @@ class Log:
             state = self._state
             if compaction.generation != state.generation or compaction.end_offset < state.compacted_to:
                 return
+            # `marks` are (end offset, time) pairs that record when ranges were first compacted, for tombstone expiry.
             new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
             marks = marks_after(
                 state.marks,
@@ -1427,7 +1429,7 @@ class Log:
         )
 
     def totals(self) -> LogTotals:
-        """Return the log's totals. Does no I/O."""
+        """Return the log's size, its offset and segment counts, and its indexes' entry count and size. Does no I/O."""
         segments = self._segments.all
         indexes = [segment.index for segment in segments]
         return LogTotals(

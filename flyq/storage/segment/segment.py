@@ -334,7 +334,7 @@ class Segment:
             return None
 
     def locate_position(self, position: int) -> ScanStart:
-        """The last indexed batch at or below a position. Raises `CorruptLog`."""
+        """The last indexed batch at or before byte `position` of the log file. Raises `CorruptLog`."""
         return self._search_index(lambda index: index.locate_position(position))
 
     def locate_time(self, timestamp: int) -> ScanStart:

@@ -17,7 +17,7 @@ from flyq.model.request import Reply, ServiceRequest
 async def alter_broker(
     context: ClusterContext, proposer: Proposer, request: ServiceRequest[AlterBrokerRequest]
 ) -> Reply[AlterBrokerResponse]:
-    """Change a broker after checking the request against the voter set, which the metadata does not contain."""
+    """Add, drain, resume or remove a broker. Voters are checked here, because the metadata does not list them."""
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
     command = _command(context, message)

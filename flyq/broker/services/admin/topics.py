@@ -176,7 +176,10 @@ class TopicController:
     async def create(
         self, spec: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
     ) -> Change:
-        """Create a topic, and wait until all its partitions are writable on their leaders (M7)."""
+        """Create a topic, and wait until all its partitions are writable on their leaders (M7).
+
+        `markers` are configuration entries that a restore adds to record its progress (M11). Users cannot set them.
+        """
         image = self._context.image()
         check_topic_name(spec.name)
         configs, replicas = _configs_and_assignment(spec, spec.configs)
