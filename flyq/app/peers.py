@@ -144,7 +144,10 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
 
 
 def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
-    """Create the transports for the peer port and the Raft port."""
+    """Create the transports for the peer port and the Raft port.
+
+    With `announce`, this broker also connects to peers that would normally connect to it, in case its address changed.
+    """
     broker_id, insecure = setup.identity.node_id, config.peer.insecure
     own_member = config.cluster.entry(broker_id)
     # After `flyq admin cluster grow`, Raft rejects peers that have a different voter set (RF21).

@@ -5,6 +5,7 @@ In memory, the coordinator keeps only deadlines, target assignments and the part
 as owned. It keeps no member state for empty groups.
 
 Below, `live` is a member's in-memory state (`ActiveMember`), as opposed to its state in the metadata (`MemberState`).
+`token` is the caller's identifier for a request. `moment` has the current time and whether this broker holds its lease.
 """
 
 from __future__ import annotations
@@ -135,7 +136,7 @@ class GroupCoordinator:
         self._image = image
         if image.groups is None:
             return
-        if delta.restored:
+        if delta.restored:  # a snapshot replaced the metadata, so any group may have changed
             self._update_leadership((p.number for p in image.groups.partitions), moment)
             with_members = [
                 g for p in self._leader_epochs for g, s in image.groups.partitions[p].groups.items() if len(s.members)
@@ -332,7 +333,7 @@ class GroupCoordinator:
         live: ActiveMember,
         moment: Moment,
     ) -> None:
-        """Respond to a heartbeat and extend the session, unless the member is leaving or the lease has expired.
+        """Respond to a heartbeat and extend the session, unless the member is leaving or this broker has no lease.
 
         The coordinator counts the session from now, and the member from when it sent the heartbeat. The member
         therefore sees the session expire first (O3).
@@ -585,7 +586,7 @@ class GroupCoordinator:
                 self._reconcile(group, group.to_reconcile, moment)
 
     def _expire(self, moment: Moment) -> None:
-        """Handle expired sessions, overdue releases, and removals that must be proposed again."""
+        """Handle expired sessions, members that release partitions too late, and removals to be proposed again."""
         while self._deadlines and self._deadlines[0][0] <= moment.now:
             due, group_id, member_id = heappop(self._deadlines)
             group = self._groups.get(group_id)

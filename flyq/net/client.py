@@ -108,6 +108,7 @@ class ClientConnection(FrameConnection):
             )
             try:
                 await connection._upgrade(token)
+                # This client connects to the leaders itself, so the broker must not forward its requests.
                 request = ApiVersionsRequest(client_id[:255], __version__, forward=False)
                 response, _ = await connection.start_call(apis.API_VERSIONS, request)
             except BaseException as error:

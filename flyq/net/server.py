@@ -52,6 +52,7 @@ TURN_SECONDS = 0.005
 """How long one connection's backlog of requests is served before yielding to other connections."""
 
 _UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
+# The last argument is `refuses_held_requests`: a request that a quota delays for too long is refused.
 _POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
 _KEEPALIVE_SECONDS = 20.0
 """How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
@@ -120,7 +121,7 @@ class BaseServerConnection(FrameConnection):
         self._produce_key = policy.produce
         self._writes_in_flight = 0
         self._has_written = False
-        self._has_unacknowledged = False
+        self._has_unacknowledged = False  # the client has sent a write with acks=0 on this connection
         self._outbox = Outbox(loop, self._write)
         self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
 
@@ -245,7 +246,7 @@ class BaseServerConnection(FrameConnection):
         """Send the client the reason for closing, if the protocol supports that."""
 
     def _is_held_by_quota(self, frame: Frame) -> bool:
-        """Return whether a quota keeps the next frame from starting. Call it only while there are quotas."""
+        """Return whether a quota keeps the next frame from starting. Call it only if `registry.meter` is set."""
         if self._closing:
             return False
         if (
@@ -334,6 +335,7 @@ class BaseServerConnection(FrameConnection):
         # Send no error frame while draining, because it would make the client discard its unsent acks=0 writes.
         if failure is not None and not self._draining:
             self._report(failure)
+        # `_paced` is set only on TLS connections, which cannot be half-closed.
         if self._eof or not (self._draining or (self._has_written and self._paced is None)):
             self.close()
             return
@@ -463,6 +465,7 @@ class ServerConnection(BaseServerConnection):
         self._serving = True
         slice_ends_at = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            # `meter` is None if there are no quotas.
             if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
                 break
             frame = waiting.popleft()
@@ -525,7 +528,7 @@ class ServerConnection(BaseServerConnection):
         """Send a request's response, record its metrics and release its memory."""
         header, cost, code = frame.header, frame.cost, 0
         if stages is not None:
-            stages.mark("")
+            stages.mark("")  # ends an unnamed stage, so that the metrics time the reply stage from here
         settled = result.settled if type(result) is Reply else None
         if type(result) is Reply:
             try:

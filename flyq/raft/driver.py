@@ -53,8 +53,8 @@ LATE_SECONDS = 0.2
 class Driver:
     """Connects a running node's engine to its writer, transport and applier. Implements `transport.Receiver`.
 
-    `hello` is this node's handshake message; `own_hello` fills in its `rejoin` field. `fail` is called as soon as a
-    fatal error occurs.
+    `hello` is this node's handshake message; `own_hello` sets its `rejoin` field while the node must catch up before it
+    may vote (RF18). `fail` is called as soon as a fatal error occurs.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""Every service operation, declared once with its handler, permission, quota policy, audit policy and routing."""
+"""Every service operation, declared once with its handler, permission, quota policy, audit policy and routing.
+
+`quotas.RATES` is the usual quota policy: only the quotas on request and byte rates apply.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,8 @@ class Routing(Enum):
     LEADER = auto()
     """The leader of each partition. The response has one result per partition in `partitions`."""
     NAMED_BROKER = auto()
-    """The broker that the client names. Only for describe operations, because token scopes are not forwarded."""
+    """The broker that the client names. Only for describe operations, because a forwarded request carries the
+    principal but not the scope of its token."""
 
 
 class Dependencies(NamedTuple):

@@ -32,7 +32,7 @@ def secondary_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _secondary_state(row: dict[str, Any]) -> str:
-    """Summarize a secondary index's state. `follows` is normal: only the newest records are not indexed yet."""
+    """Return a secondary index's STATE cell. "follows" is normal: only the newest records are not indexed yet."""
     if not row["rebuilding"]:
         return "ok" if row["health"] == "ok" else "follows"
     return f"building, {100 * (1 - row['stale_bytes'] / max(row['log_size'], 1)):.0f}% done"

@@ -89,7 +89,8 @@ class RestorePlan:
                 f"topic {topic.name!r} {state}, and a restore never overwrites data; "
                 "select other topics, or delete it if its records are no longer needed"
             )
-        # Older brokers also export the `log` settings that have no effect.
+        # `broker_configs` are the topic defaults in a broker's config file. Older brokers include min.insync.replicas,
+        # which has no effect there, so `broker_defaults` removes it.
         defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
         inherited = describe_config(all=defaults)
         original = describe_config(all=broker_defaults(source.broker_configs) | source.configs)

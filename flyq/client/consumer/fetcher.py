@@ -2,6 +2,7 @@
 
 Responses are handled in callbacks, so the next fetch is in flight while the application processes records.
 Failed leaders are reported to `LeaderWatch`. Once a new leader is known, overdue fetches to the old one are abandoned.
+A seek or reset increments a partition's `generation`; responses to fetches of an earlier generation are ignored.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class _Fetch:
     connection: Connection
     plan: FetchPlan
     sent_at: float
-    suspect_at: float
+    suspect_at: float  # when the fetch becomes overdue, and its leader is reported as failed
     deadline: float
     abandoned: bool = False
 

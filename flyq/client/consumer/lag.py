@@ -123,6 +123,7 @@ class _LagQuery:
 
     async def send_request(self, connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
         """Fetch from one broker for the partitions that it leads."""
+        # A size limit of 1 byte returns at most one batch, and the request does not wait for new records.
         parts = [
             FetchPartition(leader.topic_id, leader.tp.partition, self._offsets[leader.tp], 1, leader.leader_epoch)
             for leader in leaders

@@ -37,9 +37,9 @@ class Batch:
     Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
     run-length encoded; a *run* is a series of records with the same timestamp, and `timestamp` is that of the last run.
 
-    `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the start and stop
-    indexes, alternating, of the records whose partition the caller chose. If the batch was replaced by others, `moved`
-    has the new delivery of each record. `_records.pyx` also writes the columns.
+    `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
+    the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
+    others, `moved` has the new delivery of each record. `_records.pyx` also writes the columns.
     """
 
     __slots__ = (

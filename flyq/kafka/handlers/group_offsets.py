@@ -97,6 +97,7 @@ async def offset_delete(call: Call, request: t.OffsetDeleteRequest) -> t.OffsetD
     return t.OffsetDeleteResponse(topics=_results(deleted.partitions))
 
 
+# The first arguments are the API key, the name, the supported versions and the first flexible version.
 APIS = (
     api(8, "OffsetCommit", (2, 9), 8, t.OffsetCommitRequest, t.OffsetCommitResponse, offset_commit, pipelined=True),
     api(9, "OffsetFetch", (1, 9), 6, t.OffsetFetchRequest, t.OffsetFetchResponse, offset_fetch),

@@ -1,4 +1,4 @@
-"""Messages that list, describe and delete groups."""
+"""Messages that list, describe and delete groups. `V(n)` marks a field that exists from version n on."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ class LookupRequest(Message):
     newest_first: bool = False
     limit: Annotated[int, Meta(ge=1, le=MAX_LOOKUP_HITS)] = 100
     max_bytes: Annotated[int, Meta(ge=0, le=MAX_LOOKUP_BYTES)] = 1 << 20
-    formats: Formats = (3,)
+    formats: Formats = (3,)  # the batch formats (magic numbers) that the client can read
 
 
 class LookupResult(PartitionResult):

@@ -13,7 +13,7 @@ from flyq.raft.store.term_file import TermVote, decode_term, encode_term
 
 
 def is_full_member(fs: FileSystem, directory: str) -> bool:
-    """Whether the node would start without a rejoin (RF18)."""
+    """Whether the node has its marker file. Without it, the node must catch up before it may vote (RF18)."""
     return fs.exists(f"{directory}/marker")
 
 

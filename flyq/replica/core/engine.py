@@ -1,4 +1,6 @@
-"""The state machine for all replicas of one broker. Pushes to the same peer share a frame (L3).
+"""The state machine for all replicas of one broker.
+
+A push is a message in which a leader sends batches to a follower. Pushes to the same peer share a frame (L3).
 
 The driver calls `apply` for each metadata change in order, `add` and `remove` as logs open and close, `received`,
 `step_done` and `produce` on events, and `tick` periodically. It then calls `take` and executes the outputs: steps (disk
@@ -60,8 +62,9 @@ class ReplicationEngine:
         self.shared = shared
         self._links = shared.links
         self._early_pushes: dict[PartitionId, tuple[int, PartitionPush]] = {}
-        """The sender and latest empty push for each partition whose log is not open yet. Dropping it would delay a new
-        topic by the leader's 0.5 s retry. A stale push is harmless, because its leader epoch is still checked (F1)."""
+        """The sender and latest push without a payload, for each partition whose log is not open yet. Dropping the
+        push would delay a new topic until the leader retries after 0.5 s. A stale push is harmless, because its leader
+        epoch is still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
         """When `tick` must next check each replica. An input makes it due at once. Idle replicas have no entry."""
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds

@@ -1,7 +1,7 @@
 """The leader lease (L9) and the broker heartbeats that renew it (B5).
 
-The lease runs from the send time of the latest acknowledged heartbeat, on a clock that includes suspend. It is checked
-after each request is decoded, so a paused process finds it expired.
+The lease runs from the send time of the latest acknowledged heartbeat, on a clock that keeps running while the host is
+suspended. It is checked after each request is decoded, so a paused process finds it expired.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Maps each key in an offset range to its latest offset, in bounded memory.
 
 An open-addressing hash table with a 12-byte digest and a 4-byte relative offset per slot: about 21 bytes per key at
-maximum load, a tenth of a dict.
+maximum load, a tenth of what a dict would need.
 
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
 10 million keys its probability is below 1e-15 per pass. A new salt per pass stops clients from crafting collisions.

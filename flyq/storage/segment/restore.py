@@ -27,7 +27,7 @@ def restore_from_file(
     `check` returns the reason why a batch is invalid, or "".
     """
     index = segment.index
-    scan_start = index.locate(MAX_RELATIVE)
+    scan_start = index.locate(MAX_RELATIVE)  # the last index entry
     assert isinstance(index, ActiveIndex)
     indexed = index.entries > 0  # the first scanned batch already has an entry
     segment.max_timestamp = index.newest_time_below(scan_start.relative)

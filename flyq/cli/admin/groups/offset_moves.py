@@ -188,7 +188,7 @@ async def apply_plans(
                     move.tp.partition,
                     move.after,
                     metadata=move.metadata,
-                    expected=move.commit_index,
+                    expected=move.commit_index,  # identifies the commit on which the plan was based
                 )
                 for move in group_plan.moves
             ]
