@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -199,7 +200,7 @@ def _directories(path: str) -> list[str]:
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
     """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
-    directory = path.rstrip("/")
+    directory = os.path.realpath(path)
     for _ in range(3):  # log file, partition directory, data directory
         if FS.exists(f"{directory}/{DIRECTORY_META}"):
             lock = FS.lock_directory(directory)
@@ -208,5 +209,5 @@ def _locked(path: str) -> Iterator[None]:
             finally:
                 lock.release()
             return
-        directory = directory.rpartition("/")[0] or "."
+        directory = os.path.dirname(directory)
     yield

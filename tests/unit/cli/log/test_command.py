@@ -152,10 +152,13 @@ def test_reindex_repairs_an_index(directory: Path, capfdbinary: pytest.CaptureFi
     assert flyq(capfdbinary, "log", "verify", directory)[0] == 0
 
 
-def test_reindex_keeps_away_from_a_running_broker(directory: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_reindex_refuses_the_logs_of_a_running_broker(directory, capfdbinary, monkeypatch, tmp_path_factory) -> None:
+    link = tmp_path_factory.mktemp("elsewhere") / "link"
+    link.symlink_to(directory)
+    monkeypatch.chdir(directory)
     (directory.parent / "flyq.meta").write_text("x")
     lock = FS.lock_directory(str(directory.parent))
-    for path in (directory, first_segment(directory), directory.parent):
+    for path in (directory, first_segment(directory), directory.parent, ".", first_segment(directory).name, link):
         code, _, err = flyq(capfdbinary, "log", "reindex", path)
         assert code == 1
         assert "in use by another broker" in err
