@@ -39,7 +39,9 @@ no_password_option = click.option(
 )
 
 NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
-_MAX_PASSWORD_BYTES = 4 * KIB
+_MAX_PASSWORD_LENGTH = 4 * KIB
+_MAX_PASSWORD_BYTES = 4 * _MAX_PASSWORD_LENGTH
+"""A character takes up to four bytes in UTF-8, so a line that is read only in part is always too long."""
 
 
 @click.group(epilog=EXIT_CODES)
@@ -208,6 +210,6 @@ def _first_line(path: str) -> str:
 def _check_password(password: str, source: str) -> str:
     if not password:
         raise UsageError(f"{source} contains no password")
-    if len(password) > _MAX_PASSWORD_BYTES:
+    if len(password) > _MAX_PASSWORD_LENGTH:
         raise UsageError(f"the password in {source} is too long")
     return password

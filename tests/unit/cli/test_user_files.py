@@ -95,6 +95,15 @@ def test_password_file(tmp_path: Path, encoding: str) -> None:
     assert new_password(str(tmp_path / "password")) == "pässword "
 
 
+def test_a_long_password_is_never_truncated(tmp_path: Path) -> None:
+    path = tmp_path / "password"
+    path.write_text("鍵" * 4096, "utf-8")
+    assert new_password(str(path)) == "鍵" * 4096
+    path.write_text("鍵" * 5_000, "utf-8")
+    with pytest.raises(UsageError, match="too long"):
+        new_password(str(path))
+
+
 @ENCODINGS
 def test_configuration_forms(encoding: str) -> None:
     text = """
