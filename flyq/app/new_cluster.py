@@ -83,7 +83,7 @@ def parse_broker(text: str) -> NewBroker:
     if match is None or not match[2]:
         raise UsageError(f"a broker must be id@host or id@host:client_port:peer_port:raft_port, not {text[:100]!r}")
     client, peer, raft = (
-        int(given[:6]) if given else default
+        int(given.lstrip("0")[:6] or "0") if given else default
         for given, default in zip(match.groups()[2:], (DEFAULT_PORT, PEER_PORT, RAFT_PORT), strict=True)
     )
     if not 0 < client <= 65_535:

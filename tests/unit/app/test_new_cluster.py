@@ -36,6 +36,10 @@ def test_ports_have_defaults() -> None:
     assert parse_broker("1@[::1]:5").client == "[::1]:5"
 
 
+def test_leading_zeros_do_not_change_a_port() -> None:
+    assert parse_broker("1@h:0007171").client == "h:7171"
+
+
 @pytest.mark.parametrize("text", ["", "1", "@h", "1@", "x@h", "1@h:0", "1@h:70000", "1@h:1:2:3:4", "1@h:1:0", "1@[::1"])
 def test_an_invalid_broker_is_refused(text: str) -> None:
     with pytest.raises(UsageError):
