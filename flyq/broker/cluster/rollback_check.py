@@ -15,6 +15,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import MAX_PRODUCER_IDS_PER_BLOCK, AllocateProducerIds, encode_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, OutcomeUnknown
+from flyq.model.limits import PRODUCER_NUMBER_BITS
 from flyq.raft.interfaces import Consensus
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.incarnation import MAX_TRIED_INCARNATIONS
@@ -71,7 +72,9 @@ async def rollback_check(
 
 async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consensus, next_id: int) -> None:
     """Skip the producer ids that appear in the logs. Records of a new producer with such an id look like duplicates."""
-    highest = max([next_id, *(max(log.producers, default=0) for log in logs.logs.values())])
+    # The high bits of an id identify its owner, and are not allocated.
+    numbers = (producer_id % 2**PRODUCER_NUMBER_BITS for log in logs.logs.values() for producer_id in log.producers)
+    highest = max([next_id, *numbers])
     # One extra block covers ids that only other brokers have seen.
     blocks = (highest - next_id) // MAX_PRODUCER_IDS_PER_BLOCK + 2
     command = encode_command(AllocateProducerIds(broker_id, MAX_PRODUCER_IDS_PER_BLOCK))
