@@ -13,6 +13,7 @@ from flyq.cli.common.options import acks_option, format_option, progress_option,
 from flyq.cli.common.output import Column, emit
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.topic_names import ensure_topic, find_partitions
+from flyq.host.clock import stopwatch
 from flyq.model.errors import RequestTimedOut
 from flyq.model.limits import MIB
 from flyq.records.compression import CODEC_NAMES
@@ -143,18 +144,17 @@ async def _round_trips(
     producer: Producer, consumer: Consumer, tp: TopicPartition, count: int, value: bytes
 ) -> tuple[list[float], list[float]]:
     """Return each record's acknowledgement latency and end-to-end latency, in seconds."""
-    clock = asyncio.get_running_loop().time
     acked: list[float] = []
     end_to_end: list[float] = []
     for _ in range(count):
         receive = asyncio.ensure_future(consumer.getone())
         await asyncio.sleep(0)  # let the consumer start waiting before the timing begins
-        began = clock()
+        began = stopwatch()
         await producer.send_and_wait(tp.topic, value, partition=tp.partition)
-        acked.append(clock() - began)
+        acked.append(stopwatch() - began)
         async with asyncio.timeout(_IDLE_TIMEOUT_MS / 1000):
             await receive
-        end_to_end.append(clock() - began)
+        end_to_end.append(stopwatch() - began)
     return acked, end_to_end
 
 
