@@ -95,7 +95,8 @@ class DeletedSegments(msgspec.Struct, frozen=True):
 class SegmentDescription(msgspec.Struct, frozen=True):
     """A segment and its index.
 
-    `index_tag` names the index strategy and its parameters. `stale` means that they differ from the topic's.
+    `index_tag` names the index strategy and its parameters. `stale` means that they differ from the topic's, or
+    that the index must be rebuilt for another reason.
     """
 
     base_offset: int

@@ -141,7 +141,7 @@ def needs_text(api: Api) -> str:
     if api in TO_ALL_USERS:
         return "a login; shows what may be described"
     if api is apis.ALTER_USERS:
-        return "create, alter or delete on user, as is asked"
+        return "create, alter or delete on user, depending on the change"
     return ", ".join(f"{operation} on {kind}" for operation, kind, _ in CASES[api].rules)
 
 
