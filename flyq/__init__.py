@@ -98,6 +98,7 @@ _TYPE_EXPORTS = {
 
 _SUBMODULES = ("codecs", "errors", "plugins", "sync")
 
+# Keep the old import paths of moved modules working.
 sys.meta_path.append(AliasImporter())
 
 # Type checkers accept any attribute of a module that has `__getattr__`.

@@ -91,7 +91,7 @@ def _match(pattern: str, flags: int | None, names: list[str]) -> Progress:
 
 def _compile_kafka(pattern: str) -> Callable[[str], bool]:
     """Compile with RE2 if possible. FlyQ 0.2.0 used `re`, so patterns that only `re` accepts must stay valid."""
-    if OPEN_REPETITION.search(pattern):
+    if OPEN_REPETITION.search(pattern):  # `re` reads `a{,3}` as a repetition, but RE2 as literal text
         with suppress(ValueError):
             return _compile_python(to_python_syntax(pattern), 0)
     try:

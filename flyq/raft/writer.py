@@ -1,8 +1,9 @@
 """The thread that executes a Raft node's blocking steps in order (RF1).
 
 Queued appends share one fdatasync, and of the commit index hints queued between them only the newest is written (RF1b).
-On a full disk a step waits for space, which the machine sees as a stalled writer (RF1c); only a local snapshot is
-abandoned. Any other error stops the node without a retry or further writes (RF2).
+On a full disk a step waits for space, which the Raft state machine sees as a stalled writer (RF1c). The exception is a
+snapshot that this node took itself, which is skipped. Any other error stops the node without a retry or further writes
+(RF2).
 """
 
 from __future__ import annotations
@@ -137,6 +138,7 @@ class ClusterWriter:
                 next_job = self._queue.get_nowait()
             except queue.Empty:
                 break
+            # The generation changes when entries are removed from the log; a group must not span that.
             if isinstance(next_job, AppendGroup) and next_job.generation == first.generation:
                 entries += next_job.entries
                 size += sum(len(entry.command) for entry in next_job.entries)

@@ -1,4 +1,6 @@
-"""Compression of magic 2 bodies. Codecs are identified by FlyQ's numbers, as `BatchHeader.codec` returns them.
+"""Compression of the bodies of Kafka record batches (magic 2).
+
+Codecs are identified by FlyQ's numbers, as `BatchHeader.codec` returns them.
 
 These bodies do not state their uncompressed size, so they are decompressed into a buffer that grows up to the limit.
 """

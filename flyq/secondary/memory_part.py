@@ -40,6 +40,7 @@ class MemoryPart:
         self.records = 0
         self.terms = 0
         self.failures = 0
+        """The number of records from which the field could not be read."""
         self.size = 0
         """The approximate memory use in bytes."""
         self.build_seconds = 0.0
@@ -107,7 +108,7 @@ class MemoryPart:
         while run := sorted(islice(terms, SORT_RUN_TERMS)):
             runs.append(run)
             bounds += run[_BOUNDARY_INTERVAL::_BOUNDARY_INTERVAL]
-            pace(0)
+            pace(0)  # 0 bytes of I/O
         bounds.sort()
         starts = [0] * len(runs)
         for bound in [*bounds[_BOUNDARIES_PER_CHUNK - 1 :: _BOUNDARIES_PER_CHUNK], None]:

@@ -56,7 +56,7 @@ class BrokerCollector:
         self._certificates = certificates
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """Yield all metrics. A None lets the caller yield to other tasks."""
+        """Yield all metrics. Each None marks a point at which the caller may let other tasks run."""
         yield from self._broker()
         yield from self._connections()
         yield from self._cluster()
@@ -97,6 +97,7 @@ class BrokerCollector:
 
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, broker_id = self._context.image(), self._context.broker_id
+        # Drop the metrics of deleted topics.
         self._context.metrics.keep_topics(image.topics_by_name)
         leaderless = under_replicated = under_min_isr = led = reassigning = stuck = lost = 0
         for topic in list(image.topics_by_id.values()):

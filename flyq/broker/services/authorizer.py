@@ -101,6 +101,7 @@ class RequestAuthorizer:
         refused = self._denied_items(operation, request, permission.each)
         if refused:
             return self._handle_allowed_items(operation, request, permission.each, refused, handle)
+        # Cache only if the decision depends on nothing but each item's topic.
         if permission.each.by_topic and permission.whole is None:
             self._cache_grants(operation, request)
         return handle(request)
@@ -223,10 +224,12 @@ class RequestAuthorizer:
     def _handle_listing(
         self, request: ServiceRequest, operation: Protected, listing: Listing, handle: ServiceHandler
     ) -> ServiceResult:
+        """Handle a request for the named topics or for all, without revealing any that the client may not describe."""
         message: Any = request.message
         peer, permission = request.peer, operation.permission
         if message.topics is None and getattr(message, "partitions", None) is None:
             image = self._image()
+            # Only `topic_names` includes the offsets topic, which partition listings (no `refused`) omit.
             names = list(image.topics) if listing.refused is None else topic_names(image)
             visible = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
             if len(visible) < len(names):
@@ -234,6 +237,7 @@ class RequestAuthorizer:
         result = handle(request)
         if message.topics is not None and listing.refused is not None:
             result = map_reply(result, lambda reply: self._hide_denied_topics(operation, peer, reply, listing))
+        # `operator_field` names a response field that only clients with DESCRIBE on the cluster may see.
         if permission.operator_field and not self._allows(peer, Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER):
             result = map_reply(result, lambda reply: _with_field_cleared(reply, permission.operator_field))
         return result

@@ -67,6 +67,7 @@ class IndexAdmin:
                 request = i.DescribeIndexesRequest(refs)
                 response = await self._executor.send(connection, apis.DESCRIBE_INDEXES, request)
                 indexes += response.indexes
+                # A response is limited in size, so request the omitted partitions again.
                 described = {(index.topic_id, index.partition) for index in response.indexes}
                 refs = [ref for ref in refs if (ref.topic_id, ref.partition) not in described] if described else []
             return indexes

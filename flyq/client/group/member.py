@@ -4,7 +4,7 @@ The session is measured from when the last successful heartbeat was sent, so it 
 reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
 
 A static member also has a lease, which is shorter than a session. Without the lease it keeps its partitions but
-delivers nothing, so that a restarted process can acquire them before the session expires.
+delivers nothing, so that a new process with the same instance id can take them over before the session expires.
 """
 
 from __future__ import annotations
@@ -103,7 +103,8 @@ _FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAutho
 class GroupMember:
     """One consumer's membership. `take` returns the outputs produced since its last call.
 
-    Times are seconds of the boot clock. `new_id` generates a random member id for each join.
+    Times are monotonic seconds that, where supported, include any time that the system was suspended.
+    `new_id` generates a random member id for each join.
     """
 
     def __init__(
@@ -127,7 +128,8 @@ class GroupMember:
         self.owned: set[PartitionKey] = set()
         self.releasing: set[PartitionKey] = set()
         self.progress: tuple[frozenset[str], int] | None = None
-        """The topics in the last accepted heartbeat, and how far the coordinator is in assigning their partitions."""
+        """The topics in the last accepted heartbeat, and how far the coordinator is in assigning their partitions:
+        `ASSIGNING`, `AWAITING_RELEASE` or `ASSIGNED`."""
         self._new_id = new_id
         self._instance = instance
         self._assignor = assignor

@@ -66,7 +66,8 @@ class RestRecords:
 
         Query: `from=start|end|OFFSET|@MS`, `backwards=1`, `partition=N,N`, `limit`, `cut`, `key`, `header=NAME=VALUE`
         and `value`. To continue, pass the previous response's `cursor` instead of `from`. With `backwards`, the
-        records below `from` are returned, newest first.
+        records below `from` are returned, newest first. `cut` is the size in bytes at which keys and values are
+        truncated. `key`, `header` and `value` filter the records.
         """
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
@@ -113,6 +114,7 @@ class RestRecords:
                     data = await self._fetch(request, read_range, page.next, backwards=backwards)
                     if not len(data):
                         break
+                    # Decode in a worker thread, within the broker's memory budget for decompression.
                     page = await budget.run(None, partial(step, data, page, page_request, end))
                 pages[index] = page
                 if sum(page.size for page in pages) > _RESPONSE_BYTES:

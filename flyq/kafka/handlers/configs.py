@@ -34,6 +34,7 @@ from flyq.model.security import CLUSTER, ResourceKind
 from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+# The defaults of two read-only broker settings. A different value is reported as configured on the broker.
 _DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
@@ -136,6 +137,7 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
     kind, name = wanted.resource_type, wanted.resource_name
     resource = _resource(call, kind, name)
     changes = [change for change in wanted.configs if not _deletes_unknown_key(kind, change)]
+    # APPEND and SUBTRACT need the current values. Without changes, reading them checks access to the resource.
     needs_current_values = not changes or any(change.config_operation > _DELETE for change in changes)
     values, removed = _changes(kind, changes, await _current_values(call, resource) if needs_current_values else {})
     if replace:
@@ -155,6 +157,7 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
     """Change replication throttles and topic defaults. These are two commands, so validate both before applying one."""
+    # A single broker has only throttle settings, so all its keys go into the throttle command.
     throttle_keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
     # Each of the next two is a pair: the values to set, and the keys to reset.
     throttles = (

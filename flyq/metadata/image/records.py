@@ -48,7 +48,7 @@ class GroupsChanged(msgspec.Struct, frozen=True):
     """Groups of one offsets partition changed. `groups` holds their new states, with None for a deleted group.
 
     `written` is appended to the offsets log as one batch, at `base_offset` and in `leader_epoch`. Tombstones at log
-    offsets below `tombstones_below` have expired.
+    offsets below `tombstones_below` have expired. `size` is the new estimated memory use of all the partition's groups.
     """
 
     partition: int

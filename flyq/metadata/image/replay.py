@@ -34,7 +34,7 @@ from flyq.model.limits import MAX_OFFSETS_EPOCHS
 
 
 def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
-    """Apply one record of the command at `index`. `handle` must have derived the record from this image."""
+    """Apply one record of the command at `index`. The controller must have derived it from this image."""
     if isinstance(record, PartitionsChanged | ConfigsChanged | PartitionsAdded):
         return image.with_topic(index, _changed_topic(image.topics_by_id[record.topic_id], record))
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):

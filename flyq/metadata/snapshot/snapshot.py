@@ -12,8 +12,9 @@
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5 and 6 are written at those feature levels. Below level 5, the lowest possible version is written, so that
-older releases can read it: 4 if the snapshot has `security`, 3 if it ends after `groups`, and 2 if it has neither.
+Version 5 is written at feature level 5, and version 6 from level 6 on. Below level 5, the lowest possible version is
+written, so that older releases can read it: 4 if the snapshot has `security`, 3 if it ends after `groups`, and 2 if it
+has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
 """
 

@@ -124,7 +124,7 @@ class Journal:
 
     @property
     def header(self) -> JournalHeader:
-        """Cluster id and base of the file."""
+        """The file's header: the cluster id, the salt, and the base (the index and term before the first record)."""
         return self._header
 
     @property
@@ -134,7 +134,7 @@ class Journal:
 
     @property
     def end_index(self) -> int:
-        """Index of the last record, or of the base."""
+        """The index of the last record, or `header.base_index` if there are no records."""
         return self._header.base_index + len(self._positions)
 
     @property

@@ -1,6 +1,8 @@
 """The files in `<data>/raft` that every node has: marker, snapshot, journal and hints (RF2 to RF5).
 
-Every call blocks and belongs to the writer thread. After any error but `StorageFull` a store must not be used again.
+The marker names the cluster and node that own the directory. A hint is a lower bound on the commit index.
+
+Every call blocks and must run in the writer thread. After any error but `StorageFull` a store must not be used again.
 """
 
 from __future__ import annotations
@@ -135,7 +137,7 @@ class RaftStore(ABC):
 
     @abstractmethod
     def execute(self, step: Step) -> None:
-        """Carry out one step of the machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
+        """Carry out one step of the Raft state machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
     def save_snapshot(self, index: int, term: int, body: bytes) -> None:
         """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.

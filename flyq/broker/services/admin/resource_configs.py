@@ -41,11 +41,13 @@ async def describe_resource_configs(
 
 
 def _configs(context: ClusterContext, resource: ka.ConfigResource, defaults: bool) -> dict[str, ConfigValue]:
+    """Return a resource's effective configuration or, with `defaults`, what a new topic or group would inherit."""
     image = context.image()
     if resource.kind is ResourceKind.GROUP:
         group = None if defaults or image.groups is None else image.groups.group(resource.name.encode())
         layers = {"default": _GROUP_DEFAULTS, "group": {} if group is None else group.configs}
         return {key: ConfigValue(value, name) for name, layer in layers.items() for key, value in layer.items()}
+    # A broker's configuration consists of the topic defaults and its replication throttles.
     if isinstance(resource, BrokerResource):
         return _effective(context, {}) | _throttles(context, resource.broker_id)
     if defaults or resource.kind is ResourceKind.CLUSTER:

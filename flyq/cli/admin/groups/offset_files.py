@@ -4,7 +4,8 @@ CSV    group,topic,partition,offset,metadata      header row; `group` and `metad
        topic,partition,offset                     no header, as Kafka exports one group
 JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
 
-A single element of `groups` is also a valid document. IDs and metadata are escaped as in `group_names`.
+A single element of `groups` is also a valid document. In IDs and metadata, unprintable bytes and backslashes are
+escaped as `\\xNN`.
 """
 
 from __future__ import annotations
