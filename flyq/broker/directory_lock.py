@@ -50,7 +50,7 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
 
 
 def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
-    """On a new broker's first start, record that `cluster grow` copied its Raft log from another broker (RF22).
+    """On a new broker's first start, record whether `cluster grow` copied its Raft log from another broker (RF22).
 
     The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
     """
@@ -59,5 +59,5 @@ def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id
     with translate_os_errors(f"opening {raft_dir}", data_dir), contextlib.suppress(CorruptState, FileNotFoundError):
         if not fs.exists(f"{data_dir}/{DIRECTORY_META}") and is_full_member(fs, raft_dir):
             brokers = stored_image(fs, raft_dir, cluster_id).brokers
-            if brokers and broker_id not in brokers:
+            if brokers and broker_id not in brokers:  # only other brokers are registered, so the log is a copy
                 mark_copied(fs, raft_dir)

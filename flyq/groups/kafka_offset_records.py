@@ -60,6 +60,7 @@ def _key(group: bytes, topic: str, partition: int) -> bytes:
 
 
 def _value(entry: OffsetEntry) -> bytes:
+    # A Kafka client's commit of offset -2 (earliest) is stored as offset 0, marked by a reserved member id.
     offset = KAFKA_EARLIEST_OFFSET if entry.member == KAFKA_EARLIEST_MEMBER else entry.offset
     head = struct.pack(">hqi", _VALUE_VERSION, offset, entry.leader_epoch)
     return head + _string(entry.metadata) + struct.pack(">q", entry.time_ms)

@@ -59,9 +59,8 @@ class FrameAssembler:
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
         self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None
-        self._charged_bytes = (
-            0  # bytes taken from the budget: for the whole frame once reserved, else only for `_partial`
-        )
+        # The bytes taken from the budget: for the whole frame once it is reserved, and until then for `_partial`.
+        self._charged_bytes = 0
 
     @property
     def is_idle(self) -> bool:

@@ -173,7 +173,7 @@ class Partition:
 
     @property
     def is_replicating_to_new_replica(self) -> bool:
-        """Whether a replica that a reassignment is adding is making progress in replicating this log (A8)."""
+        """Whether a reassignment is adding a replica, and that replica is making progress in catching up (A8)."""
         return not all(self.new_replica_problems().values())
 
     @property
@@ -195,7 +195,8 @@ class Partition:
         """Append batches and return the outcome (L6), or a future for it.
 
         `data` must be writable and already validated by `records.validation`. Appends are ordered by the calls to
-        this method. The outcome covers offsets [base_offset, next_offset).
+        this method. The outcome covers offsets [base_offset, next_offset). `restore` marks a write that is allowed
+        while the topic is being restored from a backup (M11).
 
         The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.produce`,
         and the sequence errors of idempotent producers (P3).

@@ -99,10 +99,8 @@ class Client:
             if self._closed:
                 raise ClientClosed("the client is closed")
             if self._background is None:
-                inner, self._inner = (
-                    self._inner,
-                    self._factory(),
-                )  # an asyncio client can be started only once, so keep a fresh one in case this attempt fails
+                # An asyncio client can be started only once, so keep a fresh one in case this attempt fails.
+                inner, self._inner = self._inner, self._factory()
                 background.run(inner.start)
                 self._inner = inner
                 self._closer = ClientCloser(self, inner, background)
@@ -112,7 +110,7 @@ class Client:
             return self._background
 
     def close(self) -> None:
-        """Close consumers, flush and close producers, then disconnect. Each step may take `close_timeout_ms`.
+        """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
 
         A forked child closes only the connections that it opened.
         """

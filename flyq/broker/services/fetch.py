@@ -230,7 +230,7 @@ class _Slot:
         self.size = 0
         self.has_records = False
         self.scanned = False
-        """The pending read is a `read_to_records` scan, so its result must not start another scan."""
+        """The pending read scans past empty batches (`read_to_records`), so its result must not start another scan."""
         self.idle = False
         """The partition has not changed since the fetch began to sleep."""
         self.error: FlyqError | None = None
@@ -250,7 +250,7 @@ class WaitingFetch:
         self._reply: EagerFuture[Reply[FetchResponse]] = EagerFuture(loop=self._loop)
         self._total_bytes = self._discarded_bytes = 0
         self._first_slot = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
-        self._limit = max_bytes
+        self._limit = max_bytes  # the original limit; `_add_result` may lower `_max_bytes` to respond early
         self._dropped = False  # data was released before sleeping and must be read again
         self._final = False  # the next response is sent without sleeping or reading again
         self._failed = False
@@ -328,7 +328,8 @@ class WaitingFetch:
                 and not slot.size
                 and self._handler.oversized.size(slot.fetch_partition) > slot.fetch_partition.max_bytes
             ):
-                # The next batch is known to be too large, so it is not read. Any count above 0 prevents sleeping.
+                # The next batch is known to be too large, so it is not read. Counting one byte as discarded makes the
+                # fetch respond instead of sleeping.
                 self._discarded_bytes += 1
                 continue
             try:
@@ -501,6 +502,7 @@ class WaitingFetch:
         if self._dropped and not self._final:
             self._reread_all()
             return
+        # Queue the skipped partitions that have records, so that a later fetch starts with one of them.
         for slot in self._slots[: self._first_slot]:
             if slot.partition is not None and slot.partition.high_watermark > slot.fetch_partition.offset:
                 self._handler.oversized.add(slot.fetch_partition)
@@ -516,7 +518,7 @@ class WaitingFetch:
         self._reply.settle(Reply(FetchResponse(results), payload))
 
     def _reread_all(self) -> None:
-        """Read all the data again for the response, because a sleeping fetch keeps only its size."""
+        """Read all the data again for the response, because a sleeping fetch keeps only the byte counts."""
         self._final = True
         self._cancel_watches()
         self._reset_reads()

@@ -133,7 +133,7 @@ def _row(topic: str, partition: int, broker_id: int | None, log: LogInfo, segmen
         "index_strategy": segment.index_strategy,
         "index_entries": segment.index_entries,
         "index_bytes": segment.index_bytes,
-        "stale": segment.stale,
+        "stale": segment.stale,  # the index must be rebuilt
         "open": segment.is_open,
         "mapped": segment.is_mapped,
     }

@@ -96,6 +96,7 @@ class Consumer(Generic[K, V]):
         self._discovery = discovery
         self._deserializer = deserializer
         self._skips_deserialization = False
+        """Set during a group consumer's `run`, which needs the raw bytes to order records and write dead letters."""
         self._undecodable: _Undecodable | None = None
         self._fetcher: Fetcher | None = None
         self._chunk: Chunk | None = None
@@ -713,7 +714,7 @@ class Consumer(Generic[K, V]):
         self._fetcher.changed()
 
     def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
-        """Rewind to `offset`, because the records from there on were returned but never reached the application."""
+        """Rewind to `offset`, because a poll returned the records from there on, but the application never got them."""
         if tp in self.assignment:
             self.seek(tp, offset)
 

@@ -168,12 +168,12 @@ def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
             break
         value = _truncate_field(value, max_field_bytes)
         found["headers"].append([name, json_bytes(value)])
-        header_budget -= 100 + len(name) + len(value or b"")
+        header_budget -= 100 + len(name) + len(value or b"")  # the fixed cost limits the number of tiny headers
     return {**found, "cut": sizes} if sizes else found
 
 
 def _contains(field: bytes, substring: bytes) -> bool:
-    data = full_bytes(field)
+    data = full_bytes(field)  # `field` may hold only the start of a long value
     if isinstance(data, bytes):
         return substring in data
     return any(

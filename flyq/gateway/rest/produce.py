@@ -24,7 +24,7 @@ from flyq.protocol import apis
 from flyq.protocol.request import Peer, Reply, Request
 
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
-"""A page of another site cannot send these without a CORS preflight, which the broker refuses."""
+"""A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
 _BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
 _INLINE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""

@@ -82,7 +82,7 @@ def parse_records(body: bytes | bytearray, now_ms: int) -> list[InputRecord]:
     """Parse a record, an array, `{"records": [...]}` or JSON Lines. Raises `InvalidRequest` or `RecordTooLarge`."""
     try:
         if body.startswith(BYTE_ORDER_MARKS):
-            body = Utf8Transcoder("it").feed(bytes(body), final=True)
+            body = Utf8Transcoder("it").feed(bytes(body), final=True)  # "it" names the body in the error message
         items = _split(body)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError, UsageError) as error:
         raise InvalidRequest(f"the body must be JSON records in UTF-8: {error!s:.200}; {_EXAMPLE}") from None

@@ -58,7 +58,10 @@ class PartitionDraft:
             )
 
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
-        """Return the record of the pending changes, or an empty tuple if there are none."""
+        """Return the record of the pending changes, or an empty tuple if there are none.
+
+        A non-zero `tombstones_below` also expires the tombstones below that log offset.
+        """
         groups, size = [], self._before.size + self.size_delta
         # A group with no members, offsets or settings is kept only while the partition is at most half full, so that
         # such groups cannot use up the capacity that active groups need.
@@ -108,7 +111,7 @@ class GroupDraft:
         self.classic = self._base.classic
         self.classic_index = self._base.classic_index
         self._emptied_ms = self._base.emptied_ms
-        self._changed_ms = 1
+        self._changed_ms = 1  # the time of this change; `after` stores it as the `emptied_ms` of an unused group
         self._remove_if_unused = False
 
     def configure(self, configs: Mapping[str, str], time_ms: int) -> None:

@@ -55,6 +55,7 @@ def reassign_partitions(image: MetadataImage, index: int, command: ReassignParti
 def _retarget(
     image: MetadataImage, state: PartitionState, entry: PartitionTarget, command: ReassignPartitions
 ) -> PartitionState:
+    """Return the state with the requested target replicas. A target equal to the original replicas cancels (A5)."""
     original, current = state.original, state.reassignment
     target = original if entry.replicas is None else tuple(entry.replicas)
     if entry.expected is not None and original not in (tuple(entry.expected), target):

@@ -27,6 +27,7 @@ class Election:
         self.role = Role.FOLLOWER
         self.leader: int | None = None
         self.round = 0
+        """The number of this node's latest PreVote or election. Replies to earlier rounds are ignored."""
         self.grace_until = now
         """After a stall of this process, no peer times out before this time (RF10)."""
         self._pre_votes: set[int] = set()
@@ -89,7 +90,7 @@ class Election:
         state, term, granted = self._state, self._state.term, False
         # Defect disruptive-vote: any candidate deposes a live leader, whose lease may still be valid.
         if not leader_active or (request.transfer and not request.pre_vote):
-            if state.full_member:
+            if state.full_member:  # a node that is rejoining after losing its Raft state must not vote (RF18)
                 granted = self.first_election.may_vote(peer, request) and self._library.grants_vote(peer, request)
             elif request.term > term and not request.pre_vote:
                 self._library.set_term(request.term, None)

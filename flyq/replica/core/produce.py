@@ -129,7 +129,7 @@ class ProduceQueue:
             result = log.append(data, batches, self._leader_epoch, now.wall_ms)
         except DuplicateSequence as error:
             # The batch is in the log at an unknown offset. Clients take this error as success, so it is not sent until
-            # the batch is committed (L6).
+            # the batch is committed (L6). The batch is known to lie below the offset in `details["below"]`.
             self._sequence += 1
             heapq.heappush(
                 self._awaiting_quorum,

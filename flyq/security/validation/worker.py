@@ -1,4 +1,4 @@
-"""The worker process that runs third-party validators for `isolation`. Files are reloaded when they change.
+"""The worker process in which `isolation.py` runs third-party validators. Their files are reloaded when they change.
 
 `python:NAME` calls `validate(topic, record)` in NAME.py; any exception rejects the batch with its message.
 `json-schema:NAME` checks values, except tombstones, against NAME.json, which cannot have external references.
@@ -53,7 +53,7 @@ class Library:
         self._plug_ins: dict[str, Validator] = {}
 
     def find(self, rule: str) -> Validator:
-        """See `validators.Find`. Errors from loading the validator also propagate."""
+        """Return the validator for a rule such as `python:NAME`. Raises `InvalidConfig`, or any error from loading."""
         name, _, argument = rule.partition(":")
         if name in FILES:
             return self._file(rule, argument + FILES[name], _load_schema if name == JSON_SCHEMA else _load_function)

@@ -43,6 +43,7 @@ class PassSource(msgspec.Struct, frozen=True):
         generation: The log's generation, which changes when the log is truncated or reset.
         tombstones_expired_below: Tombstones below this offset are removed.
         protected_offsets: The base offsets of each producer's last batches, whose headers must be kept (P2).
+        evicted_producers: The ids of producers that were evicted from the producer table. Their headers are kept too.
         min_free_bytes: The disk space that must remain free.
     """
 

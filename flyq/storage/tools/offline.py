@@ -62,8 +62,8 @@ class FoundBatch(msgspec.Struct, frozen=True):
 class IndexStat(msgspec.Struct, frozen=True):
     """Statistics of a segment's index. `state` is `sealed`, `active`, `missing` or `damaged`.
 
-    `size` covers both index files. An active index does not store its strategy, so its `tag` is empty unless it matches
-    a registered strategy with default parameters.
+    `size` covers both index files. `tag` identifies the index strategy. An active index does not store its tag, so
+    `tag` is empty unless that index matches a registered strategy with default parameters.
     """
 
     state: str
@@ -209,6 +209,7 @@ def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
     """Count the entries of an index journal without verifying them, because its strategy is unknown."""
     data = fs.read_bytes(path, limit=_MAX_INDEX_BYTES) if fs.exists(path) else b""
     complete_entries = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
+    # Check entries, whose first field is `kind.check`, are not index entries.
     return sum(first != kind.check for first, _ in kind.entry.iter_unpack(complete_entries))
 
 
