@@ -28,6 +28,7 @@ MAX_COMMIT_BYTES_PER_COMMAND = MAX_COMMAND_BYTES // 4
 MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
 """Limit on commits that are queued or in flight. Further ones fail with `BrokerBusy`."""
 ENTRY_BYTES = 64
+"""Upper bound for the encoded size of a commit or of one of its offsets, without the variable-length fields."""
 
 AnyCommit: TypeAlias = Commit | KafkaCommit
 

@@ -21,7 +21,7 @@ def expired(
     partition: OffsetsPartition,
     wall_ms: int,
     *,
-    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],
+    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],  # the default of this setting
     tombstone_ms: int = TOMBSTONE_MS,
 ) -> Iterator[ExpireOffsets]:
     """Yield the expiry commands for the coordinator of `partition` to propose.

@@ -3,8 +3,8 @@
     message = head_size:u16 head payload                      head  = strict CBOR array [type, field, ...]
     payload = entries of an append, bytes of a snapshot       entry = term:u64 kind:u8 size:u32 command
 
-Integers are big-endian. Bulk data can be a hundred times as expensive to parse as CBOR, so it goes in the
-payload. Every message carries its sender's `term` (RF6). Times are microseconds on the leader's clock and are echoed
+Integers are big-endian. Bulk data goes in the payload, because it can be a hundred times as slow to parse if it is
+in CBOR. Every message carries its sender's `term` (RF6). Times are microseconds on the leader's clock and are echoed
 unchanged (RF10). Messages above MAX_RAFT_MESSAGE bytes are rejected before parsing. For any input, `decode` returns a
 message with valid fields or raises `MalformedFrame`.
 """

@@ -19,7 +19,10 @@ SUFFIX = ".lookup"
 
 
 def path_of(directory: str, topic_id: int, field: str, base: int, next_offset: int) -> str:
-    """Return the path of a part. The name depends on the topic id, so a recreated topic never uses an old file."""
+    """Return the path of the file that indexes `field` for the offsets [base, next_offset).
+
+    The name depends on the topic id, so a recreated topic never uses an old file.
+    """
     return f"{directory}/{_tag(topic_id, field)}-{base:020d}-{next_offset:020d}{SUFFIX}"
 
 

@@ -69,7 +69,7 @@ async def produce(client: Client, files: Sequence[SourceFile], progress: Progres
                 kill.outage.record_response(partition)
             progress.add(len(messages), len(file.data))
             if progress.size >= size * KILL_AT_FRACTION:
-                kill.begin({})
+                kill.begin({})  # no backlog per partition is given, so any leader may be chosen
             if progress.size >= size * WAIT_FOR_KILL_FRACTION:
                 await kill.wait_killed()
             if progress.records - last_reported >= _REPORT_EVERY_RECORDS:

@@ -98,7 +98,10 @@ class PartitionState:
         self.topic_id = topic_id
         self._position = -1
         self.cursor_closer: Callable[[], None] | None = None
-        """Stops the open cursor and applies its progress. None if no cursor is open on this partition."""
+        """Stops the open cursor and applies its progress. None if no cursor is open on this partition.
+
+        A *cursor* yields decoded records to the application without updating the position for each one.
+        """
         self.moved_to = -1
         self.was_reset = False
         self.compacted_offsets = range(0)

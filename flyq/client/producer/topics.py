@@ -137,7 +137,7 @@ class Topics:
 
     def _update(self, queues: TopicQueues, view: TopicView) -> None:
         self._accumulator.update(queues, view)
-        if queues.old_queues:
+        if queues.old_queues:  # left from before the topic was recreated
             self._on_recreated()
         if not self._partitioner and view.partitioner != queues.partitioner_name:
             queues.partitioner = self._new_partitioner(view)

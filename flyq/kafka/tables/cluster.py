@@ -1,4 +1,7 @@
-"""DescribeCluster, DescribeTopicPartitions, DescribeLogDirs and ElectLeaders."""
+"""DescribeCluster, DescribeTopicPartitions, DescribeLogDirs and ElectLeaders.
+
+`V(n)` marks a field that exists from API version n.
+"""
 
 from __future__ import annotations
 

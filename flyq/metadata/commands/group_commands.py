@@ -103,7 +103,10 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove-member", forbid_unkn
 
 
 class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: set and remove keys of a group's configuration. `expected` is as in `AlterTopicConfigs`."""
+    """O4: set and remove keys of a group's configuration.
+
+    `expected`, if given, holds the required current values, with None for a key that must be unset.
+    """
 
     leader_epoch: Epoch
     group: GroupId
@@ -211,7 +214,10 @@ class StoredMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 
 
 class SetClassicGroup(msgspec.Struct, frozen=True, tag="set-classic-group", forbid_unknown_fields=True):
-    """O6: remove, add and replace members of a classic group, if the group's `classic_index` is `previous`."""
+    """O6: remove, add and replace members of a classic group.
+
+    It applies only if `previous` is the Raft index of the group's last `SetClassicGroup`, or 0 if there is none.
+    """
 
     leader_epoch: Epoch
     group: GroupId

@@ -34,7 +34,8 @@ class DescribeCompactionRequest(Message):
 class HeldBack(Message):
     """Segments that cannot be compacted now, with their size in bytes.
 
-    `reason` is `active-segment`, `above-high-watermark`, `min-compaction-lag` or `not-compacted`.
+    `reason` is `active-segment`, `above-high-watermark`, `min-compaction-lag` or `not-compacted` (the topic's
+    cleanup.policy does not include compaction).
     """
 
     reason: str
@@ -123,7 +124,7 @@ class RunCompactionRequest(Message):
 class CompactionAccepted(PartitionResult):
     """The response to a compaction request for one replica.
 
-    The pass is finished when `CompactionInfo.attempts` reaches `attempt`. If that is 0, nothing was started, and
+    The pass is finished when `CompactionInfo.attempts` reaches `attempt`. If `attempt` is 0, nothing was started, and
     `reason` says why. A pass would read `pass_bytes` in `pass_segments` segments, of which `cleanable_bytes` are dirty.
     """
 

@@ -101,7 +101,7 @@ class CommittedPartition(PartitionResult):
 
     Attributes:
         offset: -1 if nothing is committed.
-        initial: The offset is the group's start offset, not a consumer's commit.
+        initial: The offset was stored as the position where the group starts reading; no consumer committed it.
         rewound: The offset was moved back after a data loss (O10).
         position_epoch: A leader epoch in which this offset was valid. Send it in the first fetch, for truncation
             detection (C3).

@@ -125,7 +125,7 @@ def may_join(
     """Return whether a follower may join the ISR (L7, A3).
 
     It must be unfenced, have reached the high watermark and the leader epoch start offset, and have adopted the
-    leader's log start offset.
+    leader's log start offset. A new replica must also have flushed the records that it has received (`must_flush`).
     """
     if fenced or position == NONE or progress.must_flush:
         return False

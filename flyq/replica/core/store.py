@@ -137,7 +137,10 @@ class Store:
         return True
 
     def finished(self, step: Step, result: object) -> None:
-        """Record a completed exclusive step. A truncation, reset or set-aside invalidates earlier flushes."""
+        """Record a completed exclusive step.
+
+        Earlier flushes become invalid if the step truncated the log, emptied it (`Reset`) or replaced it (`SetAside`).
+        """
         assert step is self.busy, f"{step} completed, but {self.busy} is in flight"
         self.busy = None
         if isinstance(step, Truncate | Reset):
@@ -154,7 +157,7 @@ class Store:
             self._flushed(self.log.flushed_offset)
 
     def failed(self, step: Step) -> None:
-        """Clear an exclusive step that failed. After a full disk, the log is unchanged."""
+        """Clear an exclusive step that failed. If it failed because the disk is full, the log is unchanged."""
         if step is self.busy:
             self.busy = None
 

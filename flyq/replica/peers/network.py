@@ -111,7 +111,8 @@ class PeerNetwork:
     """Exchanges replication frames and calls with the other brokers.
 
     `peers` maps their ids to their peer addresses. Port 0 in `listen` picks a free port. Buffers must not be modified
-    after they are passed in for sending.
+    after they are passed in for sending. With `announce`, this broker also connects to peers with higher ids, which may
+    not know its current address.
     """
 
     def __init__(

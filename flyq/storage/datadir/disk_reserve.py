@@ -20,7 +20,7 @@ _MIN_RESERVE_CAP = 2 * MIB
 _DISK_SIZE_DIVISOR = 50
 """The reserve is capped at 1/50 of the disk or at `_MIN_RESERVE_CAP`, whichever is larger."""
 LOW_SPACE_FRACTION = 0.15
-"""Below this fraction of free space, deleted records are removed without delay."""
+"""Below this fraction of free space, the disk space of deleted records is reclaimed without delay."""
 
 
 class DiskReserve:

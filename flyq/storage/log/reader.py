@@ -57,7 +57,11 @@ class LogReader:
         self._position_cache: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
 
     def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
-        """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried."""
+        """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried.
+
+        Only batches whose last offset is below `limit` are returned. With `cached_only`, return None instead of waiting
+        for the disk.
+        """
         cached = self._position_cache[offset % POSITION_CACHE_SIZE]
         if cached is not None and cached[0] == offset and not cached[1].retired and cached[2] < cached[1].size:
             _, segment, position = cached
@@ -103,6 +107,7 @@ class LogReader:
         request: tuple[int, int, int],
         cached_only: bool,
     ) -> ReadResult | None:
+        """Read from the file `position`, where a batch with the base offset `expected` must start."""
         offset, max_bytes, limit = request
         epochs, needed_bytes = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
         while True:

@@ -2,7 +2,10 @@
 
 A snapshot is written on roll and clean close, after the data it covers is durable. State is restored from the latest
 usable snapshot by replaying later batches. One snapshot is kept per segment, because a follower may need the state at
-the log start offset (F6), which can be in any segment. `reset.psnap` preserves the state across a crash during a reset.
+the log start offset (F6), which can be in any segment.
+
+A *reset* discards a follower's log and restarts it empty at a given offset, with the leader's producer state.
+`reset.psnap` preserves that state across a crash during the reset.
 """
 
 from __future__ import annotations

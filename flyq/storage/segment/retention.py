@@ -82,7 +82,11 @@ def segment_limit(config: TopicConfig) -> int:
 
 
 def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bool:
-    """Return whether the active segment must be sealed so that its deleted records can be freed."""
+    """Return whether the active segment must be sealed so that its deleted records can be freed.
+
+    That is the case if all its offsets are below `log_start`, or more than half of them and the disk is low on space.
+    A segment smaller than `MIN_RECLAIM_BYTES` is left alone.
+    """
     return active.size >= MIN_RECLAIM_BYTES and (
         log_start >= active.next_offset or (disk_low and 2 * log_start > active.base_offset + active.next_offset)
     )
