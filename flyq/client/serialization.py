@@ -27,6 +27,7 @@ def _resolve_function(name: str, codec_or_function: Any, method: str) -> Callabl
         raise wrong_type(name, "a codec or a function", function)
     if inspect.iscoroutinefunction(function):
         raise UsageError(f"{name} must be a plain function, not a coroutine function")
+    # Detect a factory function of `flyq.codecs` that was passed without being called.
     if (
         inspect.isfunction(codec_or_function)
         and codec_or_function.__module__ == Codec.__module__

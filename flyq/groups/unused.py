@@ -24,6 +24,7 @@ def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
         # Do not check whether the group has other members: commands that remove them may be in flight too.
         # A static member that leaves only temporarily stays in the group.
         group = image.groups.group(command.group)
+        # A group is also kept while it has offsets, or remembers deleted topics that it consumed.
         return group is not None and not (command.left_temporarily or len(group.offsets) or len(group.deleted_topics))
     if not isinstance(command, SetClassicGroup | DeleteOffsets | ResetOffsets | DeleteTopic):
         return False

@@ -1,5 +1,6 @@
 """Looks up records using the index, and scans ranges that are not indexed.
 
+An index consists of parts, in files or in memory, that each cover a range of offsets and return candidate offsets.
 Each candidate is verified against the record, so the result equals a full scan up to the high watermark. A lookup is
 limited by matches, response size, bytes read and time; if it stops early, it returns the offset to resume from.
 """
@@ -229,6 +230,7 @@ class _Search:
         """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
         try:
             part_end, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
+            # `failures` counts the records and batches that the part could not index.
             if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
                 # Batches with too many terms are indexed only under the placeholder `UNINDEXED`, so read them too.
                 unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)

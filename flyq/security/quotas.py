@@ -211,6 +211,7 @@ def _account_specs(quotas: Mapping[str, Quota], principal: str, client_id: str) 
     client = escape_client_id(client_id)
     user_and_client, client_only = join_subject(principal, client), join_subject(None, client)
     user_quota = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)
+    # (account subject, quota), in order of precedence. Unlike `User:*`, `DEFAULT` also covers `anonymous`.
     candidates = (
         (user_and_client, quotas.get(user_and_client)),
         (user_and_client, quotas.get(join_subject(principal, EVERY_CLIENT))),

@@ -126,6 +126,7 @@ class TopicPatterns:
         numbers = self._numbers
         start = bisect_right(self._names, entry.position, key=numbers.__getitem__)
         names = self._names[start : start + MAX_NAMES]
+        # Passing None instead of Python regex flags selects Kafka's pattern syntax.
         progress = await asyncio.to_thread(self._process.match, entry.text, None, names)
         entry.error, entry.is_slow = progress.error, progress.seconds > _SLOW_SECONDS
         entry.matched += [names[index] for index in progress.matched]

@@ -133,6 +133,8 @@ class ProduceHandler:
             if produce_partition.resume:
                 batches = ResumingBatches(batches)
             check_owner(batches, principal, self._context.image())
+            # Queue the append if it must wait: for a worker, for an earlier append to the partition, or for the
+            # cluster to activate the feature level that allows Kafka's batch format.
             prepare = _needs_worker(config, data, batches, inline)
             if (
                 prepare
@@ -154,7 +156,7 @@ class ProduceHandler:
 
         With acks=0 there is no response, so the client would otherwise lose records until its metadata expires.
         """
-        if request.peer.forward:
+        if request.peer.forward:  # the broker forwards this client's requests to the leader
             return
         for produce_partition, outcome in zip(request.message.partitions, outcomes, strict=True):
             error = outcome.exception() if isinstance(outcome, asyncio.Future) and not outcome.cancelled() else outcome
@@ -444,6 +446,7 @@ class AckStages:
 
     def acknowledged(self) -> None:
         """Stop timing, because all outcomes are known or the request has timed out."""
+        # An empty stage name discards the time since the previous mark.
         self._stages.mark("replicate" if self._awaits_followers else "")
         for cancel in self._cancel_callbacks:
             cancel()

@@ -201,6 +201,7 @@ def restore(
 async def _preview_backup(client: Client, directory: BackupDirectory, form: str) -> None:
     with directory.opened():
         metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
+    # A backup skips topics whose restore is incomplete.
     rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
     emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
 

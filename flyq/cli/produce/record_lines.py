@@ -66,7 +66,7 @@ class LineSplitter:
 
 
 def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_is_null: bool) -> LineParser:
-    """Return the line parser for the options -f, -k, -K and -Z. Raises `UsageError`."""
+    """Return the parser for -f (`form`), -k (`key`), -K (`delimiter`) and -Z (`empty_is_null`). Raises `UsageError`."""
 
     def null_if_empty(data: bytes | None) -> bytes | None:
         return None if empty_is_null and not data else data
@@ -87,9 +87,9 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
 
 
 def _delimited_parser(raw_delimiter: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
-    """Return the parser for -K.
+    """Return the parser for -K, which splits each line into key and value.
 
-    Escapes in the delimiter, such as `\\t`, are expanded, unless the first line contains the delimiter only as typed.
+    Escapes in the delimiter, such as `\\t`, are expanded, unless the first line contains only the unexpanded form.
     """
     expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), raw_delimiter)
     delimiter = b""

@@ -548,7 +548,7 @@ class Admin:
         timeout_ms: int | timedelta = 30_000,
         validate_only: bool = False,
     ) -> list[TopicPartition]:
-        """Return partitions that are being reassigned to their original replicas.
+        """Cancel running reassignments, so that the partitions go back to their original replicas.
 
         Args:
             partitions: The partitions, or None for all.
@@ -893,7 +893,8 @@ class Admin:
 
         Args:
             states: Partitions, as returned by `describe_partitions`.
-            kinds: Indexes to include: `"offset,time"` or secondary index fields. Empty means all.
+            kinds: Indexes to include: secondary index fields, or `"offset,time"` for the offset and time indexes.
+                Empty means all.
 
         Returns:
             The faults, or the error, for each index of each replica.
@@ -907,7 +908,8 @@ class Admin:
 
         Args:
             states: Partitions, as returned by `describe_partitions`.
-            kinds: Indexes to include: `"offset,time"` or secondary index fields. Empty means all.
+            kinds: Indexes to include: secondary index fields, or `"offset,time"` for the offset and time indexes.
+                Empty means all.
 
         Returns:
             The work scheduled, or the error, for each replica.

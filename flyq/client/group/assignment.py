@@ -109,7 +109,10 @@ class AssignedPartition:
         self.is_removed = False
 
     def close_cursor(self) -> None:
-        """Stop the partition's open cursor, if any, so that `delivered` and `done` include the records it returned."""
+        """Stop the partition's open cursor, if any, so that `delivered` and `done` include the records it returned.
+
+        A cursor yields fetched records to the application one by one, and records its progress only when it is closed.
+        """
         if self.state is not None:
             self.state.close_cursor()
 

@@ -204,9 +204,11 @@ async def store_start_offsets(
 ) -> bool:
     """Store start offsets within `timeout` seconds. Return whether every partition has an offset now."""
     deadline = asyncio.get_running_loop().time() + timeout
+    # `previous=0` stores an offset only if the partition has none. Otherwise, the result is `OffsetConflict`.
     parts = [OffsetCommitPartition(*key, offset, previous=0) for key, offset in offsets.items()]
     stored = True
     for start in range(0, len(parts), MAX_COMMIT_ENTRIES):
+        # Epoch 0 marks a commit by a non-member; 1 is the sequence number.
         request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[start : start + MAX_COMMIT_ENTRIES])
         results = (await send_commit(cluster, request, deadline)).values()
         stored &= all(isinstance(result, OffsetConflict) for result in results if isinstance(result, FlyqError))

@@ -26,6 +26,7 @@ def change_isr(
     """Set the partition's ISR, update its ELR and elect a leader if needed (M0).
 
     `unclean` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
+    Brokers with a full or stalled disk (`image.impaired`) lead only if no other broker can (M12).
     """
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(

@@ -44,7 +44,8 @@ class BrokerDescription(Message):
     """A registered broker. `host` and `port` are the address that this client should use.
 
     A `fenced` broker has missed its heartbeats for a session timeout, and leads nothing (M2). `leads`, `replicas` and
-    `in_sync` count partitions.
+    `in_sync` count partitions. `incarnation` identifies the broker's current run, and `level` is the highest feature
+    level that it supports. A `draining` broker gets no new replicas.
     """
 
     broker_id: int
@@ -128,6 +129,7 @@ class PartitionDescription(Message):
     """A partition's leader, replicas and problems.
 
     Only the leader knows the high watermark, the log end and the followers' progress. Other brokers report -1.
+    `recovery_epoch` is the leader epoch of the last election that may have lost records, or -1 (M5).
     """
 
     topic: str
@@ -333,7 +335,7 @@ class TransferRaftResponse(Message):
 
 
 class AlterBrokerRequest(Message):
-    """Add an observer, start (`drain`) or stop (`resume`) draining it, or remove it (M10)."""
+    """Adds an observer (a non-voting broker), starts (`drain`) or stops (`resume`) draining it, or removes it (M10)."""
 
     broker_id: Number
     action: Literal["add", "drain", "resume", "remove"]

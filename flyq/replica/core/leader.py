@@ -4,7 +4,8 @@ Invariants: the high watermark never exceeds what every quorum member has acknow
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
 
 The quorum is the ISR plus any replicas proposed for it. A step is a disk operation that runs in a worker thread; an
-exclusive step blocks appends. A push is a message that sends batches to a follower.
+exclusive step blocks appends. A push is a message that sends batches to a follower. A replica's position is its
+log end offset, or its flushed offset if flush.policy is `group`. An impaired broker has a full or stalled disk.
 """
 
 from __future__ import annotations
@@ -208,7 +209,7 @@ class Leader:
         This is normally the leader's `position`. While an ISR proposal may complete a reassignment and so change the
         leader, the whole quorum must have the records (A10).
         """
-        # `barrier` is set only while such a proposal is open.
+        # `barrier`, the offset that the proposed members should reach, is set only while such a proposal is open.
         if self.isr_proposer.barrier == NONE:
             return position
         return min_position(position, self._shared.me, self._members, self.pusher.position)
@@ -310,7 +311,7 @@ class Leader:
 
     def resume(self, step: Step | None, now: Now) -> None:
         """Continue after an exclusive step has completed."""
-        self.pusher.tail.clear()  # some steps change the log
+        self.pusher.tail.clear()  # the cache of recent appends may be stale, because some steps change the log
         if isinstance(step, FlushAll):
             self._serve(now)
         if not self.serving:
@@ -336,7 +337,7 @@ class Leader:
         self.resign(now)
 
     def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
-        """Push the batches that a worker has read."""
+        """Push the batches that a worker has read. `rows` is a snapshot of producer state, if one was read too."""
         if self.serving:
             self.pusher.read_done(step, found, rows, now)
 

@@ -46,8 +46,10 @@ class Registration:
         self._lossy = sorted(lossy)
         """Partitions whose local replica may have lost records."""
         self._damaged = sorted(damaged)
+        """Partitions whose local replica is corrupt."""
         self._rack = rack
         self._level = level
+        """The highest feature level that this broker supports."""
         self._incarnation = 0
         self._nonce = b""
         self._earlier_attempts: Sequence[tuple[int, bytes]] = ()

@@ -62,12 +62,14 @@ class IncarnationTracker:
         previous, last_clean = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
         self.previous = previous.incarnation
         self.was_clean = previous.incarnation > 0 and last_clean == previous
+        # A marker is a file that lists partitions: those with unflushed appends, possible data loss or a corrupt log.
         self.unflushed = Marker(fs, data_dir, UNFLUSHED_FILE, all_partitions)
         self.lossy = Marker(fs, data_dir, LOSSY_FILE, all_partitions)
         self.damaged = Marker(fs, data_dir, DAMAGED_FILE, all_partitions)
         for marker in (self.unflushed, self.lossy, self.damaged):
             if marker.damaged:
                 self.notes.append(f"{marker.path} is damaged: every partition is treated as listed in it")
+        # Within one boot and mount, unflushed writes survive a process crash in the page cache.
         cache_survived = previous.boot == self._boot
         lost = frozenset() if self.was_clean or cache_survived else self.unflushed.partitions
         self.lossy.add(lost)

@@ -52,7 +52,7 @@ class SealedIndex:
 
     @property
     def tag(self) -> str:
-        """Strategy that chose the entries."""
+        """The name and parameters of the index strategy that chose which batches have an entry."""
         return self.footer.tag
 
     @property
