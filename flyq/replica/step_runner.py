@@ -109,8 +109,8 @@ class StepRunner:
         If a truncation, reset, roll or log start move finds the disk full, release the disk reserve and retry once
         (S7).
         """
-        markers, wall_ms = self._context.logs, self._context.clock.wall_ms()
-        result = perform(log, markers, step, wall_ms)
+        logs, wall_ms = self._context.logs, self._context.clock.wall_ms()
+        result = perform(log, logs, step, wall_ms)
         disk_reserve = self._context.disk_reserve
         if (
             isinstance(result, StorageFull)
@@ -118,7 +118,7 @@ class StepRunner:
             and disk_reserve is not None
             and disk_reserve.make_room()
         ):
-            result = perform(log, markers, step, wall_ms)
+            result = perform(log, logs, step, wall_ms)
         return result
 
     def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:

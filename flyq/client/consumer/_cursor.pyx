@@ -34,7 +34,7 @@ cdef class Cursor:
             now = monotonic()
             if now >= self.report_at:
                 self.report_at = now + REPORT_SECONDS
-                self.member.is_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
+                self.member.mark_busy(now)  # reports progress, which restarts the `max_poll_interval_ms` timer
                 now = monotonic()
             if self.member.view is not self.view or now >= self.until:
                 raise StopIteration

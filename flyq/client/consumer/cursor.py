@@ -27,7 +27,7 @@ class Member(Protocol):
     @property
     def view(self) -> object: ...
 
-    def is_busy(self, since: float) -> None:
+    def mark_busy(self, since: float) -> None:
         """Report that the application has been processing records since this time."""
 
 
@@ -61,7 +61,7 @@ class PythonCursor:
         view = self._view
         while length_hint(self._pending):
             # Report progress, which restarts the `max_poll_interval_ms` timer.
-            member.is_busy(now := boot_time())
+            member.mark_busy(now := boot_time())
             deadline = min(now + _REPORT_SECONDS, self._until)
             if boot_time() >= self._until or member.view is not view:
                 return

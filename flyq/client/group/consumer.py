@@ -403,7 +403,7 @@ class GroupConsumer(Consumer[K, V]):
         owned.mark_delivered(first_offset, last.offset + 1, last.leader_epoch)
         session.assignments.processing[owned] = None
         if session.membership is not None:
-            session.membership.is_busy()  # restarts the `max_poll_interval_ms` timer
+            session.membership.mark_busy()  # restarts the `max_poll_interval_ms` timer
 
     def _on_poll(self) -> None:
         if self._runner is not None:
@@ -488,7 +488,7 @@ class GroupConsumer(Consumer[K, V]):
                 await session.changed(_RECHECK_SECONDS)
         finally:
             if membership is not None:
-                membership.is_busy()  # restarts the `max_poll_interval_ms` timer
+                membership.mark_busy()  # restarts the `max_poll_interval_ms` timer
 
     def _raise_pending_error(self) -> None:
         if not self._collected.count:  # otherwise the collected records come first, and the next call raises

@@ -131,7 +131,7 @@ class Membership:
         """Whether the member still owns the partition, even if it is being revoked."""
         return self._serials.get(key) == serial and self._clock() < self.view.until
 
-    def is_busy(self, since: float | None = None) -> None:
+    def mark_busy(self, since: float | None = None) -> None:
         """Report that the application began processing at `since` (default: now). Restarts `max_poll_interval_ms`."""
         self._busy_since = self._clock() if since is None else since
         if self.view.state is State.IDLE:

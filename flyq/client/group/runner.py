@@ -271,7 +271,7 @@ class Runner:
             return
         self._pass = current = _Pass(self._session.now(), boot_time() + _PASS_SECONDS)
         if not self._handler_start_times and self._session.membership is not None:
-            self._session.membership.is_busy(current.started_at)
+            self._session.membership.mark_busy(current.started_at)
         failures: list[BaseException] = []
         try:
             while self._backlog and await self._call_handlers(current, *self._backlog[0]):
@@ -498,7 +498,7 @@ class Runner:
         if oldest is None:
             membership.mark_waiting()
         else:
-            membership.is_busy(oldest)
+            membership.mark_busy(oldest)
 
 
 async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None:

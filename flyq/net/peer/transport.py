@@ -176,4 +176,4 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether large messages are delivered as memoryviews of their own buffer instead of being copied to bytes."""
 
 
-RAFT = LinkSettings(name="Raft", protocol=1, max_frame=MAX_RAFT_FRAME, max_unsent=MAX_RAFT_UNSENT)
+RAFT = LinkSettings(name="Raft", protocol=PROTOCOL_VERSION, max_frame=MAX_RAFT_FRAME, max_unsent=MAX_RAFT_UNSENT)

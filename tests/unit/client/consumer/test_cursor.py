@@ -20,7 +20,7 @@ class Member:
     view = "view"
     since = -inf
 
-    def is_busy(self, since):
+    def mark_busy(self, since):
         self.since = since
 
 

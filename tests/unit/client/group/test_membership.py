@@ -110,7 +110,7 @@ def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     m.mark_waiting()
     for _ in range(8):
         assert bench.respond(bench.sent(3.1), 6, A) == []
-    m.is_busy()
+    m.mark_busy()
     assert bench.respond(bench.sent(3.1), 6, A) == []
     bench.step(2.0)
     [taken] = bench.take_events()
@@ -118,7 +118,7 @@ def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     assert "max_poll" in taken.reason
     assert bench.step(60) == [], "nothing, until the user calls"
     kicks = bench.kicks
-    m.is_busy()
+    m.mark_busy()
     assert bench.kicks == kicks + 1
     assert bench.sent().epoch == 0
     assert m.view.state.value == "joining"
@@ -129,7 +129,7 @@ def test_a_handler_that_began_long_ago_counts_from_then() -> None:
     bench.join(A)
     began = bench.now
     bench.respond(bench.sent(3.1), 6, A)
-    bench.membership.is_busy(began)
+    bench.membership.mark_busy(began)
     bench.step(2.0)
     assert [type(event) for event in bench.take_events()] == [PartitionsLost]
 
