@@ -162,6 +162,8 @@ def test_reindex_refuses_the_logs_of_a_running_broker(directory, capfdbinary, mo
         code, _, err = flyq(capfdbinary, "log", "reindex", path)
         assert code == 1
         assert "in use by another broker" in err
+    directory.symlink_to(directory.rename(link.with_name("moved")))
+    assert "in use by another broker" in flyq(capfdbinary, "log", "reindex", directory)[2]
     lock.release()
     assert flyq(capfdbinary, "log", "reindex", directory.parent)[0] == 0
 
