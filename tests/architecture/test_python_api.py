@@ -54,7 +54,7 @@ def test_every_error_is_exported() -> None:
 def test_the_reference_has_every_public_name() -> None:
     text = "".join(page.read_text() for page in (ROOT / "docs/reference/python-api").glob("*.md"))
     listed = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", text, re.MULTILINE))
-    expected = {*PUBLIC_NAMES, "flyq.errors", "flyq.errors.FlyqError", *(f"flyq.{name}" for name in flyq._TYPES)}
+    expected = {*PUBLIC_NAMES, "flyq.errors", "flyq.errors.FlyqError", *(f"flyq.{name}" for name in flyq._TYPE_EXPORTS)}
     expected |= {f"{module.__name__}.{name}" for module in (flyq.plugins, testing) for name in module.__all__}
     assert expected - listed == {"flyq.GroupConsumer.subscribe"}  # a member of a listed class
 

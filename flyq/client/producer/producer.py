@@ -432,12 +432,7 @@ class Producer(Generic[K, V]):
         return SendResults(len(records), parts)
 
     async def _add_chunk(
-        self,
-        queues: TopicQueues,
-        chunk: Sequence[Any],
-        positions: range,
-        partition: int | None,
-        parts: list[Part],
+        self, queues: TopicQueues, chunk: Sequence[Any], positions: range, partition: int | None, parts: list[Part]
     ) -> None:
         """Append a chunk of records. `parts` receives their indexes in the input, with their batches or error."""
         accumulator = self._accumulator

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -162,7 +163,7 @@ def test_reindex_refuses_the_logs_of_a_running_broker(directory, capfdbinary, mo
         code, _, err = flyq(capfdbinary, "log", "reindex", path)
         assert code == 1
         assert "in use by another broker" in err
-    directory.symlink_to(directory.rename(link.with_name("moved")))
+    directory.symlink_to(shutil.move(directory, link.with_name("moved")))
     assert "in use by another broker" in flyq(capfdbinary, "log", "reindex", directory)[2]
     lock.release()
     assert flyq(capfdbinary, "log", "reindex", directory.parent)[0] == 0
