@@ -14,7 +14,7 @@ def main() -> None:
     from flyq.cli.root import run
     from flyq.host.standard_streams import configure_output_encoding, occupy_standard_streams
 
-    occupy_standard_streams()
+    occupy_standard_streams()  # opens the null device for any closed standard stream
     configure_output_encoding()
     sys.exit(run(sys.argv[1:]))
 

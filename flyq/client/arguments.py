@@ -33,7 +33,8 @@ _SUBSTITUTES: dict[Any, Any] = {
     bytes: (bytes, bytearray, memoryview),
 }
 _GROUP_INTERVALS = ("max_poll_interval_ms", "auto_commit_interval_ms")
-"""Arguments that are unused without a group, so None and any string are accepted. `GroupSettings` validates them."""
+"""Consumer arguments for which None and any string are also accepted, because a consumer without a group ignores them.
+For a consumer in a group, `GroupSettings` validates them."""
 
 
 def to_ms(duration: T | timedelta) -> T | int:
@@ -67,7 +68,7 @@ def topic_names(topics: Iterable[str | Iterable[str]]) -> tuple[str, ...]:
 
 
 def wrong_type(name: str, expected: str, value: object) -> UsageError:
-    """Return the error for an argument. It shows only types, because the value may be a password."""
+    """Return the error for an argument of the wrong type. It omits the value, which may be a password."""
     actual = type(value).__name__
     if isinstance(value, dict) and value:
         actual += f"[{_type_names(value)}, {_type_names(value.values())}]"
@@ -93,7 +94,7 @@ def check_destination(topic: object, partition: object) -> None:
 
 
 def check_listener(listener: object) -> None:
-    """Warn about a rebalance listener without callbacks. It is not an error, because each one is optional."""
+    """Warn about a rebalance listener without callbacks. This is not an error, because every callback is optional."""
     callbacks = ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost")
     if listener is not None and not any(hasattr(listener, name) for name in callbacks):
         log.warning("listener of type %s has none of the methods %s", type(listener).__name__, ", ".join(callbacks))
@@ -126,7 +127,7 @@ def _value_type(typed_dict: Any) -> Any:
 
 
 def _expanded(annotation: str, namespace: Mapping[str, Any]) -> str:
-    """Replace the names of option types in an annotation by their definitions, for an error message."""
+    """Spell out the `TypedDict`, `Literal` and `Iterable[str]` aliases in an annotation, for an error message."""
 
     def expand(name: re.Match[str]) -> str:
         hint = namespace.get(name[0])
@@ -144,13 +145,13 @@ def _mapping_of(key: Callable[[Any], bool], item: Callable[[Any], bool]) -> Call
 
 
 def _predicate(hint: Any) -> Callable[[Any], bool]:
-    if is_typeddict(hint):  # the broker validates the keys, and may know more of them than this client
+    if is_typeddict(hint):  # accept any string key, because the broker may know more keys than this client
         return _mapping_of(_predicate(str), _predicate(_value_type(hint)))
     if getattr(hint, "_is_protocol", False):  # a rebalance listener: accept anything; `check_listener` warns
         return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):
-        # If a parameter can be a bool or a str, like `ssl`, its type decides its meaning, so only a real bool counts.
+        # If a parameter can be a bool or a str, like `ssl`, the bool alternative accepts only True and False.
         options = [
             _predicate(Literal[True] if argument is bool and str in arguments else argument) for argument in arguments
         ]
@@ -158,7 +159,7 @@ def _predicate(hint: Any) -> Callable[[Any], bool]:
     if origin is Mapping:
         return _mapping_of(*map(_predicate, arguments))
     if origin in (Iterable, Collection, Sequence):
-        item = _predicate(arguments[0])  # an iterator's items are not checked, which would consume them
+        item = _predicate(arguments[0])  # an iterator's items are not checked, because checking would consume them
         return lambda value: _is_iterable(value) and (not isinstance(value, Collection) or all(map(item, value)))
     if origin is TopicPartition:
         return is_partition
@@ -194,7 +195,7 @@ def _checker(function: Callable[..., Any]) -> Callable[[tuple[Any, ...], dict[st
 
 def checked(function: F) -> F:
     """Make a function raise `UsageError`, naming the parameter, for an argument of the wrong type."""
-    checker = cache(lambda: _checker(function))  # evaluating annotations would slow down imports
+    checker = cache(lambda: _checker(function))  # built on the first call, to keep imports fast
 
     def call(*args: Any, **kwargs: Any) -> Any:
         checker()(args, kwargs)

@@ -1,4 +1,7 @@
-"""Count unsent HTTP responses against the native protocol's memory budget, and close stalled clients."""
+"""Count unsent HTTP responses against the broker's response memory budget, and disconnect clients that stop reading.
+
+The budget is shared with the connections that use FlyQ's native protocol.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Translate batches of `__consumer_offsets` to the keys and values that Kafka stores, at the same offsets (O5).
+"""Translate batches of `__consumer_offsets` to Kafka's key and value formats. Records keep their log offsets (O5).
 
     key   = i16 1, string group, string topic, i32 partition
     value = i16 3, i64 offset, i32 leader epoch, string metadata, i64 commit time; or null: a tombstone
@@ -60,7 +60,8 @@ def _key(group: bytes, topic: str, partition: int) -> bytes:
 
 
 def _value(entry: OffsetEntry) -> bytes:
-    # A Kafka client's commit of offset -2 (earliest) is stored as offset 0, marked by a reserved member id.
+    # FlyQ stores the id of the committing member with each offset. A Kafka client's commit of offset -2 (earliest) is
+    # stored as offset 0 with the reserved member id `KAFKA_EARLIEST_MEMBER`.
     offset = KAFKA_EARLIEST_OFFSET if entry.member == KAFKA_EARLIEST_MEMBER else entry.offset
     head = struct.pack(">hqi", _VALUE_VERSION, offset, entry.leader_epoch)
     return head + _string(entry.metadata) + struct.pack(">q", entry.time_ms)

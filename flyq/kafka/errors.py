@@ -151,7 +151,7 @@ _CLASSES = e.error_table()
 
 
 def kafka_code(error: e.FlyqError | int, overrides: Overrides = NO_OVERRIDES) -> Code:
-    """Translate an error or a native error code. A retriable error without a counterpart becomes a timeout."""
+    """Translate a FlyQ error or error code. A retriable error that has no Kafka code becomes REQUEST_TIMED_OUT."""
     if not error:
         return Code.NONE
     kind = _CLASSES.get(error, e.FlyqError) if isinstance(error, int) else type(error)
@@ -160,7 +160,8 @@ def kafka_code(error: e.FlyqError | int, overrides: Overrides = NO_OVERRIDES) ->
 
 
 def partition_code(result: Result, overrides: Overrides) -> Code:
-    """Translate a partition's result. A client's leader epoch newer than the broker's gives UNKNOWN_LEADER_EPOCH."""
+    """Translate the error in a partition's result."""
+    # `NotReady` with a `leader_epoch` detail means that the client's leader epoch is newer than the broker's.
     if result.error == e.NotReady.code and "leader_epoch" in (result.details or ()):
         return Code.UNKNOWN_LEADER_EPOCH
     return kafka_code(result.error, overrides)

@@ -1,9 +1,10 @@
 """The memory budget for decompressing and decoding batches, shared by all threads of a broker.
 
-Work on a small batch takes a few MiB and never waits; the number of threads bounds its total memory. All other work
-must hold one of two locks: `MEDIUM` or `LARGE`. Each is granted in order of arrival. Because they are
-separate, medium batches do not queue for `LARGE`. The holder of `MEDIUM` may wait for `LARGE` but not the reverse, and
-every holder has a thread to run on, so there is no deadlock.
+Work on a small batch takes a few MiB and never waits; the number of threads bounds the total memory of such work. All
+other work must hold one of two locks, `MEDIUM` or `LARGE`, depending on the decompressed size of the batch's body (its
+records). Each lock is granted in order of arrival. With two locks, medium batches do not queue behind large ones. The
+holder of `MEDIUM` may wait for `LARGE` but not the reverse, and every holder has a thread to run on, so there is no
+deadlock.
 
 Dedicated threads, such as the compactor's, may block in `hold`. The event loop and shared thread pools must use `run`.
 """
@@ -108,8 +109,9 @@ def hold(lock: BudgetLock) -> Iterator[None]:
 async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
     """Run `work` in `executor`, without ever blocking one of its threads on the budget.
 
-    If `work` needs a lock, it is aborted. It is then run again from the start in a new thread, once the lock is free.
-    It must therefore be repeatable. It keeps the lock until it returns, so it should process at most one large batch.
+    If `work` needs a budget lock, `work` is aborted and, once the lock is free, run again from the start in a new
+    thread. So `work` must be repeatable. The lock is held until `work` returns, so `work` should process at most one
+    large batch.
 
     Raises:
         BrokerBusy: No thread can be started.
@@ -133,7 +135,10 @@ def release_frames(error: BaseException | None) -> None:
 
 
 def attempt(work: Callable[[], _T], held: BudgetLock | None = None) -> _T | BudgetLock:
-    """Call `work` without waiting for the budget. If it needs a lock beyond `held`, abort it and return that lock."""
+    """Call `work` without waiting for the budget. `held` is the lock that the caller has acquired for it, if any.
+
+    If `work` needs a lock that `held` does not cover, abort `work` and return the needed lock. `LARGE` covers `MEDIUM`.
+    """
     _thread.held, _thread.may_block = held, False
     try:
         return work()

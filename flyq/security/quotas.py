@@ -1,9 +1,9 @@
 """Track per-user and per-address quotas on this broker. The caller supplies the time.
 
 Exceeding a byte or request rate delays later requests. Exceeding a count (partitions, producer ids, groups,
-connections) is an error. A named user's quota overrides `User:*`. Each rate limit comes from the most specific subject
-(user, client id or both) that sets it, in Kafka's order of precedence. A request also counts against the quota of its
-source address, which is that of the most specific network containing the address.
+connections) is an error. A named user's quota overrides the quota for every user, `User:*`. Each rate limit comes from
+the most specific subject (user, client id or both) that sets it, in Kafka's order of precedence. A request also counts
+against its source address, whose limits come from the most specific configured network that contains the address.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flyq.model.token_bucket import TokenBucket
 from flyq.security.authn.attempts import source_network
 
 MAX_ACCOUNTS = 20_000
-"""The limit on tracked accounts, of about 500 bytes each. The least recently looked up is evicted first."""
+"""The maximum number of `Account` objects (about 500 bytes each). The least recently looked up is evicted first."""
 HOUR = 3600.0
 GROUP_SECONDS = 60.0
 """A group stops counting towards a client's quota after this long without activity."""
@@ -69,7 +69,10 @@ class ClientQuota:
         self._accounts: tuple[Account, ...] = ()
 
     def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
-        """Seconds until the client is within `rates`, counting `sending` response bytes that are not charged yet."""
+        """Return the seconds until the client is back within the rate limits that `rates` names.
+
+        `sending` is a number of response bytes to count although they have not been charged yet.
+        """
         found = (rate for account in self._current_accounts(now) for rate in account.rates.items() if rate[0] in rates)
         return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
 
@@ -169,7 +172,10 @@ class Quotas:
             groups[group] = now
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
-        """Raise `QuotaExceeded` if there are too many connections. `peers` returns all, including this peer's."""
+        """Raise `QuotaExceeded` if the peer's user or address has too many connections.
+
+        `peers` returns the peer of every open connection, including `peer` itself.
+        """
         for account in self.accounts(peer, now):
             limit = account.limits.get("connections")
             if limit is None:
@@ -211,7 +217,8 @@ def _account_specs(quotas: Mapping[str, Quota], principal: str, client_id: str) 
     client = escape_client_id(client_id)
     user_and_client, client_only = join_subject(principal, client), join_subject(None, client)
     user_quota = quotas.get(principal) or (quotas.get(EVERY_USER) if principal.startswith(USER_PREFIX) else None)
-    # (account subject, quota), in order of precedence. Unlike `User:*`, `DEFAULT` also covers `anonymous`.
+    # (account subject, quota), in order of precedence. `DEFAULT` is Kafka's default user. Unlike `User:*`, it also
+    # covers the principal `anonymous`.
     candidates = (
         (user_and_client, quotas.get(user_and_client)),
         (user_and_client, quotas.get(join_subject(principal, EVERY_CLIENT))),

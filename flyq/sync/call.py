@@ -1,4 +1,4 @@
-"""A blocking call into the background loop, with timeout and cancellation."""
+"""A blocking call that runs a coroutine in the background event loop, with timeout and cancellation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flyq.sync.deadline import seconds_left
 T = TypeVar("T")
 
 _GRACE_SECONDS = 1.0
-"""Seconds that a timed-out call waits for the loop to confirm whether it completed after all."""
+"""Seconds that a timed-out call waits for the loop to confirm whether the coroutine succeeded after all."""
 
 
 class Call(Generic[T]):
@@ -70,8 +70,8 @@ class Call(Generic[T]):
     def wait(self, schedule: Callable[[Callable[[], None]], None]) -> T:
         """Block until the call completes, and return its result or raise its exception.
 
-        `schedule` schedules a function in the loop. Raises `TimeoutError` when `flyq.sync.timeout` expires. A
-        `KeyboardInterrupt` propagates immediately.
+        `schedule` schedules a function in the loop. Raises `TimeoutError` when the caller's enclosing
+        `with flyq.sync.timeout(...)` block expires. A `KeyboardInterrupt` propagates immediately.
         """
         limit = seconds_left()
         try:

@@ -14,7 +14,7 @@ from flyq.storage.compaction.backlog import CompactionBacklog
 from flyq.telemetry.exposition import Snapshot
 
 OFFSET_INDEX = "offset"
-"""The label of the offset and time index. A secondary index is labelled with its field."""
+"""The label value for a log's offset and time indexes. A secondary index is labelled with the field it indexes."""
 CACHE_SECONDS = 1.0
 """How long the results of `prepare` are reused."""
 
@@ -62,7 +62,7 @@ class PartitionCollector:
     # -- in a worker --------------------------------------------------------------------------------------
 
     async def prepare(self) -> None:
-        """Read the dirty ratios of compacted logs. A log that fails is skipped."""
+        """Read the dirty ratios of compacted logs. A log whose ratio cannot be computed is skipped."""
         if self._loop.time() < self._fresh_until:
             return
         served = list(self._partitions.partitions)
@@ -128,7 +128,7 @@ class PartitionCollector:
             if not follower_lags:
                 continue
             labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
-            new_replicas = partition.new_replica_problems()  # has a key for every new replica outside the ISR
+            new_replicas = partition.new_replica_problems()  # keyed by the replicas being added that are not in sync
             for follower, (_, lag, lag_seconds) in follower_lags.items():
                 # A new replica of a reassignment is far behind, and must not trigger lag alerts. A negative lag means
                 # that the follower has not responded in this leader epoch, and counts as the whole log.
@@ -160,7 +160,7 @@ class PartitionCollector:
                     field.stale_records,
                     field.stale_seconds,
                     field.built_ms / 1000,
-                    field.failures,
+                    field.failures,  # flyq_index_unreadable_records
                 )
                 _add(series, (*_labels(partition), field.field), totals)
             yield None

@@ -1,4 +1,4 @@
-"""The parts of the broker that services use, as narrow interfaces that tests can fake."""
+"""The parts of the broker that its services (mostly request handlers) use, as narrow interfaces that tests can fake."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
 
 Batches: TypeAlias = list[tuple[int, BatchHeader]]
+"""The byte position and header of each batch in a buffer."""
 
 
 class Appended(Protocol):
@@ -96,7 +97,11 @@ class ServedPartition(Protocol):
 
     async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]: ...
 
-    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]: ...
+    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+        """Call `wake` when `offset` is readable, the partition closes or its leader changes.
+
+        Return a function that cancels the wait.
+        """
 
     async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None: ...
 
@@ -104,7 +109,8 @@ class ServedPartition(Protocol):
 
     def describe(self) -> LogDescription: ...
 
-    async def segment_details(self, seconds: float) -> Mapping[int, SegmentDetails]: ...
+    async def segment_details(self, seconds: float) -> Mapping[int, SegmentDetails]:
+        """Return each segment's details by base offset, counting records for at most `seconds`."""
 
     def index_state(self) -> IndexState: ...
 
@@ -127,11 +133,14 @@ class Partitions(Protocol):
     @property
     def partitions(self) -> Iterable[ServedPartition]: ...
 
-    def get(self, partition_id: PartitionId) -> ServedPartition: ...
+    def get(self, partition_id: PartitionId) -> ServedPartition:
+        """Return a partition that this broker leads."""
 
-    def local(self, partition_id: PartitionId) -> ServedPartition: ...
+    def local(self, partition_id: PartitionId) -> ServedPartition:
+        """Return a partition that this broker leads or follows."""
 
-    async def wait_applied(self, timeout: float) -> None: ...
+    async def wait_applied(self, timeout: float) -> None:
+        """Wait until all metadata changes so far have taken effect on this broker's partitions."""
 
     async def wait_until_serving(self, partition_ids: Sequence[PartitionId], timeout: float) -> None: ...
 
@@ -193,13 +202,15 @@ class ClusterContext(BrokerContext):
     advertised: tuple[str, int] | None = None
     topic_defaults: dict[str, str] = {}
     make_room: Callable[[], bool] = lambda: False
-    """Releases the disk reserve when the disk is full, for commands that free space (S7). Blocks."""
+    """Releases the disk reserve (space set aside in advance) when the disk is full, so that a command that frees space
+    can be written (S7). The call blocks."""
     disk_full: Callable[[], Awaitable[str]] | None = None
     """Returns why this broker refuses records for lack of space, or an empty string (S7)."""
     raft: RaftView | None = None
     """None on a standalone broker, as are `peer_calls` and `consensus_until`."""
     peer_calls: Calls | None = None
     consensus_until: Callable[[float], RequestConsensus] | None = None
+    """Returns the consensus interface for a request with the given deadline. Call it through `within`."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""
@@ -219,8 +230,9 @@ class LogContext(BrokerContext):
     """The reasons why the broker is unhealthy."""
     follower_lag: Callable[[PartitionId], Lags] = lambda _: {}
     new_replica_problems: Callable[[PartitionId], Mapping[int, str]] = lambda _: {}
-    """On the leader, maps each new replica outside the ISR to why it is stuck, or to an empty string if it is not."""
+    """On the leader, maps each replica that a reassignment is adding and that is not yet in the ISR to the reason why
+    it is stuck, or to an empty string if it is not stuck."""
     when_flushed: Callable[[PartitionId, int, Callable[[], None]], Callable[[], None]] | None = None
     """Registers a callback for when a partition is flushed up to an offset; see `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)
-    """Runs third-party validators."""
+    """Runs third-party record validators."""

@@ -27,7 +27,11 @@ _REWINDS_PER_COMMAND = 500
 
 
 class OffsetRewinder:
-    """Checks offsets continually: even after a recovery, a running consumer can commit the offset of a lost record."""
+    """Checks committed offsets continually, because a running consumer can commit the offset of a lost record later.
+
+    A *recovery* is a leader election that may have lost records. A partition's `recovery_epoch` is the leader epoch of
+    its last recovery, or -1 if it has had none.
+    """
 
     def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
         self._context = context
@@ -94,8 +98,8 @@ class OffsetRewinder:
             rewinds = []
             for group_id, entry in entries.items():
                 epoch = entry.leader_epoch
-                # An offset committed before the recovery refers to records of an earlier epoch, whatever epoch it
-                # states.
+                # `entry.index` is the metadata index of the commit. An offset committed before the recovery refers to
+                # records from before the recovery epoch, whatever leader epoch was committed with it.
                 if entry.index <= recovered_at and not 0 <= epoch < state.recovery_epoch:
                     epoch = state.recovery_epoch - 1
                 # `divergence` returns the first lost offset if the group has read lost records.

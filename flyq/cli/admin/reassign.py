@@ -67,7 +67,7 @@ def reassignment_options(function: Callable[..., Any]) -> Callable[..., Any]:
 async def run_plan(
     admin: Admin, plan: Sequence[Reassignment], *, throttle: int | None, dry_run: bool, yes: bool, wait: bool, form: str
 ) -> dict[str, Any]:
-    """Validate, preview, confirm and start a plan, and return its JSON document. Raises `FlyqError`."""
+    """Validate, preview, confirm and start a plan, and return the command's JSON output. Raises `FlyqError`."""
     plan = await admin.reassign_partitions(plan, throttle=throttle, validate_only=True)
     if not plan:
         return _document("unchanged", plan)
@@ -165,7 +165,7 @@ async def _cancel(admin: Admin, running: list[Reassignment], dry_run: bool, yes:
 
 
 def _parse_brokers(text: str) -> list[int]:
-    # Parse each part separately: removing a repeated ID would silently lower the replication factor.
+    # Parse each part separately: `parse_numbers` drops repeated IDs, which would silently lower the replication factor.
     return [broker for part in text.split(",") for broker in parse_numbers(part, "--replicas") or ()]
 
 

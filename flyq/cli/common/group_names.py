@@ -48,7 +48,7 @@ def unknown_group(group: bytes) -> FlyqError:
 
 
 def member_bytes(text: str) -> bytes:
-    """Parse a member ID as `describe` displays it. Raises `UsageError`."""
+    """Parse a member ID as `flyq admin groups describe --members` displays it. Raises `UsageError`."""
     try:
         member = bytes.fromhex(text)
     except ValueError:

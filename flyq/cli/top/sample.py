@@ -1,6 +1,6 @@
 """Sample cluster state for `flyq top` and `flyq exporter`.
 
-Unavailable data is omitted with a reason. Sampling fails only if no broker responds.
+Data that is unavailable is omitted, and errors are recorded in the sample. Sampling fails only if no broker responds.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ class Sample(msgspec.Struct, frozen=True):
     """The state of a cluster at one poll.
 
     `logs_requested_at` is the monotonic time, in seconds, at which `logs` was requested. `health` maps brokers to
-    their health problems, and `unresponsive` maps each broker that did not respond to the error message.
+    their health problems. `unresponsive` has an error message for each broker that did not respond. `logs` describes
+    the leader's log of each partition, by topic ID and partition number. `listings` has all selected groups, and
+    `groups` the details of up to `MAX_GROUPS` of them. `errors` says why group data is missing, if it is.
     """
 
     logs_requested_at: float
@@ -89,7 +91,7 @@ async def _groups(
             )
             listings = [entry for entry in all_groups if selected is None or entry.group in selected]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
-            # `describe` sizes its requests by each group's number of committed offsets.
+            # `listing.partitions` is a group's number of committed offsets, by which `describe` sizes its requests.
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)
     except TimeoutError:

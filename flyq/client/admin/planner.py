@@ -1,6 +1,8 @@
 """Plan replica placement with few moves. Deterministic and without I/O.
 
-Spreading a partition over racks comes first, then equal replica counts per broker, then equal counts per topic.
+The goals, in order of priority, are to spread each partition over racks, to give the brokers equal numbers of replicas
+(their *load*), and to spread each topic's replicas evenly over the brokers.
+
 A broker without a rack counts as a separate rack. Log sizes only decide whether a replica fits on a broker.
 """
 
@@ -20,7 +22,7 @@ class Planner:
     Args:
         racks: The rack of every broker, or an empty string.
         available: The brokers that may receive replicas.
-        replicas: The current placement, with the preferred leader first.
+        replicas: The brokers that currently hold each partition, with the preferred leader first.
         sizes: The size of each partition's log, where known.
         free_bytes: The usable disk space of each broker, where known. Negative if its disk is full.
     """
@@ -163,7 +165,7 @@ class Planner:
     def _adjust_load(self, tp: TopicPartition, broker: int, change: int) -> None:
         self._load[broker] += change
         self._topic_load[tp.topic, broker] += change
-        # Removing an existing replica adds no free space here, because it is deleted only when its move has finished.
+        # Moving an existing replica away frees no space here, because its log is deleted only after the move finishes.
         if broker in self._free_bytes and broker not in self._initial[tp]:
             self._free_bytes[broker] -= change * self._sizes.get(tp, 0)
 

@@ -1,6 +1,7 @@
 """Fetches, validates and stores a group's offsets, through any broker.
 
-Fetches use a read barrier (O2), and commits are idempotent (O1). Brokers do not check offsets against the log, so the
+A fetch sees every commit acknowledged before it (O2). Commits are idempotent (O1): each carries the member's epoch and
+a sequence number (`seq`), which a retry repeats. Brokers do not check that a committed offset is within the log, so the
 client does.
 
 A *start offset* records the end of a partition at the time when the group subscribed with
@@ -148,7 +149,7 @@ def checked_offset(offset: object) -> OffsetAndMetadata:
 
 
 def offsets_to_verify(offsets: Mapping[AssignedPartition, OffsetAndMetadata]) -> dict[TopicPartition, int]:
-    """Return the offsets beyond both the position and the known high watermark, which the leader must verify."""
+    """Return the offsets to check with the leader: those past both the position and the known high watermark."""
     return {
         owned.tp: offset.offset
         for owned, offset in offsets.items()
@@ -182,8 +183,8 @@ async def store_log_ends(
     """Store the current end as the start offset of each partition that has no offset in the group.
 
     Errors are ignored, because an unavailable partition must not keep the others from being consumed. The consumer
-    that is assigned the partition tries again. For each partition whose end is unknown, the result has a `Reset` to the
-    current time, which serves as a fallback start.
+    that is assigned the partition tries again. For each partition whose end is unknown, the result has a fallback start
+    position: a `Reset` that looks up the offset for the current time.
     """
     # Each of the three requests gets a quarter of the request timeout, which leaves a quarter for joining the group.
     timeout = cluster.settings.request_timeout_ms / 4000
@@ -208,7 +209,8 @@ async def store_start_offsets(
     parts = [OffsetCommitPartition(*key, offset, previous=0) for key, offset in offsets.items()]
     stored = True
     for start in range(0, len(parts), MAX_COMMIT_ENTRIES):
-        # Epoch 0 marks a commit by a non-member; 1 is the sequence number.
+        # The reserved member id `START_MEMBER` marks these offsets as start offsets. Epoch 0 marks a commit by a
+        # non-member, and 1 is the sequence number.
         request = OffsetCommitRequest(group, START_MEMBER, 0, 1, parts[start : start + MAX_COMMIT_ENTRIES])
         results = (await send_commit(cluster, request, deadline)).values()
         stored &= all(isinstance(result, OffsetConflict) for result in results if isinstance(result, FlyqError))
@@ -221,7 +223,7 @@ def set_position(
     """Move a newly assigned partition to the group's committed offset or start offset, or else to `fallback`."""
     state = owned.state
     assert state is not None
-    # `entry.initial` means that the entry is a start offset, not a commit.
+    # `entry.initial` means that the entry is a start offset, not a commit. `entry.index` is its Raft index.
     owned.start_from_committed(None if entry.initial else as_offset(entry), entry.index)
     if entry.initial and (entry.offset == 0 or state.reset == RESET_POLICIES["earliest"]):
         fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0

@@ -1,4 +1,8 @@
-"""Obtains an idempotent producer's ID and later epochs from any broker (P1, P5)."""
+"""Obtains an idempotent producer's ID and later epochs from any broker (P1, P5).
+
+An *identity* is a producer ID with an epoch. A *spare* ID is that of a closed producer, which the client's next
+producer reuses instead of requesting a new ID.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ _clusters_with_spare_ids: weakref.WeakSet[Cluster] = weakref.WeakSet()
 
 
 def _after_fork() -> None:
-    """Drop the reusable producer IDs in a forked child.
+    """Drop the spare producer IDs in a forked child.
 
     If parent and child used the same ID, brokers would discard new batches as duplicates.
     """
@@ -85,8 +89,8 @@ class IdentitySource:
         self._on_change(None)
 
     async def _request_identity(self, previous: Identity | None) -> Identity:
-        # Reuse a closed producer's ID only for the first request. A later request may mean that the reused ID was
-        # fenced, and then the other spare IDs probably are too.
+        # Reuse a closed producer's ID only as this producer's first identity. Needing another identity may mean that
+        # the reused ID was fenced, and then the other spare IDs are probably fenced too.
         if self._sequencer.identity is None and self._cluster.spare_producer_ids:
             return Identity(*self._cluster.spare_producer_ids.pop())
         request = InitProducerIdRequest() if previous is None else InitProducerIdRequest(*previous)

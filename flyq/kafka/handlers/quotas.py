@@ -1,7 +1,8 @@
 """DescribeClientQuotas and AlterClientQuotas.
 
-Kafka's default user maps to FlyQ's quota subject `default`. Limits set on `User:*` override those of `default`, so they
-are reported as the default user's, and removed when a Kafka client changes the same limit.
+Kafka's default user maps to FlyQ's quota subject `default`. FlyQ also has the subject `User:*` (every user), whose
+limits override those of `default`. A limit on `User:*` is therefore reported as the default user's, and is removed when
+a Kafka client changes that limit for the default user.
 """
 
 from __future__ import annotations

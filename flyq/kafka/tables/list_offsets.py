@@ -1,4 +1,4 @@
-"""ListOffsets and OffsetForLeaderEpoch."""
+"""ListOffsets and OffsetForLeaderEpoch messages. `V(n)` marks a field that exists from version n on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Start, change, cancel and complete partition reassignments (A1, A4 to A6)."""
+"""Start, change, cancel and complete partition reassignments (A1, A4 to A6).
+
+A partition's `original` replicas are those from before the running reassignment, if any. Its *new* replicas (`adding`)
+are the `target` replicas that are not among the original ones.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +62,7 @@ def _retarget(
     """Return the state with the requested target replicas. A target equal to the original replicas cancels (A5)."""
     original, current = state.original, state.reassignment
     target = original if entry.replicas is None else tuple(entry.replicas)
+    # `entry.expected` is the replica list on which the client based its plan.
     if entry.expected is not None and original not in (tuple(entry.expected), target):
         raise MetadataConflict(f"the replicas are now {list(original)}, not {entry.expected}; make a new plan")
     _check_target(image, state, target)
@@ -124,7 +129,11 @@ def _with_replicas(
     reassignment: Reassignment | None,
     leader: int | None,
 ) -> PartitionState:
-    """Replace the replicas. Removing one increments the leader epoch, so its acknowledgements stop counting (A6)."""
+    """Return the state with these replicas, reassignment and leader.
+
+    Removing a replica increments the leader epoch, so that the removed replica's acknowledgements stop counting (A6).
+    `state.removed` lists each former replica with the first leader epoch that excludes it.
+    """
     dropped = [broker for broker in state.replicas if broker not in replicas]
     after = replace(state, replicas=replicas, reassignment=reassignment, leader=leader)
     after = change_isr(image, after, [broker for broker in state.isr if broker in replicas], image.min_insync(after))

@@ -1,4 +1,8 @@
-"""Apply records to an image, without validation. All metadata changes go through this module."""
+"""Apply metadata records to an image, without validation. All metadata changes go through this module.
+
+An *image* is an immutable snapshot of the cluster's metadata. The controller turns each command in the Raft log into
+*records*, each of which describes one change. `index` is the command's index in the Raft log.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ from flyq.model.limits import MAX_OFFSETS_EPOCHS
 
 
 def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
-    """Apply one record of the command at `index`. The controller must have derived it from this image."""
+    """Apply one record of the command at `index`. The controller must have derived the record from this image."""
     if isinstance(record, PartitionsChanged | ConfigsChanged | PartitionsAdded):
         return image.with_topic(index, _changed_topic(image.topics_by_id[record.topic_id], record))
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
@@ -120,6 +124,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
     if record.tombstones_below:
         tombstones = tombstones.without_below(record.tombstones_below)
     if record.written:
+        # `written` holds the records appended to this offsets partition's log. One without an entry deletes an offset.
         new_tombstones = [
             Tombstone(w.group, w.topic_id, w.partition, log_offset, w.time_ms)
             for log_offset, w in enumerate(record.written, record.base_offset)
@@ -141,7 +146,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
 
 
 def _trim_epochs(epochs: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
-    """Limit the epoch history to `MAX_OFFSETS_EPOCHS` entries by merging the oldest epoch into the next one."""
+    """Keep at most `MAX_OFFSETS_EPOCHS` (leader epoch, start offset) pairs by merging the oldest into the next."""
     if len(epochs) <= MAX_OFFSETS_EPOCHS:
         return epochs
     (_, start), (epoch, _) = epochs[0], epochs[1]

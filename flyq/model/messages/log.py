@@ -9,7 +9,7 @@ from msgspec import Meta
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages.core import Message, Millis, PartitionRef, PartitionResult
 
-# -- delete_records (10) ----------------------------------------------------------------------------------
+# -- delete_records (API key 10) --------------------------------------------------------------------------
 
 
 class DeleteRecordsPartition(PartitionRef):
@@ -19,7 +19,7 @@ class DeleteRecordsPartition(PartitionRef):
 
 
 class DeleteRecordsRequest(Message):
-    """Advances log start offsets. The broker responds when they are durable (L10)."""
+    """Advances log start offsets. The broker responds when the new offsets are durable (L10)."""
 
     partitions: Annotated[list[DeleteRecordsPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     timeout_ms: Millis = 30_000
@@ -32,6 +32,6 @@ class DeleteRecordsResult(PartitionResult):
 
 
 class DeleteRecordsResponse(Message):
-    """One result per partition, in order."""
+    """One result per partition, in the order of the request."""
 
     partitions: list[DeleteRecordsResult]

@@ -1,7 +1,8 @@
 """The leader lease (L9) and the broker heartbeats that renew it (B5).
 
 The lease runs from the send time of the latest acknowledged heartbeat, on a clock that keeps running while the host is
-suspended. It is checked after each request is decoded, so a paused process finds it expired.
+suspended. The lease is checked after each request is decoded, so a process that was paused for too long sees that
+its lease has expired before it serves the request.
 """
 
 from __future__ import annotations
@@ -10,13 +11,16 @@ from typing import NamedTuple
 
 BROKER_HEARTBEAT_SECONDS = 0.3
 LEASE_SECONDS = 1.0
-"""Shorter than a broker's session (1.5 s), so that the broker loses its lease before the controller fences it."""
+"""Shorter than the broker session timeout (1.5 s), so the lease expires before the controller fences the broker."""
 MAX_UNACKNOWLEDGED = 16
 """The maximum number of unacknowledged heartbeats whose send times are remembered."""
 
 
 class BrokerHeartbeat(NamedTuple):
-    """One heartbeat to the Raft leader (B5)."""
+    """One heartbeat to the Raft leader (B5).
+
+    `incarnation` identifies this run of the broker. `applied_index` is the last Raft index that the broker has applied.
+    """
 
     number: int
     incarnation: int

@@ -32,7 +32,7 @@ class LogStatus:
     def fail(self, error: OSError, operation: str, *, fatal: bool = False) -> NoReturn:
         """Raise the storage error for `error`. Unless the disk is merely full, the log fails permanently (S3).
 
-        With `fatal`, a full disk also fails the log, because an operation is half done and needs recovery.
+        With `fatal`, a full disk also fails the log, because the operation is half done and the log needs recovery.
         """
         problem = storage_error(error, f"{operation} of {self.topic_partition}")
         if fatal or not is_full(error):

@@ -1,4 +1,8 @@
-"""The memory-mapped indexes of a sealed segment. Checksums are verified each time they are mapped."""
+"""The memory-mapped indexes of a sealed segment, which is a segment that no longer receives appends.
+
+An index file's checksum is verified each time the file is mapped. `stem` is the path of a segment's files without their
+suffix. `relative` is an offset minus the segment's base offset.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,7 @@ class SealedIndex:
         self._cache.forget(self._offset_token, self._time_token)
 
     def locate(self, relative: int) -> ScanStart:
-        """The last entry at or below `relative`. Raises `IndexDamaged`."""
+        """Return the last indexed batch that starts at or before offset `relative`. Raises `IndexDamaged`."""
         view = self._entries(OFFSETS, self._offset_token)
         count = len(view) // OFFSET_ENTRY.size
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
@@ -91,7 +95,7 @@ class SealedIndex:
         return ScanStart(entry_relative, position, next_position)
 
     def locate_position(self, position: int) -> ScanStart:
-        """The last entry at or below a position of the file. Raises `IndexDamaged`."""
+        """Return the last indexed batch at or before byte `position` of the log file. Raises `IndexDamaged`."""
         view = self._entries(OFFSETS, self._offset_token)
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
         i = bisect_right(range(len(view) // width), position, key=lambda n: unpack(view, n * width)[1])
@@ -112,7 +116,7 @@ class SealedIndex:
         raise RuntimeError(f"{self._stem} is sealed")
 
     def raw(self) -> tuple[bytes, bytes]:
-        """All offset and time entries. Raises `IndexDamaged`."""
+        """Return the encoded entries of the offset index and of the time index. Raises `IndexDamaged`."""
         offsets = self._entries(OFFSETS, self._offset_token)
         return bytes(offsets), bytes(self._entries(TIMES, self._time_token))
 
@@ -140,7 +144,7 @@ def _same_segment(a: Footer, b: Footer) -> bool:
 
 
 def read_footer(fs: FileSystem, stem: str, kind: IndexKind) -> Footer | None:
-    """Read only the footer of a sealed index, returning None if it is missing or invalid. Raises `OSError`."""
+    """Read only the footer of an index file. Return None if the file is missing or invalid. Raises `OSError`."""
     try:
         file = fs.open_read(stem + kind.suffix)
     except FileNotFoundError:

@@ -83,7 +83,7 @@ class RestoreHandlers:
         if not isinstance(partition, Partition) or not partition.config.restoring:
             raise InvalidRequest(f"topic {partition.topic} is not being restored")
         end = partition.log_end_offset
-        # An append can wait in the leader's queue, where the log end does not count it yet.
+        # An append can wait in the leader's queue, before the log end offset includes its records.
         if partition_id in self._in_flight or partition.high_watermark < end:
             raise NotReady("earlier restored records are not committed yet; check the in-sync replicas")
         if batches and batches[0][1].base_offset == end:
@@ -100,7 +100,7 @@ class RestoreHandlers:
 
 
 def _prepare(data: memoryview) -> Batches:
-    """Verify the batches and clear their producer ids, which this cluster will assign to other producers."""
+    """Verify the batches and clear their producer ids, because this cluster may give those ids to other producers."""
     batches: Batches = []
     position = 0
     while position < len(data):
