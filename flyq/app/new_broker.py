@@ -1,4 +1,7 @@
-"""Write the directory of a broker that joins an existing cluster, modelled on another broker's configuration."""
+"""Write the directory of a broker that joins an existing cluster, modelled on another broker's configuration.
+
+DIR is the directory given with `--dir`. It has one subdirectory, DIR/ID, for each broker id.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,7 @@ class BrokerFiles(NamedTuple):
 
 
 def find_configs(fs: FileSystem, directory: str) -> list[str]:
-    """The paths of all DIR/ID/flyq.toml, by id."""
+    """Return the paths of all DIR/ID/flyq.toml files, sorted by broker id."""
     with translate_os_errors(f"reading {directory}", directory):
         names = sorted(filter(str.isdecimal, fs.list_dir(directory)), key=int) if fs.is_dir(directory) else []
     return [path for name in names if fs.exists(path := f"{directory}/{name}/flyq.toml")]
@@ -131,7 +134,7 @@ def plan_join(
 
 
 def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> dict[int, Member]:
-    """Return the template's voters, with the addresses that they have registered in the cluster."""
+    """Return the template's voters, updated with the addresses that the voters registered in the cluster."""
     config = template.config()
     voters = config.cluster.members()
     if config.broker.cluster_id != cluster.cluster_id:
@@ -222,7 +225,7 @@ def derive_config(
 def with_certificates(
     fs: FileSystem, file: ConfigFile, template: ConfigFile, authority: Callable[[], KeyPair], now: datetime.datetime
 ) -> BrokerFiles:
-    """Issue the certificate that the configuration needs, if any."""
+    """Return `file` with the TLS files that it needs, if any: CA certificates and a newly issued key pair."""
     config, original, extra_files = file.config(), template.config(), {}
     if config.peer.tls or config.listen.certificate:
         issuer = authority()
@@ -255,7 +258,8 @@ def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> N
 def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str], None] | None = None) -> None:
     """Create a broker's directory atomically.
 
-    `write_raft` fills `data/raft`. Without it, the broker fetches the metadata from the cluster when it starts.
+    `write_raft` is called with the path of `data/raft` to write the initial Raft state there. If it is None, the broker
+    fetches the metadata from the cluster when it starts.
     """
     parent, name = os.path.split(os.path.dirname(broker.file.path))
     staging_dir = f"{parent}/.new-broker-{name}"

@@ -1,4 +1,4 @@
-"""The clock interface. State machines take `now` as an argument; only their drivers read a clock."""
+"""The clock interface. State machines take `now` as an argument; only the code that runs them reads a clock."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Return seconds from an arbitrary start. Never decreases; includes suspend where CLOCK_BOOTTIME exists."""
+        """Return seconds from an arbitrary start. The value never decreases.
+
+        On systems with CLOCK_BOOTTIME, it also advances while the machine is suspended.
+        """
         ...
 
 

@@ -16,7 +16,10 @@ from flyq.security.tls.port_tls import PortTls
 
 
 class KafkaListener:
-    """The Kafka port. The broker's registry closes open connections, after `stop_accepting` and before `close`."""
+    """Listens on the Kafka port.
+
+    This class does not close accepted connections. The broker does that after `stop_accepting` and before `close`.
+    """
 
     def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None) -> None:
         self._tasks: set[asyncio.Future[Any]] = set()
@@ -53,7 +56,7 @@ class KafkaListener:
             await close_port(server)
 
     async def close(self) -> None:
-        """Cancel the handlers that are still running."""
+        """Cancel the request handlers that are still running."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,9 +1,10 @@
-"""The hints file: lower bounds on the commit index, used to detect a truncated journal (RF4).
+"""The hints file: lower bounds on the commit index, used to detect a truncated Raft journal (RF4).
 
     file = hint*        hint = "\\xf1HNT" commit:u64 crc:u32      (CRC-32C over cluster id and the first 12 bytes)
 
-Hints are appended after the journal's fdatasync, so they never exceed the durable index. Losing one only weakens the
-check: hints are not synced, corrupt ones are skipped, and none are written while the disk is full.
+Hints are appended after the journal's fdatasync, so they never exceed the journal's last durable index. A lost hint
+only makes truncation harder to detect. Hints are therefore not synced, corrupt hints are skipped, and none are written
+while the disk is full.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class Hints:
             self._size += self._file.append([encode_hint(self._cluster_id, commit)])
 
     def replace(self, commit: int) -> None:
-        """Durably replace all hints with this one. On a full disk the old hints remain."""
+        """Durably replace all hints with one for `commit`. On a full disk the old hints remain."""
         self.close()
         with _ignore_disk_full():
             write_durably(self._fs, self._path, encode_hint(self._cluster_id, commit))

@@ -17,7 +17,7 @@ from flyq.sync.producer import Producer, ProducerOwner
 
 
 class SerializingProducer(Producer[Any, Any]):
-    """Serializes in the calling thread, so the caller may change an object once it is sent."""
+    """Serializes in the calling thread, so the caller may change an object as soon as the send method returns."""
 
     def __init__(
         self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer], serializer: RecordSerializer

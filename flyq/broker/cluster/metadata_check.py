@@ -2,8 +2,8 @@
 
 The broker stops if a majority of the voters agree on a checksum that differs from its own.
 
-COMPARE_METADATA: body `[1, index, checksum]`; response `[checksum]` at that index, or `[null]` if the state at that
-index is not available. The version changes with the definition of the checksum.
+A COMPARE_METADATA request is `[VERSION, index, checksum]`. The response is `[checksum]` of the peer's metadata at that
+index, or `[null]` if that metadata is not available. `VERSION` changes with the definition of the checksum.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ DIFFERS_FILE = "metadata-differs"
 """A file in the data directory. It holds the reason why the broker stopped, and prevents the next start."""
 
 CHECKPOINT_ENTRIES = 256
-"""Busy brokers are rarely at the same Raft index, so every broker keeps the metadata image at multiples of this."""
+"""Busy brokers are rarely at the same Raft index, so every broker keeps checkpoints: its metadata images at the indexes
+that are multiples of this number."""
 _MAX_CHECKPOINTS = 8
 _INITIAL_INTERVAL_SECONDS, _INTERVAL_SECONDS, _CALL_TIMEOUT_SECONDS = 0.5, 5.0, 2.0
 _SLICE_SECONDS = 0.002
@@ -57,9 +58,9 @@ def mark_metadata_differs(fs: FileSystem, data_dir: str, reason: str) -> None:
 
 
 class RecentImages:
-    """The images at recent Raft indexes. Subscribe `on_applied` and `on_restored` before Raft starts.
+    """The metadata images at recent Raft indexes. Subscribe `on_applied` and `on_restored` before Raft starts.
 
-    `current` returns the index of the last applied entry, which may be a no-op, and the image.
+    `current` returns the index of the last applied entry (even if that entry is a no-op) and the current image.
     """
 
     def __init__(self, current: Callable[[], tuple[int, MetadataImage]]) -> None:
@@ -85,7 +86,10 @@ class RecentImages:
 
 
 class MetadataCheck:
-    """Runs on the event loop from `start` to `stop`. `mark` stores the reason before `on_failure` stops the broker."""
+    """Compares checksums periodically on the event loop, from `start` to `stop`.
+
+    If this broker must stop, `mark` is called to store the reason on disk, and then `on_failure` stops the broker.
+    """
 
     def __init__(
         self,
@@ -117,7 +121,7 @@ class MetadataCheck:
             self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
 
     async def stop(self) -> None:
-        """Idempotent."""
+        """Stop comparing. Calling this again has no effect."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Dispatch frames from other brokers to replication, and calls to their method handlers."""
+"""Route input from other brokers: replication frames to the partitions, and each call to its method's handler."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ class FrameReceiver(Protocol):
 
 
 class PeerDispatcher:
-    """Receives from the peer network.
+    """Receives frames, calls and connection events from other brokers.
 
-    Until a component has started, its calls fail with `NotReady` and its frames are dropped (B1).
+    During startup, a call fails with `NotReady` until `serve` has registered its handler, and frames are dropped until
+    `partitions` is set (B1).
     """
 
     def __init__(self, on_refused: Callable[[int], None]) -> None:

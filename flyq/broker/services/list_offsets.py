@@ -74,8 +74,8 @@ async def _look_up(partition: ServedPartition, target: int) -> tuple[int, int]:
         return partition.log_end_offset, -1
     if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target)):
         return match
-    # Report no match only once a new leader's high watermark has caught up: until then committed records may lie above
-    # it, and a client that finds no match skips to the end.
+    # Report no match only once a new leader's high watermark has caught up: until then, committed records may lie
+    # above the high watermark, and a client that finds no match would skip them by seeking to the end.
     partition.latest_offset()  # raises until the high watermark has caught up (C2)
     if target == AT_MAX_TIMESTAMP:
         return await _max_timestamp(partition)
@@ -85,7 +85,8 @@ async def _look_up(partition: ServedPartition, target: int) -> tuple[int, int]:
 async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
     """Find the record with the largest timestamp.
 
-    The segments' maximum timestamp is tried first. If that record is deleted or uncommitted, a binary search follows.
+    The largest timestamp in any segment is tried first. If the record with that timestamp is deleted or uncommitted, a
+    binary search over smaller timestamps follows.
     """
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)

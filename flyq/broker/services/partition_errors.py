@@ -25,7 +25,8 @@ def client_partition_error(context: BrokerContext, partition_id: PartitionId, er
     """Return the error to send to the client, based on this broker's current metadata."""
     if not isinstance(error, NotLeader | CorruptLog | StorageFailed):
         return error
-    # A batch could not be converted to the client's format. The log is intact, and another leader would fail as well.
+    # "conversion" means that a batch could not be converted to the client's format. The log is intact, and another
+    # leader would fail as well.
     if error.details.get("conversion"):
         return error
     image = context.image()

@@ -95,7 +95,7 @@ async def _describe_replicas(
 def _filter_replicas(
     replicas: list[BrokerCompaction], partition_numbers: list[int] | None, brokers: list[int] | None
 ) -> list[BrokerCompaction]:
-    """Filter replicas by partition and broker. Raises `UnknownPartition` or `UnknownBroker` if that excludes all."""
+    """Filter replicas by partition and broker. Raises `UnknownPartition` or `UnknownBroker` if none is left."""
     in_partitions = [
         replica for replica in replicas if partition_numbers is None or replica.info.partition in partition_numbers
     ]
@@ -127,7 +127,7 @@ def _row(replica: BrokerCompaction) -> dict[str, Any]:
 
 
 def _pass_document(compaction_pass: CompactionPass | None) -> dict[str, Any] | None:
-    """Describe a pass, adding reclaimed bytes, removed records and throughput (bytes read and written per second)."""
+    """Return a pass's fields, plus reclaimed bytes, removed records and throughput (bytes of I/O per second)."""
     if compaction_pass is None:
         return None
     io_bytes = compaction_pass.read_bytes + compaction_pass.written_bytes
@@ -168,7 +168,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
 COLUMNS = (
     *REPLICA_ID_COLUMNS,
     Column("STATE", "state"),
-    Column("RATIO", "ratio", number=True),
+    Column("RATIO", "ratio", number=True),  # the dirty ratio, then min.cleanable.dirty.ratio
     Column("CLEAN", "clean_bytes", format_size, number=True),
     Column("DIRTY", "dirty_bytes", format_size, number=True),
     Column("CLEANABLE", "cleanable_bytes", format_size, number=True),

@@ -18,7 +18,7 @@ _Offsets = dict[TopicPartition, int]
 async def find_bounds(
     consumer: Consumer, tps: Sequence[TopicPartition], spec: OffsetSpec, *, until_end: bool
 ) -> tuple[_Offsets, _Offsets]:
-    """Return the start and stop offsets. No stop offsets means read forever. Raises `OffsetOutOfRange`."""
+    """Return the start and stop offsets. Without stop offsets, reading never ends. Raises `OffsetOutOfRange`."""
     low, high = await consumer.beginning_offsets(tps), await consumer.end_offsets(tps)
     if spec.kind is From.OFFSET:
         _check_offset(spec.value, low, high, until_end=until_end)
@@ -41,8 +41,8 @@ async def find_bounds(
 def _check_offset(offset: int, low: _Offsets, high: _Offsets, *, until_end: bool) -> None:
     """Raise `OffsetOutOfRange` if `offset` is outside a partition's log.
 
-    With `until_end`, partitions that end before `offset` are accepted if another partition contains it: they have
-    nothing to read, so no record is missed.
+    With `until_end`, a partition that ends before `offset` is accepted if another partition contains `offset`. The
+    shorter partition has nothing to read, so no record is missed.
     """
     outside = [tp for tp in low if not low[tp] <= offset <= high[tp]]
     if until_end and len(outside) < len(low):

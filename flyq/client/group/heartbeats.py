@@ -32,7 +32,8 @@ OVERDUE_SECONDS = 1.5
 REQUEST_TIMEOUT_SECONDS = 10.0
 LOOKUP_INTERVAL_SECONDS = 0.3
 MAX_SLEEP_SECONDS = 1.0
-"""The longest sleep. Deadlines use the boot clock, which, unlike the loop's clock, advances during a system suspend."""
+"""The longest time between checks of a member's deadlines. A system suspend counts towards these deadlines but not
+towards the event loop's timers, so a long sleep could overrun a deadline."""
 CLOSE_SECONDS = 2.0
 
 
@@ -44,7 +45,10 @@ class _CountingNotifier(Notifier):
 
 
 class Heartbeats:
-    """A client's heartbeat thread, started by its first member. `make_cluster` is called in the thread's event loop."""
+    """A client's heartbeat thread, which the first call to `add` starts.
+
+    `make_cluster` is called in the thread's event loop to create the thread's own connections and metadata cache.
+    """
 
     def __init__(self, make_cluster: Callable[[Notifier], Cluster], clock: Callable[[], float]) -> None:
         self.clock = clock
@@ -134,7 +138,7 @@ class _Driver:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, ended: Callable[[], None]) -> None:
-        """Drive the membership until it has left or `end` is called, then call `ended`."""
+        """Send heartbeats until the member has left its group or `end` is called, then call `ended`."""
         self._spawn(self._drive()).add_done_callback(lambda _: ended())
 
     def wake(self) -> None:
@@ -179,7 +183,7 @@ class _Driver:
     # -- heartbeats ------------------------------------------------------------------------------------------
 
     async def _send(self, request: GroupHeartbeatRequest) -> None:
-        """Send one heartbeat. If the response is overdue, look up the coordinator again while still waiting for it."""
+        """Send one heartbeat. If the response is overdue, keep waiting, but also look up the coordinator again."""
         request_task = self._loop.create_task(self._request_heartbeat(request))
         try:
             done, _ = await asyncio.wait([request_task], timeout=OVERDUE_SECONDS)

@@ -1,8 +1,8 @@
 """Shares a `GroupMember` between the heartbeat thread and the application's thread (O3).
 
-The lock is held for one state machine step at a time. The per-record check reads an immutable `View` without locking.
+The lock is held for one state machine step at a time. `may_deliver` reads an immutable `View` without locking.
 
-Each assignment of a partition has a serial number, which callers pass when they return or commit records. Records read
+Each assignment of a partition has a serial number, which callers pass when they deliver or commit records. Records read
 before a partition was lost and reassigned are therefore rejected, however long the application's loop was blocked.
 """
 
@@ -38,7 +38,7 @@ class PartitionsAssigned(NamedTuple):
 
 
 class PartitionsRevoked(NamedTuple):
-    """The coordinator revoked these partitions: finish, commit, then call `released`."""
+    """The coordinator revoked these partitions: finish, commit, then call `Membership.released`."""
 
     partitions: Serials
 
@@ -55,7 +55,10 @@ class Joined(NamedTuple):
 
 
 class HeartbeatFailed(NamedTuple):
-    """The coordinator is unreachable or rejects the member, which keeps retrying. If `fatal`, retries cannot help."""
+    """The coordinator is unreachable or rejects the member. The member keeps retrying.
+
+    `fatal` means that retries cannot help.
+    """
 
     error: FlyqError
     fatal: bool = False
@@ -76,7 +79,10 @@ Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | Partition
 
 
 class CommitIdentity(NamedTuple):
-    """The member ID, epoch and sequence number of a commit (O1). `still_owned` has the partitions still owned."""
+    """The member ID, epoch and sequence number of a commit (O1).
+
+    `still_owned` is the subset of the partitions to commit that the member still owns.
+    """
 
     member: bytes
     epoch: int
@@ -146,7 +152,7 @@ class Membership:
     # -- for the application's loop --------------------------------------------------------------------------
 
     def commit_identity(self, partitions: Serials) -> CommitIdentity:
-        """Return the identity for a new commit of these partitions. Retries must reuse it."""
+        """Return the identity for a new commit of these partitions. Retries of the commit must reuse that identity."""
         with self._lock:
             still_owned = frozenset(key for key, serial in partitions.items() if self._serials.get(key) == serial)
             if not still_owned:
@@ -240,7 +246,7 @@ class Membership:
 
     @property
     def leader_epoch(self) -> int:
-        """The leader epoch of the newest known coordinator."""
+        """The highest leader epoch known for the group's coordinator."""
         return self._member.leader_epoch
 
     @property
@@ -248,7 +254,7 @@ class Membership:
         """Whether the member has left, so that no more heartbeats are needed."""
         return self._member.state is State.LEFT
 
-    # -- with the lock ---------------------------------------------------------------------------------------
+    # -- called with the lock held ---------------------------------------------------------------------------
 
     def _process_outputs(self, events: list[Event] | None = None) -> list[Send | FindCoordinator]:
         """Drain the member's outputs: publish the view, send events to the application's loop, and return requests."""

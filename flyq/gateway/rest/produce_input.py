@@ -130,17 +130,17 @@ def _sequence(body: bytes | bytearray) -> Iterator[Raw]:
             msgspec.json.decode(view[start:], type=Raw)
             end = len(body)
         except (msgspec.DecodeError, RecursionError) as error:
-            trailing = _TRAILING.search(str(error))  # the position is just after the first trailing character
+            trailing = _TRAILING.search(str(error))  # msgspec reports the byte after the first trailing character
             end = len(body) if trailing is None else start + max(1, int(trailing[1]) - 1)
-        yield Raw(view[start:end])  # an invalid remainder is reported with its position when it is decoded
+        yield Raw(view[start:end])  # if this is invalid JSON, `parse_records` reports it with its record number
         start = end
 
 
 @cache
 def _array_prefix() -> msgspec.json.Decoder[Any]:
-    """Return a decoder for the first `MAX_RECORDS + 1` items of an array, which skips the rest.
+    """Return a decoder that keeps the first `MAX_RECORDS + 1` items of an array and skips the rest.
 
-    A list with `max_length` would not bound memory, because msgspec checks it only after allocating all items.
+    A list with `max_length` would not bound memory, because msgspec checks the length only after allocating all items.
     """
     fields = [(f"item{number}", Raw, _ABSENT) for number in range(MAX_RECORDS + 1)]
     return msgspec.json.Decoder(msgspec.defstruct("ArrayPrefix", fields, array_like=True))

@@ -1,4 +1,8 @@
-"""Messages of group membership: finding the coordinator, the classic protocol and KIP-848."""
+"""Messages of group membership: finding the coordinator, the classic protocol and KIP-848.
+
+`V(first, last)` gives the message versions that have a field; `V(first)` means that version and all later ones.
+`V(nullable=n)` means that the field may be null from version n on.
+"""
 
 from __future__ import annotations
 

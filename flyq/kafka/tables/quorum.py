@@ -1,4 +1,7 @@
-"""DescribeQuorum."""
+"""Messages of DescribeQuorum.
+
+`V(n)` marks a field that exists in message version n and later.
+"""
 
 from __future__ import annotations
 

@@ -14,9 +14,10 @@ Brokers = Annotated[list[Number], Meta(max_length=MAX_BROKERS)]
 
 
 class ReplicaTarget(PartitionRef):
-    """`replicas` is the target, or None to cancel a reassignment.
+    """One partition's requested replicas. If `replicas` is None, the partition's reassignment is cancelled.
 
-    `expected`, if set, must be the partition's replicas from before any running reassignment.
+    If `expected` is set, the request fails unless the partition's replicas equal `expected` or already equal
+    `replicas`. During a reassignment, the replicas from before that reassignment are compared.
     """
 
     replicas: Brokers | None = None
@@ -24,7 +25,10 @@ class ReplicaTarget(PartitionRef):
 
 
 class AlterReassignmentsRequest(Message):
-    """Applies all targets or none. `throttle` is in bytes per second: 0 is unlimited, None keeps the current one."""
+    """Starts or cancels the reassignments of all listed partitions, or of none if one is rejected.
+
+    `throttle` limits copying, in bytes per second. 0 sets no limit, and None keeps the current limit.
+    """
 
     partitions: Annotated[list[ReplicaTarget], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     throttle: Annotated[int, Meta(ge=0, le=2**62)] | None = None
@@ -51,7 +55,7 @@ class ListReassignmentsRequest(Message):
 
 
 class Assignment(Message):
-    """A partition's replicas. `target` equals `original` unless it is being reassigned."""
+    """A partition's replicas. `target` equals `original` unless the partition is being reassigned."""
 
     topic: str
     topic_id: int
@@ -64,7 +68,10 @@ class Assignment(Message):
 
 
 class ListReassignmentsResponse(Message):
-    """Reflects every change that was committed before the request. An empty page need not be the last."""
+    """One page of partitions, which reflects every change that was committed before the request.
+
+    More pages follow whenever `next_page` is set, even if this page is empty.
+    """
 
     partitions: list[Assignment]
     next_page: Position | None = None

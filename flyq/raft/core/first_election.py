@@ -1,7 +1,7 @@
 """Guard the first election of a new node: one whose directory is as `cluster init` or `cluster grow` wrote it (RF22).
 
-Such a directory may be an unused copy that replaces a lost disk. The node may then have voted and stored entries on
-the lost disk, and has no record of that.
+An operator may have replaced a lost disk with an unused copy of such a directory. The node then looks new, although it
+may have voted and stored entries before the disk was lost.
 """
 
 from __future__ import annotations
@@ -12,11 +12,14 @@ from flyq.raft.messages import Append, Message, SnapshotChunk, VoteRequest
 
 
 class FirstElectionGuard:
-    """Restricts the voting and campaigning of a new node, until it first votes or begins to rejoin."""
+    """Restricts the voting and campaigning of a new node, until it first votes or begins to rejoin.
+
+    To rejoin is to recover lost Raft state from the other nodes (RF18). Times are in microseconds.
+    """
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state
-        self._pre_voted: dict[int, int] = {}  # by candidate, the last round in which it was granted a PreVote
+        self._pre_voted: dict[int, int] = {}  # by candidate, the last round in which this node granted a PreVote
         self._majority_since: int | None = None
 
     def missed_first_election(self, message: Message) -> bool:

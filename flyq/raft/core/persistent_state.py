@@ -26,7 +26,8 @@ from flyq.raft.machine_types import (
 class PersistentState:
     """Raft state whose changes take effect in memory at once.
 
-    Each change also queues a numbered step (a write), which is durable once `done_seq` reaches its number.
+    Each change also queues a numbered step (a write), which is durable once `done_seq` reaches its number. The
+    writer, outside this class, performs the steps on disk in order. Times are in microseconds.
     """
 
     def __init__(self, config: RaftConfig, loaded: LoadedState) -> None:
@@ -39,7 +40,7 @@ class PersistentState:
         self.snapshot = loaded.snapshot
         base = loaded.snapshot or SnapshotData(0, 0, b"")
         self.log = RaftLog(base.index, base.term, loaded.entries)
-        # `_hinted_commit` is the commit index that need not be written to the hints file again (see `NoteCommit`).
+        # `_hinted_commit` is the highest commit index that needs no `NoteCommit` step to record it on disk.
         self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
         self.durable = self._queued_index = self.log.last_index
         """The last index that is on disk."""
@@ -56,7 +57,7 @@ class PersistentState:
         self._stall_at = 0
 
     def set_term(self, term: int, vote: int | None) -> None:
-        """Store a term and vote. Only PySyncObj calls this."""
+        """Store a term and vote. Call this only on behalf of the Raft library, PySyncObj."""
         if self._queued and isinstance(self._queued[-1][0], StoreTerm):  # superseded before the writer saw it
             self._queued.pop()
             self._seq -= 1
@@ -70,12 +71,12 @@ class PersistentState:
         return self.vote_seq > self.done_seq
 
     def raise_commit(self, index: int) -> None:
-        """The commit index never falls, and does not move during a snapshot install (RF9)."""
+        """Raise the commit index to `index` if that is higher, unless a snapshot is being installed (RF9)."""
         if index > self.commit and self.installing is None:
             self.commit = index
 
     def check_conflict(self, index: int) -> None:
-        """Raise `RaftBroken` if the entry that conflicts with the leader's log is committed (RF7)."""
+        """Raise `RaftBroken` if entry `index`, which conflicts with the leader's log, is committed (RF7)."""
         if index <= self.commit:
             raise RaftBroken(
                 f"the leader of term {self.term} conflicts with committed entry {index}: the cluster has lost "
@@ -108,8 +109,8 @@ class PersistentState:
     def compact(self, saved: SnapshotData, sending: int | None) -> None:
         """Drop entries that a durable snapshot covers.
 
-        `sending` is the index of a snapshot in transit. Entries after it are kept, because its receiver would otherwise
-        need another snapshot (RF9).
+        `sending` is the index of a snapshot that is being sent to another node. Entries after that index are kept, up
+        to a size limit, because the receiver would otherwise need another snapshot (RF9).
         """
         if self._is_newer(saved.index):
             self.snapshot = saved
@@ -121,7 +122,7 @@ class PersistentState:
     def set_marker(self, full_member: bool) -> int:
         """Write or remove the marker file, which marks a full member, and return the step's number.
 
-        On removal the node stops being a full member at once. On writing it becomes one only when the file is durable.
+        Removing the file ends full membership at once. Writing it grants full membership only once the file is durable.
         """
         self.full_member &= full_member
         self.is_new_node = False
@@ -179,6 +180,7 @@ class PersistentState:
                 self.commit = self._hinted_commit = max(self.commit, step.snapshot.index)
             elif isinstance(step, SetMarker):
                 self.full_member = step.full_member
+            # `done.refused` means that step `done.seq` was a snapshot that the writer skipped for lack of disk space.
             if not (done.refused and step.seq == done.seq):
                 finished.append(step)
         return finished

@@ -2,10 +2,11 @@
 
 A push is a message in which a leader sends batches to a follower. Pushes to the same peer share a frame (L3).
 
-The driver calls `apply` for each metadata change in order, `add` and `remove` as logs open and close, `received`,
-`step_done` and `produce` on events, and `tick` periodically. It then calls `take` and executes the outputs: steps (disk
-operations) in order per partition, and frames in order per peer. It does not wait for proposals, because their results
-arrive as metadata changes (R6).
+The driver is the code that does the I/O for this state machine. It calls `apply` for each metadata change in order,
+`add` and `remove` as logs open and close, `received`, `step_done` and `produce` on events, and `tick` periodically. It
+then calls `take` and executes the outputs: steps (disk operations) in order per partition, frames in order per peer,
+and metadata commands, which it proposes to Raft. It does not wait for these proposals, because their results arrive as
+metadata changes (R6).
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ _IMMEDIATELY = float("-inf")
 class Outputs(msgspec.Struct, frozen=True):
     """The work that the driver must carry out.
 
-    `frames` are (peer, frame) pairs. `advanced` lists the partitions whose high watermark has advanced.
+    `frames` are (peer, frame) pairs. `outcomes` are the results of write requests. `advanced` lists the partitions
+    whose high watermark has advanced.
     """
 
     frames: list[tuple[int, PeerFrame]]
@@ -66,7 +68,7 @@ class ReplicationEngine:
         push would delay a new topic until the leader retries after 0.5 s. A stale push is harmless, because its leader
         epoch is still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
-        """When `tick` must next check each replica. An input makes it due at once. Idle replicas have no entry."""
+        """When `tick` must next check each replica. Any input makes a replica due at once. Idle ones are absent."""
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
         self._update_links(now)
 
@@ -167,7 +169,7 @@ class ReplicationEngine:
         if not link.record_frame(frame):
             return
         if is_new_incarnation:
-            self.peer_lost(frame.sender, now)  # the peer dropped the frames sent before it registered (B1)
+            self.peer_lost(frame.sender, now)  # until the peer registered, it dropped frames sent to it (B1)
         for push in frame.pushes:
             replica = self._mark_due(push.id)
             if replica is not None:
@@ -217,7 +219,8 @@ class ReplicationEngine:
     def _resign_if_isolated(self, now: Now) -> None:
         """Give up leadership of the partitions that have too few reachable followers (L8).
 
-        This is done only while the broker's lease is valid, which shows that the controller is reachable.
+        This is done only while the broker holds a valid lease from the controller, which shows that the controller is
+        reachable.
         """
         if not self.shared.lease.held(now.seconds):
             return

@@ -1,7 +1,9 @@
-"""Track broker heartbeats on the Raft leader, and propose fencing and unfencing (B5, M2).
+"""Track broker heartbeats on the controller (the Raft leader), and propose fencing and unfencing (B5, M2).
 
-A wrong decision affects availability, never safety. If the leader's process was paused, it extends all sessions by the
-length of the pause. The caller must deliver received heartbeats before checking for expiry.
+A wrong decision affects availability, never safety. If the controller's process was paused, all sessions are extended
+by the length of the pause. The caller must pass received heartbeats to `record_heartbeat` before it calls `tick`.
+
+An incarnation is a number that identifies one run of a broker process and increases with each restart.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ SESSION_SECONDS = 1.5
 REFUSED_SECONDS = 0.3
 """A broker that has refused connections for this long is considered dead."""
 STALE_SECONDS = 4.0
-"""Heartbeats are ignored once a broker's metadata has been behind, without advancing, for this long."""
+"""A broker's heartbeats are ignored once its metadata has lagged the controller's for this long without advancing."""
 TICK_SECONDS = 0.1
 RETRY_SECONDS = 0.5
 """The retry interval for a proposal whose effect is not yet in the metadata."""
@@ -40,7 +42,7 @@ class _Session:
         """The broker's incarnation in the metadata at the last tick."""
         self.applied_index = 0
         self.behind_since: float | None = None
-        """Since when the broker has been behind the controller without applying anything."""
+        """Since when the broker's metadata has lagged the controller's without advancing."""
         self.refused_at: float | None = None
         self.proposed_at = float("-inf")
 
@@ -59,7 +61,7 @@ class Sessions:
         self._fenced_index: dict[int, int] = {}
 
     def record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
-        """Record a heartbeat, and return whether to respond. Its incarnation is not checked against the metadata."""
+        """Record a heartbeat without checking its incarnation against the metadata. Return whether to respond."""
         session = self._session(broker)
         if heartbeat.incarnation < session.incarnation:
             return True

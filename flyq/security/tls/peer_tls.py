@@ -13,7 +13,7 @@ from flyq.security.tls.identity import Identity, parse_identity
 
 
 class PeerTlsFiles(NamedTuple):
-    """Paths of PEM files: the authority's certificate, and this broker's certificate and key."""
+    """Paths of PEM files: the cluster CA's certificate, and this broker's certificate and key."""
 
     authority: str
     certificate: str
@@ -39,7 +39,7 @@ def load_peer_tls(files: PeerTlsFiles) -> PeerTls:
 
 
 def verify_handshake(tls: PeerTls) -> None:
-    """Connect the two contexts in memory, which verifies the certificate for both roles.
+    """Connect the two contexts in memory, which verifies this broker's certificate as both server and client.
 
     Raises:
         ssl.SSLError: A broker that trusts the same authority would reject the certificate.
@@ -81,7 +81,7 @@ class TlsPipe:
         return peer_identity(self._ssl_object)
 
     def start(self) -> None:
-        """Begin the handshake; see `to_network`."""
+        """Begin the handshake. `to_network` then returns the first bytes to send."""
         self._do_handshake()
 
     def feed(self, data: Buffer) -> None:
@@ -101,7 +101,7 @@ class TlsPipe:
         filled = 0
         try:
             while filled < len(buffer):
-                size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # the stub says bytes
+                size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # returns a count
                 if not size:  # close_notify; `SSLZeroReturnError` is raised only if this end has closed too
                     self.ended = True
                     break

@@ -39,7 +39,7 @@ class LogSegments:
 
     def __init__(self, fs: FileSystem, segments: tuple[Segment, ...]) -> None:
         self._fs = fs
-        self.deleted: list[tuple[Segment, int]] = []
+        self.deleted: list[tuple[Segment, int]] = []  # (segment, deletion time in ms), oldest first
         self.replace(segments)
 
     def replace(self, segments: tuple[Segment, ...]) -> None:
@@ -48,7 +48,7 @@ class LogSegments:
         self.all = segments
 
     def delete_oldest(self, count: int, now_ms: int) -> None:
-        """Remove `count` segments and rename their files. The caller syncs the directory. Raises `OSError`."""
+        """Remove `count` segments and mark their files as deleted. The caller syncs the directory. Raises `OSError`."""
         removed = self.all[:count]
         self.replace(self.all[count:])
         for segment in removed:
@@ -75,9 +75,9 @@ class LogSegments:
 
 
 def mark_deleted(fs: FileSystem, stem: str) -> None:
-    """Rename a segment's files as deleted. Raises `OSError`.
+    """Mark a segment's files as deleted by appending `DELETED_SUFFIX` to their names. Raises `OSError`.
 
-    The log file goes last, because it determines whether the segment exists.
+    The log file is renamed last, because it determines whether the segment exists.
     """
     for suffix in reversed(SEGMENT_SUFFIXES):
         try:
@@ -91,7 +91,10 @@ def mark_deleted(fs: FileSystem, stem: str) -> None:
 
 
 def drop_files(fs: FileSystem, directory: str, segments: list[str], indexes: list[str]) -> None:
-    """Durably unlink all files of `segments` and only the index files of `indexes`. Both list paths without suffix."""
+    """Durably unlink all files of the segments in `segments`, and only the index files of those in `indexes`.
+
+    Both lists identify a segment by the path of its files without the suffix.
+    """
     for stem in segments:
         for suffix in SEGMENT_SUFFIXES:
             fs.unlink(stem + suffix)

@@ -1,7 +1,7 @@
 """Iterates over a segment's batches in reverse, in bounded memory.
 
-Batches can only be parsed forward. Each range of the file is therefore first scanned from an earlier index entry to
-find batch boundaries, and then read in chunks from its end.
+Batches can only be parsed forward. The file is therefore processed in ranges that start at index entries, last range
+first. A large range is scanned forward to find batch boundaries, and then read in chunks, last chunk first.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ def backwards(
 ) -> Iterator[tuple[memoryview, Fields]]:
     """Yield the batches that start below `end_offset`, newest first, down to the one that contains `start_offset`.
 
-    Raises `Damage`, `CorruptLog`, `OSError`.
+    `chunk` is the approximate number of bytes to read at a time. Raises `Damage` (an invalid batch), `CorruptLog` or
+    `OSError`.
     """
     file = segment.file()
     stop = segment.size

@@ -42,7 +42,7 @@ NO_PARTITION = -1
 
 
 class SegmentFile(msgspec.Struct, frozen=True):
-    """A log file. `last` marks the newest in its directory, which is the active segment."""
+    """A log file. `last` is true for the newest log file in its directory, which is the active segment."""
 
     path: str
     base_offset: int
@@ -62,8 +62,10 @@ class FoundBatch(msgspec.Struct, frozen=True):
 class IndexStat(msgspec.Struct, frozen=True):
     """Statistics of a segment's index. `state` is `sealed`, `active`, `missing` or `damaged`.
 
-    `size` covers both index files. `tag` identifies the index strategy. An active index does not store its tag, so
-    `tag` is empty unless that index matches a registered strategy with default parameters.
+    A sealed index is complete and has a footer. An active index is a journal that is still being appended to.
+
+    `size` is the bytes in both index files (offset and time). `tag` identifies the index strategy. An active index does
+    not store its tag, so `tag` is empty unless that index matches a registered strategy with default parameters.
     """
 
     state: str
@@ -174,7 +176,7 @@ def stat_segment(fs: FileSystem, segment: SegmentFile) -> SegmentStat:
             last_epoch = header.leader_epoch
             next_offset = header.next_offset
     except Damage:
-        pass  # `verify` reports corruption
+        pass  # `flyq log verify` reports corruption
     index = stat_index(fs, segment.path.removesuffix(LOG_SUFFIX), segment.base_offset, last=segment.last)
     return SegmentStat(
         segment.path, segment.base_offset, next_offset, segment.size, batches, records, holes, largest,
@@ -209,7 +211,7 @@ def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
     """Count the entries of an index journal without verifying them, because its strategy is unknown."""
     data = fs.read_bytes(path, limit=_MAX_INDEX_BYTES) if fs.exists(path) else b""
     complete_entries = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
-    # Check entries, whose first field is `kind.check`, are not index entries.
+    # An entry whose first field is `kind.check` holds a checksum and is not an index entry.
     return sum(first != kind.check for first, _ in kind.entry.iter_unpack(complete_entries))
 
 
