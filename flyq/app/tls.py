@@ -39,7 +39,7 @@ class ClientListenerTls:
         self._clock = clock
         self._peer_check = peer
         self._lock = threading.Lock()
-        self._content = read_tls_files(fs, self._files)
+        self._content = read_tls_files(fs, self._files)  # the bytes of each file, with the certificate first
         self._problem = ""
         self.current, self._certificate = self._load(self._content[0])
 
@@ -54,7 +54,7 @@ class ClientListenerTls:
                 content = read_tls_files(self._fs, self._files)
                 changed = content != self._content
                 if changed:
-                    # If one certificate serves both clients and other brokers, it must also be valid for the brokers.
+                    # If one certificate serves both clients and other brokers, the other brokers must accept it too.
                     self._peer_check.validate_if_also_peer_certificate(content[0])
                     self.current, self._certificate = self._load(content[0])
                     _log.info("loaded the new listener certificate from %s", self._files.certificate)

@@ -177,7 +177,10 @@ class ProducerOptions(TypedDict, total=False):
 
 
 class ConsumerOptions(TypedDict, total=False):
-    """The keyword arguments of `Client.consumer`, except `group_id` and the deserializers, which determine its type."""
+    """The keyword arguments of `Client.consumer`, except `group_id` and the deserializers.
+
+    Those arguments are left out because they determine the consumer's type.
+    """
 
     pattern: str | re.Pattern[str] | None
     wait_for_topics: bool

@@ -1,4 +1,4 @@
-"""Topic and group configuration as users write it, converted to canonical values before a command is proposed.
+"""Topic and group configuration as users write it, converted to canonical values before it is proposed to Raft.
 
 Add new spellings and stricter checks here. The parsers of `topic_config` must not change, because they run in the
 replicated state machine.
@@ -57,7 +57,7 @@ def normalize_group_config(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def rewrite_value(key: str, text: str) -> str:
-    """Rewrite a value in the syntax that `topic_config` parses. That module validates it. Raises `ConfigError`."""
+    """Convert a value to the syntax of `topic_config`, which validates the result later. Raises `ConfigError`."""
     if key not in TOPIC_CONFIG_KEYS or len(text) > MAX_CONFIG_VALUE:
         return text
     text = text.strip()
@@ -81,7 +81,7 @@ def rewrite_value(key: str, text: str) -> str:
 
 
 def is_retention_period(key: str) -> bool:
-    """Whether a setting decides how long data is kept, so that `6M` could mean six months."""
+    """Whether a setting decides how long data is kept, so that a user might write `6M` for months, not minutes."""
     return key.endswith(("retention.ms", "compaction.lag.ms"))
 
 

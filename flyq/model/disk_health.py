@@ -9,7 +9,7 @@ from flyq.model import reasons
 
 
 class DiskState(Protocol):
-    """A broker's disk, as the broker or the metadata describes it."""
+    """The state of a broker's disk, taken either from the broker itself or from the cluster metadata."""
 
     @property
     def disk_full(self) -> bool: ...

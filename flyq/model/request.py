@@ -28,9 +28,11 @@ class Peer(msgspec.Struct):
 
     Attributes:
         remote: The client's address.
-        host: With `port`, the address that the client dialed. Metadata returns it unless another one is advertised.
-        principal: Set by the listener and preserved when a request is forwarded.
-        forward: Whether requests for partitions that other brokers lead are forwarded. False for brokers.
+        host: With `port`, the address that the client dialed. Metadata responses give it as this broker's address,
+            unless an advertised address is configured.
+        principal: The client's identity. It is set by the listener and preserved when a request is forwarded.
+        forward: Whether requests for partitions that other brokers lead are forwarded. False if the client is itself
+            a broker.
         scopes: The operations that the client's token is limited to; empty means no limit.
         session: How the client authenticated.
         binding: Type and data of the TLS channel binding.
@@ -68,7 +70,8 @@ class ServiceRequest(msgspec.Struct, Generic[Q_co], frozen=True, gc=False):
         message: The arguments. Their type selects the operation.
         payload: Record batches. The service may modify them in place.
         stages: Set if the request is sampled for latency metrics.
-        metered: Set if the listener charges the rate quotas itself, by bytes on the wire. Otherwise the services do.
+        metered: True if the listener charges this request to the rate quotas, by its size on the wire. If False, the
+            services charge it.
     """
 
     peer: Peer
@@ -83,8 +86,8 @@ class Reply(msgspec.Struct, Generic[R_co], frozen=True):
 
     Attributes:
         payload: Buffers that are sent in order, without being joined.
-        settled: Completes when the request's payload is released. Set if the payload is still in use after this reply,
-            as when an append has timed out. Until then, the payload counts as request memory (I18).
+        settled: Set if the request's payload is still in use after this reply, as when an append has timed out. The
+            future completes when that payload is released; until then, the payload counts as request memory (I18).
     """
 
     message: R_co

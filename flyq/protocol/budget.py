@@ -1,7 +1,7 @@
 """The request memory budget shared by all connections of a broker.
 
-Large and small frames wait in separate FIFO queues. A fifth of the budget is reserved for small frames, and they use
-only that fifth while a large frame waits, so neither kind starves.
+Large and small frames wait in separate FIFO queues. A fifth of the budget is reserved for small frames. While a large
+frame waits, small frames are limited to that fifth. Thus neither kind starves.
 
 A waiting connection has already buffered the first bytes of its frame. These bytes (`_waiter_bytes`) count in `used`,
 but are ignored when deciding whether a frame fits; otherwise waiting connections could fill the budget and deadlock.
@@ -81,9 +81,9 @@ class ByteBudget:
             self._large_frame_bytes += size
 
     def try_take(self, size: int) -> bool:
-        """Take `size` bytes for a frame if there is room and its queue is empty.
+        """Take `size` bytes for a frame if there is room and no frame of the same kind (large or small) is waiting.
 
-        A request of any size succeeds if the budget is unused.
+        If the budget is unused, this succeeds for any `size`.
         """
         queue = self._large_queue if size > self._large_threshold else self._small_queue
         if queue or not self._fits(size):
@@ -99,7 +99,10 @@ class ByteBudget:
         return True
 
     def release(self, size: int) -> None:
-        """Return bytes, and grant waiting frames that now fit. Return each amount exactly as it was taken."""
+        """Give back `size` bytes, and grant memory to the waiting frames that now fit.
+
+        Do not split or combine amounts that were taken: `size` also determines whether the frame counts as large.
+        """
         self.used -= size
         if size > self._large_threshold:
             self._large_frame_bytes -= size
@@ -114,7 +117,7 @@ class ByteBudget:
     def wait(self, size: int, granted: Callable[[], None], buffered: int = 0) -> Callable[[], None]:
         """Queue for `size` bytes, and call `granted` once they have been taken on the caller's behalf.
 
-        `buffered` is the size of the part that is already received. Returns a function that cancels the wait.
+        `buffered` is how many bytes of the frame have already arrived. Returns a function that cancels the wait.
         """
         waiter = _Waiter(size, buffered, granted)
         queue = self._large_queue if size > self._large_threshold else self._small_queue
@@ -146,7 +149,7 @@ class ByteBudget:
 
     def _grant_waiters(self) -> None:
         if self._serving:
-            return  # re-entered because a granted waiter released bytes; the running loop will see them
+            return  # re-entered because a granted waiter released bytes; the `while` loop below will use them
         self._serving = True
         try:
             while (waiter := self._next()) is not None:

@@ -1,6 +1,7 @@
 """Decompresses and compresses batch bodies within the broker's memory budget.
 
-A batch whose magic byte is `MAGIC` has FlyQ's native format; any other batch has Kafka's.
+A batch whose magic byte is `MAGIC` has FlyQ's native format; any other batch has Kafka's. A body's
+"plain size" is its uncompressed size.
 """
 
 from __future__ import annotations
@@ -65,7 +66,8 @@ def build_batch(
 ) -> bytearray | None:
     """Build a batch from the pieces of an uncompressed body, without joining them.
 
-    Returns None as soon as the batch exceeds `limit` or the body exceeds `MAX_DECOMPRESSED_BYTES`.
+    Returns None as soon as the batch exceeds `limit` or the body exceeds `MAX_DECOMPRESSED_BYTES`. `fast` selects the
+    lowest compression level.
     """
     size = 0
 

@@ -1,4 +1,7 @@
-"""Checks the headers column of a large body against the limits before it is decoded."""
+"""Checks the record headers in a large batch body against the limits, before the body is decoded.
+
+A body is encoded in CBOR and stores the headers of all its records together, as the headers column.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,9 @@ from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH, MAX_HEADERS_PER_RECORD
 
 _NULL = 0xF6
-_PAIR = 0x82
-_BYTES, _TEXT, _ARRAY = 2, 3, 4
-_WIDTHS = {24: 1, 25: 2, 26: 4, 27: 8}
+_PAIR = 0x82  # the first byte of a CBOR array with two items
+_BYTES, _TEXT, _ARRAY = 2, 3, 4  # CBOR major types
+_WIDTHS = {24: 1, 25: 2, 26: 4, 27: 8}  # CBOR additional information -> size in bytes of the length that follows
 
 
 def check_header_column(body: Buffer, position: int, records: int) -> None:
@@ -50,7 +53,7 @@ def _skip_pair(body: Buffer, position: int) -> int:
 
 
 def _head(body: Buffer, position: int, major: int) -> tuple[int, int]:
-    """Return the argument of the CBOR head at `position` and the position after it."""
+    """Return the length that the CBOR item at `position` declares, and the position of the item's content."""
     if position >= len(body) or body[position] >> 5 != major:
         raise CorruptBatch("the headers column must contain only [name, value] pairs")
     additional_info = body[position] & 31

@@ -18,8 +18,9 @@ def offline_errors(
 ) -> dict[PartitionId, FlyqError]:
     """Return the partitions whose local replica is unusable, each with its error.
 
-    `marked_damaged` lists the replicas that an earlier incarnation marked as damaged. Those may open without error:
-    recovery does not read the whole log, and the page cache may still hold data that the disk has lost (S3, S5).
+    `wanted` maps each partition assigned to this broker to its topic name and configuration. `marked_damaged` lists the
+    replicas that an earlier run of this broker marked as damaged. Their logs may open without error: recovery does not
+    read the whole log, and the page cache may still hold data that the disk has lost (S3, S5).
     """
     offline: dict[PartitionId, FlyqError] = {
         partition: PartitionOffline(

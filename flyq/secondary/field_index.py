@@ -1,7 +1,8 @@
-"""The index of one field in a partition.
+"""The secondary index of one record field in one partition.
 
-It consists of ordered, disjoint parts in files or memory; uncovered offsets are gaps. One thread builds while others
-search, so the tuple of parts is replaced as a whole under the partition index's lock.
+The index consists of parts, each in a file or in memory, that cover ordered, disjoint offset ranges. A range that no
+part covers is a gap. One thread builds the index while others search it, so the tuple of parts is only replaced as a
+whole, while the caller holds the lock of the partition's indexes.
 """
 
 from __future__ import annotations
@@ -27,12 +28,14 @@ class FieldIndex:
         """(base offset, next offset, reason) of up to 16 recently discarded parts. An entry is removed when a new index
         file covers its base offset."""
         self.last_build_ms = max((file.footer.build_ms for file in files), default=0)
+        """How long the last build of an index file took. `last_built_at_ms` is the wall-clock time of that build."""
         self.last_built_at_ms = max((file.footer.built_ms for file in files), default=0)
         self.caught_up_at = now
-        """The index covers all records that were committed at this monotonic time (s). Used to report the lag, and
-        initially the creation time."""
+        """The index covers all records that were committed at this monotonic time (s). It is used to report the
+        lag. Its initial value is the time at which this object was created."""
         self._target = now, 0
-        """A time and the high watermark at that time. When the index reaches it, `caught_up_at` moves to that time."""
+        """A time, and the high watermark at that time. When indexing reaches that offset, `caught_up_at` moves to that
+        time."""
 
     def valid_parts(self, log: Log) -> tuple[AnyPart, ...]:
         """Return the parts that still match the log."""
@@ -69,7 +72,7 @@ class FieldIndex:
         return MemoryPart(offset)
 
     def put(self, new_part: AnyPart, replaced: Sequence[AnyPart] = ()) -> bool:
-        """Add a part and remove the `replaced` ones. If one was already removed, change nothing and return False."""
+        """Add `new_part` and remove the `replaced` parts. If any of those is gone, change nothing and return False."""
         if not all(part in self.parts for part in replaced):
             return False
         kept = [part for part in self.parts if part not in replaced and part is not new_part]

@@ -1,4 +1,8 @@
-"""Writes an index file incrementally and renames it once it is durable."""
+"""Writes a secondary index file incrementally under a temporary name, and renames it once it is durable.
+
+A term is an indexed value of a record field. The file consists of blocks of terms with their offsets, a table with one
+row per block, the first term of each block, a hash of each term, and a footer; see `file_format`.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,11 @@ _WRITE_BUFFER_BYTES = 256 * KIB
 
 
 class PartSummary(NamedTuple):
-    """The indexed field, offset range and statistics of the index file to write; see `Footer`."""
+    """The indexed field, offset range and statistics of the index file to write.
+
+    The file covers the offsets [base, next_offset). `epoch` is the leader epoch of the last offset. `records`, `terms`
+    and `failures` count the records read, the terms found in them, and the unreadable records.
+    """
 
     field: str
     base: int

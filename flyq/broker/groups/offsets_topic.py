@@ -9,7 +9,8 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 def offsets_topic(image: MetadataImage) -> TopicState | None:
     """Describe `__consumer_offsets` as an ordinary topic, or return None before the first group exists.
 
-    The coordinators appear as its leaders, and every broker has a full replica (O5).
+    The group coordinators appear as the partition leaders. Every broker appears as a replica, because committed offsets
+    are stored in the cluster metadata, which every broker has (O5).
     """
     groups = image.groups
     if groups is None:
@@ -19,7 +20,7 @@ def offsets_topic(image: MetadataImage) -> TopicState | None:
     return TopicState(
         OFFSETS_TOPIC,
         groups.topic_id,
-        # Override the cluster defaults: commits are stored in the metadata, so they need no in-sync replicas.
+        # Override the cluster defaults: an offset commit is a metadata write, so it needs no in-sync replicas.
         {"cleanup.policy": "compact", "flush.policy": "os", "min.insync.replicas": "1"},
         tuple(
             PartitionState(groups.topic_id, p.number, all_brokers, live, (), p.coordinator, p.leader_epoch, 0)

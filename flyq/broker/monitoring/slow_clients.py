@@ -1,7 +1,7 @@
 """Closes stalled connections when buffered responses exceed the memory budget.
 
-Within the budget, a client may leave responses unread for a minute. Above it, connections that have read nothing for
-two seconds are closed, largest first, until half of the budget is free.
+Within the budget, a client may leave responses unread for a minute. Above the budget, connections whose client has read
+nothing for two seconds are closed, those with the most unsent bytes first, until half of the budget is free.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class SlowClientEvictor:
             self._progress.clear()
             return 0
         progress: dict[ResponseBuffer, _ReadProgress] = {}
-        # `slow_readers` has the other buffers of unsent responses, such as those of HTTP clients.
+        # `slow_readers` holds the response buffers that are not in `connections`, such as those of HTTP clients.
         for connection in (*registry.connections, *registry.slow_readers):
             unsent = connection.unsent
             if unsent:

@@ -44,7 +44,7 @@ class _Login(NamedTuple):
 
 
 def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply[AuthenticateResponse]:
-    """Handle one SCRAM step, synchronously because only the client hashes the password.
+    """Handle one SCRAM step. It can run on the event loop, because the slow password hashing is done by the client.
 
     Raises `AuthenticationFailed`, `BrokerBusy`. A failure closes the connection.
     """
@@ -71,7 +71,7 @@ def authenticate(logins: Logins, request: Request[AuthenticateRequest]) -> Reply
 
 def _begin_login(logins: Logins, peer: Peer, message: AuthenticateRequest) -> Reply[AuthenticateResponse]:
     binding = None if peer.binding is None else ChannelBinding(*peer.binding)
-    uses_binding = message.data.startswith(b"p=")
+    uses_binding = message.data.startswith(b"p=")  # SCRAM's flag for a client that uses TLS channel binding
     if message.mechanism not in (SCRAM, SCRAM_PLUS) or uses_binding is not (message.mechanism == SCRAM_PLUS):
         offered = SCRAM if binding is None else f"{SCRAM_PLUS}, {SCRAM}"
         raise AuthenticationFailed(

@@ -2,11 +2,12 @@
 
 Cheap conversions run on the event loop, within a time budget per loop iteration. The others run in dedicated threads,
 so that they delay neither the loop nor the broker's other workers. A fetch that must wait for a thread drops its data,
-and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache.
+and reads it again once a thread is free. Readers of the same batches share the results through an LRU cache. A large
+batch may be converted into several smaller batches; each batch of a result is a `Part`.
 
 Decompressing a big batch needs one of the two locks of the memory budget, `budget.MEDIUM` or `budget.LARGE`. Instead of
 waiting for that lock, `budget.attempt` aborts the conversion and returns the lock (a `budget.BudgetLock`), and the
-conversion is run again with it.
+conversion is run again while holding that lock.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ _T = TypeVar("_T")
 
 
 class ConvertedRead(NamedTuple):
-    """Whole batches, the offset after them, and the uncompressed size of those that were converted."""
+    """Whole batches and the offset after them. `plain_size` is the uncompressed size of the converted batches."""
 
     data: Buffer
     next_offset: int
@@ -301,7 +302,7 @@ def _batches(buffers: Iterable[Buffer]) -> Iterator[_Batch]:
 
 
 def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
-    """Return the leading parts that fit, at least one."""
+    """Return the leading parts that fit into `max_bytes` and `RESPONSE_BYTES`, but at least one part."""
     selected: list[Part] = []
     plain_size = 0
     for part in parts:
@@ -309,7 +310,7 @@ def _leading_parts(parts: Iterable[Part], max_bytes: int) -> list[Part]:
         if selected and (part.error or max_bytes < 0):
             break
         if part.error:
-            # It must be `CorruptLog`: older FlyQ clients skip to `next` only after that error.
+            # The error must be `CorruptLog`: only after that error do older FlyQ clients skip to the offset "next".
             raise CorruptLog(
                 f"offsets {part.base_offset} to {part.next_offset - 1} cannot be converted to the client's record "
                 f"format: {part.error}",

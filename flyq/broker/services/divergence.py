@@ -16,8 +16,8 @@ def divergence(state: PartitionState, partition: ServedPartition, offset: int, e
     # `recovery_epoch` is the leader epoch of the last unclean recovery, or negative if there was none.
     if state.recovery_epoch < 0 or epoch > state.leader_epoch:
         return None
-    # If `epoch` does not show that the records predate that recovery, assume that they do only if the consumer is past
-    # the log end and no operator has acknowledged the loss yet.
+    # An `epoch` below `recovery_epoch` shows that the consumer's records predate the recovery. For any other `epoch`,
+    # assume that they predate it only if the consumer is past the log end and no operator has acknowledged the loss.
     if not 0 <= epoch < state.recovery_epoch:
         if not state.data_loss_possible or offset <= partition.log_end_offset:
             return None

@@ -16,7 +16,8 @@ from flyq.model.names import check_topic_name, is_internal
 from flyq.protocol import apis
 
 _PARTITIONS_PER_SECOND = 500
-"""Larger clusters are polled proportionally less often than once a second."""
+"""Metadata is polled once a second in a cluster with up to this many partitions, and proportionally less often in a
+larger cluster."""
 
 
 class TopicDiscovery:
@@ -74,7 +75,7 @@ class TopicDiscovery:
 
     async def _refresh(self) -> None:
         # The topic listing may come from a stale broker, so a topic that is missing from it is not dropped. A topic is
-        # dropped only when it leaves the metadata cache, which rejects older data.
+        # dropped only when it leaves the metadata cache, which ignores metadata older than what it already has.
         names = {*self._names, *self._topics, *await self._matches()} - self.excluded
         await self._cluster.refresh(names)
         cached = self._cluster.cache.topics

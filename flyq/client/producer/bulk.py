@@ -1,4 +1,7 @@
-"""The fast path of `send_many`: appends records as columns, looping in Python only to split them by partition."""
+"""The fast path of `send_many`: appends records as columns, looping in Python only to split them by partition.
+
+`PER_RECORD` is the overhead of one record in bytes, and `EMPTY_SIZE` is the size of a batch without records.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ _MESSAGE = {Message}
 
 
 class Columns(NamedTuple):
-    """Records without headers or timestamps. `keys` is None if none has a key; `size` sums their `record_size`."""
+    """Records without headers or timestamps. `keys` is None if no record has a key.
+
+    `size` is the total size of the keys and values in bytes, plus `PER_RECORD` for each record.
+    """
 
     keys: Sequence[bytes | None] | None
     values: Sequence[bytes | None]
@@ -63,6 +69,7 @@ def as_columns(records: Sequence[Any]) -> Columns | None:
 
 
 def sizes_of(columns: Columns) -> list[int]:
+    """Return the size of each record in bytes, including its overhead."""
     values = columns.values
     value_sizes = [len(v) + PER_RECORD if v is not None else PER_RECORD for v in values]
     if columns.keys is None:
@@ -73,7 +80,7 @@ def sizes_of(columns: Columns) -> list[int]:
 def group_by_partition(
     topic: TopicQueues, columns: Columns, partition: int | None
 ) -> dict[int, list[int] | None] | None:
-    """Map each target partition to the indexes of its records, or to None if it gets all of them.
+    """Map each target partition to the indexes of its records, or to None if that partition gets every record.
 
     Returns None for keyless records with a sticky partitioner, which `extend_sticky` places batch by batch.
     """
@@ -180,7 +187,7 @@ def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor
     if keys is not None:
         batch.add_keys(keys)
     if batch.headers:
-        batch.headers += NULL * count
+        batch.headers += NULL * count  # the batch has a headers column, so add a null entry for each new record
     batch.values.extend(values)
     batch.size += size
     accumulator.buffered += size
@@ -199,4 +206,5 @@ def bulk_room(columns: Columns, topic: TopicQueues) -> int:
 
 
 def all_fit(columns: Columns, limit: int) -> bool:
+    """Return whether each record, taken alone, fits into a batch of `limit` bytes."""
     return columns.size + EMPTY_SIZE <= limit or max(sizes_of(columns)) + EMPTY_SIZE <= limit

@@ -34,7 +34,7 @@ from flyq.model.security import CLUSTER, ResourceKind
 from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
-# The defaults of two read-only broker settings. A different value is reported as configured on the broker.
+# The defaults of two read-only broker settings. Any other value is reported with the origin "broker".
 _DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
@@ -137,7 +137,8 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
     kind, name = wanted.resource_type, wanted.resource_name
     resource = _resource(call, kind, name)
     changes = [change for change in wanted.configs if not _deletes_unknown_key(kind, change)]
-    # APPEND and SUBTRACT need the current values. Without changes, reading them checks access to the resource.
+    # APPEND and SUBTRACT need the current values. If there are no changes, the read still serves to check
+    # that the client may access the resource.
     needs_current_values = not changes or any(change.config_operation > _DELETE for change in changes)
     values, removed = _changes(kind, changes, await _current_values(call, resource) if needs_current_values else {})
     if replace:
@@ -156,10 +157,13 @@ async def _alter(call: Call, wanted: t.ResourceChanges, replace: bool, dry_run: 
 
 
 async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], removed: list[str], dry_run: bool) -> None:
-    """Change replication throttles and topic defaults. These are two commands, so validate both before applying one."""
-    # A single broker has only throttle settings, so all its keys go into the throttle command.
+    """Change replication throttles and topic defaults.
+
+    Throttles and defaults are changed by separate commands, so both commands are validated before either is applied.
+    """
+    # Only throttles can be set for an individual broker, so in that case every key goes into the throttle command.
     throttle_keys = {key for key in (*values, *removed) if broker_id != ALL_BROKERS or key in BROKER_CONFIG_KEYS}
-    # Each of the next two is a pair: the values to set, and the keys to reset.
+    # `throttles` and `defaults` are each a pair: the values to set, and the keys to reset.
     throttles = (
         {key: values[key] for key in values if key in throttle_keys},
         [key for key in removed if key in throttle_keys],
@@ -176,7 +180,7 @@ async def _alter_brokers(call: Call, broker_id: int, values: dict[str, str], rem
 
 
 def _shortened_replica_lists(values: dict[str, str]) -> dict[str, str]:
-    """A list of throttled replicas that is too long to store becomes `*`, which includes them all."""
+    """Return the value `*` (all replicas) for each list of throttled replicas that is too long to store."""
     lists = (key for key in (LEADER_REPLICAS, FOLLOWER_REPLICAS) if len(values.get(key, "")) > MAX_CONFIG_VALUE)
     return {key: "*" for key in lists if re.fullmatch(r"[0-9:, ]+", values[key])}
 

@@ -10,9 +10,10 @@ from flyq.model.security import ResourceKind
 
 
 class BrokerResource(ConfigResource):
-    """The cluster's settings, and one broker's replication throttles or, for `ALL_BROKERS`, their defaults.
+    """Selects the cluster-wide settings together with the replication throttles of broker `broker_id`.
 
-    Throttles that are set for the broker itself have the origin `dynamic`.
+    If `broker_id` is `ALL_BROKERS`, the default throttles are selected instead. A throttle that is set for the
+    individual broker is reported with the origin `dynamic`.
     """
 
     broker_id: int
@@ -46,7 +47,8 @@ class DescribeQuorumRequest(Message):
 class QuorumMember(Message):
     """A voter or observer. `matched` is the index of its last durable entry.
 
-    A field is -1 if the leader has not learned its value in the current term.
+    The ages are the times since the member last responded to the leader, and since it was last caught up. A field is -1
+    if the leader has not learned that field's value in the current term.
     """
 
     node_id: int
@@ -56,7 +58,10 @@ class QuorumMember(Message):
 
 
 class DescribeQuorumResponse(Message):
-    """The quorum as the Raft leader sees it. Only connected observers are listed. Ages count back from `time_ms`."""
+    """The quorum as the Raft leader sees it. Only connected observers are listed.
+
+    `commit` is the commit index. The ages in each `QuorumMember` are relative to the timestamp `time_ms`.
+    """
 
     leader: int
     term: int

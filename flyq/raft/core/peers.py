@@ -1,4 +1,8 @@
-"""The other nodes: which are connected, and the messages waiting to be sent to them."""
+"""The other Raft nodes: which are connected, and the messages waiting to be sent to them.
+
+A node writes its Raft state to disk in numbered steps. In `PersistentState`, `term_seq` is the number of the step that
+stores the current term, and `done_seq` is the number of the last completed step.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ class Peer(msgspec.Struct):
     incarnation: int = 0
     """The highest incarnation number seen for the peer, on a connection or in the metadata."""
     incarnation_process_id: bytes | None = None
-    """The process that connected with `incarnation`, or None if the number is known only from the metadata."""
+    """The id of the process that connected with `incarnation`; None if `incarnation` is known only from metadata."""
     rejoined_process_id: bytes | None = None
     """The peer's process id when it last began to rejoin. That process is not sent a `RejoinDemand`."""
 
@@ -64,7 +68,7 @@ class Peers:
         return restarted
 
     def disconnect(self, node: int) -> None:
-        """Messages to the peer are dropped until it connects again."""
+        """Record that a peer has disconnected. Messages to it are dropped until it connects again."""
         self.by_id[node].process_id = None
 
     def note_incarnation(self, node: int, incarnation: int) -> None:
@@ -92,7 +96,7 @@ class Peers:
             self._outgoing.append((node, message))
 
     def release(self) -> None:
-        """Send the held messages whose steps have completed, and drop those of past terms."""
+        """Send the held messages whose write steps have completed, and drop the held messages of past terms."""
         held, self._awaiting_sync = self._awaiting_sync, {}
         for (node, _), (after, message) in held.items():
             if message.term == self._state.term:

@@ -2,7 +2,8 @@
 
     file = "FLYQTERM" version:u16 cluster_size:u16 node_id:u64 term:u64 vote:u64 cluster_id crc:u32
 
-Big-endian, CRC-32C over all preceding bytes. `vote` is the node id + 1, or 0 for none. The file is replaced atomically
+Integers are big-endian. `cluster_size` is the length of `cluster_id` in bytes, and `crc` is the CRC-32C of all
+preceding bytes. `vote` is the id of the node voted for plus 1, or 0 for no vote. The file is replaced atomically
 and is durable before any message reveals its contents.
 """
 

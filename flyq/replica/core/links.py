@@ -1,8 +1,8 @@
 """Per-peer link state: delivered frames, last contact and heartbeat deadlines (L3, L8).
 
-A heartbeat is an empty frame, sent per broker pair rather than per partition. Each frame echoes the latest sequence
-number that its sender processed, which distinguishes lost frames from queued ones. A frame carries pushes (batches from
-a leader to a follower) and acks.
+A frame is a numbered message between two brokers. It carries pushes (batches from a leader to a follower) and acks. A
+heartbeat is an empty frame, sent per broker pair rather than per partition. Each frame also echoes the number of the
+latest frame processed in the opposite direction. The echo confirms frames, and distinguishes lost from queued frames.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ FRAME_BYTES = MIB
 1 MiB can be 10,000 batches."""
 CATCH_UP_BYTES = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
-that is neither in the ISR nor proposed for it. Other pushes do not count, or busy partitions would starve the
-replicas that are catching up."""
+that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
+partitions would then starve the replicas that are catching up."""
 BACKLOG_RETRY_SECONDS = 0.02
 """The minimum wait before a partition tries again to push to a backlogged peer."""
 RETRY_SPACING_SECONDS = 0.0005
-"""Spaces the retries of partitions that wait for one peer: there may be thousands, and it may never respond."""
+"""The minimum interval between the retries of different partitions that wait for the same peer. Thousands of
+partitions may be waiting, and the peer may never respond."""
 _MAX_TRACKED_FRAMES = 4_096
 """The most in-flight frames tracked per peer. Covers 3 s (L8) at a thousand frames a second."""
 
@@ -127,7 +128,7 @@ class Link:
         return self._catch_up_queued - self._catch_up_confirmed < CATCH_UP_BYTES
 
     def next_retry_at(self, now: float) -> float:
-        """Return a retry time for a partition that is waiting for the peer, staggered after the previous one."""
+        """Return a retry time for a partition that is waiting for the peer. Each call returns a later time."""
         self._last_retry_at = max(now + BACKLOG_RETRY_SECONDS, self._last_retry_at + RETRY_SPACING_SECONDS)
         return self._last_retry_at
 

@@ -2,9 +2,9 @@
 
 A frame carries pushes for partitions that the sender leads and acks for those it follows. An empty frame is a heartbeat
 (L3). The head is `version:u8 sender:i32 incarnation:i64 seq:i64 echo:i64 pushes:u16 acks:u16`, then the pushes and acks
-in field order (`_PUSH`, `_ACK`). It uses fixed-width big-endian integers because every append sends a frame and CBOR
-costs three times as much. The payload is the concatenated batches. For any input, `decode_frame` returns a frame with
-valid fields whose sizes match the payload, or raises `InvalidRequest`.
+in field order (`_PUSH`, `_ACK`). The head uses fixed-width big-endian integers, because every append sends a frame and
+CBOR would cost three times as much. The payload is the batches and producer snapshots of the pushes, concatenated. For
+any input, `decode_frame` returns a frame with valid fields whose sizes match the payload, or raises `InvalidRequest`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
     `prev_epoch` is the epoch of `prev_offset`, or -1 if it is unknown (below the leader's log start). `horizon` and
     `generation` are the leader's tombstone horizon and compaction generation (S8). `round` counts the leader's rewinds,
     and the ack echoes it. In a push from the leader's log start, `producers` is the producer snapshot at that offset,
-    for a follower that resets its log (F6). It is empty if there are no producers.
+    for a follower that resets its log (F6). The snapshot is empty if there are no producers.
 
     The tombstone horizon is the offset below which compaction has removed tombstones. A rewind is the leader going back
     to an earlier offset after a rejection or a lost push.
@@ -74,7 +74,9 @@ class PartitionPush(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class PartitionAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A follower's acknowledgement (F6) or rejection of a push.
 
-    An ack carries the follower's `matched`, `flushed` (<= `matched`), `log_start` and `high_watermark`.
+    An ack carries the follower's `matched`, `flushed` (<= `matched`), `log_start` and `high_watermark`. The follower's
+    log equals the leader's below the offset `matched`, and is on disk below the offset `flushed`.
+
     A rejection carries the push's `prev_offset` in `rejected_offset`. The meaning of `hint` depends on the code:
 
     - `GAP`: the follower's log end offset, or 0 to resume from the leader's log start.

@@ -2,7 +2,8 @@
 
 Invariants: `matched` and `flushed` were acknowledged in this leader epoch by the follower's current incarnation, and
 never decrease; `flushed <= matched`; in-flight data ends at or below `next`. `matched` is the offset below which the
-follower's log equals the leader's, and `next` the offset at which the next push (message with batches) starts.
+follower's log equals the leader's, `flushed` the offset below which the follower's log is on disk, and `next` the
+offset at which the next push (message with batches) starts.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ WINDOW_BYTES = 4 * 1024 * 1024
 class Progress:
     """The leader's state for one incarnation of a follower.
 
-    While `probing`, the logs are not yet known to match up to `next`, and only one push is in flight.
+    While `probing`, the logs are not yet known to match up to `next`, and only one push, the probe, is in flight.
     """
 
     __slots__ = (
@@ -65,15 +66,16 @@ class Progress:
         self.next = self.probe_offset = log_end
         """The start offsets of the next push and of the last probe."""
         self.throttles: tuple[Throttle, ...] = ()
-        """Throttles used instead of the broker's catch-up throttle while the follower is outside the quorum (A8)."""
+        """This follower's own throttles, such as a reassignment's. They replace the broker's catch-up throttle (A8)."""
         self.round = 0
-        """Counts the calls to `rewind`. Acks echo it, so that rejections of earlier pushes can be ignored."""
+        """Counts the calls to `rewind`. Acks echo this number, so that rejections of earlier pushes can be ignored."""
         self.probing = True
         self.probe_in_flight = False
         """Whether a probe awaits its response."""
         self.reading = False
         """Whether a worker is reading batches for the next push."""
         self.in_flight: deque[tuple[int, int]] = deque()
+        """The end offset and size in bytes of each unacknowledged push that has records."""
         self.in_flight_bytes = 0
         self.sent_at = self.not_before = self.recheck_at = float("-inf")
         """The time of the last push, the earliest time of the next, and when to check again for an overdue ack."""
@@ -85,14 +87,14 @@ class Progress:
         self.catch_up_target = log_end
         """The leader's log end offset at the time `catch_up_target_at`."""
         self.last_matched, self.matched_changed_at = NONE, now
-        """The latest `matched` that the follower reported, and when that last changed. Unlike `self.matched`, it
-        decreases if the follower's log is reset."""
+        """The latest `matched` that the follower reported, and when that value last changed. Unlike `self.matched`,
+        `last_matched` decreases if the follower's log is reset."""
         self.new_replica: NewReplica | None = None
         """Set while a reassignment is adding this follower."""
 
     @property
     def must_flush(self) -> bool:
-        """Whether this is a new replica that has yet to flush the records that it has received (A3)."""
+        """Whether this follower is a new replica that must flush more records before it may join the ISR (A3)."""
         return self.new_replica is not None and self.flushed < self.new_replica.flush_target
 
     def may_send(self, now: float) -> bool:
@@ -110,7 +112,7 @@ class Progress:
         if size:
             self.in_flight.append((end, size))
             self.in_flight_bytes += size
-            if now < self.next_watermark_push_at:  # records keep coming, so the next ones can carry the high watermark
+            if now < self.next_watermark_push_at:  # under steady writes, the high watermark can go with later records
                 self.next_watermark_push_at = now + WATERMARK_SECONDS
 
     def acknowledged(self, matched: int, flushed: int, log_start: int, high_watermark: int) -> None:

@@ -1,6 +1,7 @@
-"""The `metadata-index` file: the partitions in this data directory reflect the metadata log at least up to this index.
+"""Reads and writes the `metadata-index` file, which holds one index of the Raft metadata log.
 
-It is stored outside `raft/` so that replacing `raft/` with an older copy can be detected.
+The partitions in the data directory reflect the metadata log at least up to that index. The file is stored outside
+`raft/` so that replacing `raft/` with an older copy can be detected.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from flyq.storage.files.checked_file import read_checked, write_checked
 
 METADATA_INDEX_FILE = "metadata-index"
 ACCEPT_OLDER_FILE = "metadata.accept-older"
-"""Created by an operator to allow one start with metadata that is older than the partitions."""
+"""An operator creates this file to let the broker start once although its metadata is older than its partitions."""
 _KIND = b"FQMI"
 
 

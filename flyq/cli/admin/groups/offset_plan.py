@@ -45,8 +45,8 @@ class Bounds(NamedTuple):
 class Move(NamedTuple):
     """One partition's offset change.
 
-    `after` is `requested` clamped to the log's range. `commit_index` is the Raft index of the current
-    commit, or 0 if there is none.
+    `before` is the committed offset, if any. `after` is `requested` clamped to the log's range, which ends at `end`.
+    `commit_index` is the Raft index at which `before` was committed, or 0 if there is no committed offset.
     """
 
     tp: TopicPartition
@@ -72,7 +72,7 @@ def plan(
     """Compute each partition's move, clamped to the log's range.
 
     `file_offsets` holds the offsets and metadata from a file. A shift skips partitions without a committed offset, and
-    raises `UsageError` if that leaves none.
+    raises `UsageError` if it skips every partition.
     """
     moves = []
     for tp, log_bounds in sorted(bounds.items()):
