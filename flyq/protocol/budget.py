@@ -43,7 +43,7 @@ class ByteBudget:
         self._large_frame_bytes = 0
         self._large_queue: deque[_Waiter] = deque()
         self._small_queue: deque[_Waiter] = deque()
-        self._serving = False
+        self._granting = False
         self._available_callbacks: list[Callable[[], None]] = []
 
     @property
@@ -148,16 +148,16 @@ class ByteBudget:
         return not self._large_queue and small + large + size <= self._limit
 
     def _grant_waiters(self) -> None:
-        if self._serving:
+        if self._granting:
             return  # re-entered because a granted waiter released bytes; the `while` loop below will use them
-        self._serving = True
+        self._granting = True
         try:
             while (waiter := self._next()) is not None:
                 self._waiter_bytes -= waiter.buffered
                 self.take(waiter.size)
                 waiter.granted()
         finally:
-            self._serving = False
+            self._granting = False
 
     def _next(self) -> _Waiter | None:
         """Remove and return the head of a queue if its request fits, trying the large queue first."""

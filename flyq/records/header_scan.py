@@ -22,7 +22,7 @@ def check_header_column(body: Buffer, position: int, records: int) -> None:
     """
     if position >= len(body) or body[position] == _NULL:
         return
-    count, position = _head(body, position, _ARRAY)
+    count, position = _read_cbor_length(body, position, _ARRAY)
     if count != records:
         raise CorruptBatch(f"the headers column declares {count} entries, but the batch has {records} records")
     pairs = 0
@@ -30,7 +30,7 @@ def check_header_column(body: Buffer, position: int, records: int) -> None:
         if body[position : position + 1] == b"\xf6":
             position += 1
             continue
-        count, position = _head(body, position, _ARRAY)
+        count, position = _read_cbor_length(body, position, _ARRAY)
         pairs += count
         if count > MAX_HEADERS_PER_RECORD or pairs > MAX_HEADER_PAIRS_PER_BATCH:
             raise CorruptBatch(
@@ -44,15 +44,15 @@ def check_header_column(body: Buffer, position: int, records: int) -> None:
 def _skip_pair(body: Buffer, position: int) -> int:
     if position >= len(body) or body[position] != _PAIR:
         raise CorruptBatch("the headers column must contain only [name, value] pairs")
-    size, position = _head(body, position + 1, _TEXT)
+    size, position = _read_cbor_length(body, position + 1, _TEXT)
     position += size
     if position < len(body) and body[position] == _NULL:
         return position + 1
-    size, position = _head(body, position, _BYTES)
+    size, position = _read_cbor_length(body, position, _BYTES)
     return position + size
 
 
-def _head(body: Buffer, position: int, major: int) -> tuple[int, int]:
+def _read_cbor_length(body: Buffer, position: int, major: int) -> tuple[int, int]:
     """Return the length that the CBOR item at `position` declares, and the position of the item's content."""
     if position >= len(body) or body[position] >> 5 != major:
         raise CorruptBatch("the headers column must contain only [name, value] pairs")

@@ -34,11 +34,11 @@ class Columns(NamedTuple):
 
 
 def columns_of(keys: Sequence[bytes | None] | None, values: Sequence[bytes | None]) -> Columns:
-    size = PER_RECORD * len(values) + _length(values)
-    return Columns(keys, values, size if keys is None else size + _length(keys))
+    size = PER_RECORD * len(values) + _total_bytes(values)
+    return Columns(keys, values, size if keys is None else size + _total_bytes(keys))
 
 
-def _length(column: Sequence[bytes | None]) -> int:
+def _total_bytes(column: Sequence[bytes | None]) -> int:
     try:
         return sum(map(len, column))  # type: ignore[arg-type]
     except TypeError:
