@@ -7,6 +7,7 @@ import contextlib
 import errno
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,7 @@ from flyq.model.messages.backup import RestoreRecordsRequest, RestoreRecordsResp
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
+from flyq.replica import step_runner
 from tests.support.backups import back_up, contents, produce, restore
 from tests.support.commands import environment
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch, sample
@@ -43,7 +45,7 @@ COMPACTED = {
 async def broker(path: Path):
     config = BrokerConfig(broker=BrokerSection(data_dir=str(path)), listen=ListenSection(port=0))
     async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
-        client.address = f"127.0.0.1:{running.port}"
+        client.address, client.broker = f"127.0.0.1:{running.port}", running
         yield client
 
 
@@ -119,6 +121,18 @@ async def test_round_trip(source, target, path):
     assert sorted((e.partition, e.offset, e.initial) for e in new.groups[0].offsets) == [(0, 6, False), (1, 0, True)]
     assert [record.offset async for record in target.lookup("orders", "key", b"k2")] == [4]
     assert {file.stat().st_mode & 0o077 for file in (path, *path.iterdir())} == {0}
+
+
+async def test_a_topic_is_available_when_its_restore_returns(source, target, path, monkeypatch):
+    def slow_disk(*arguments, perform=step_runner.perform):
+        time.sleep(0.2)
+        return perform(*arguments)
+
+    await produce(source, [b"k"])
+    await back_up(source, path)
+    monkeypatch.setattr(step_runner, "perform", slow_disk)
+    await restore(target, path)
+    assert not any(partition.config.restoring for partition in target.broker.core._partitions.partitions)
 
 
 async def test_golden_backup(target):

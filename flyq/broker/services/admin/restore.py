@@ -47,6 +47,8 @@ class RestoreHandlers:
         topic = self._cluster.image().topic_by_id(message.complete)
         if not message.validate_only and (topic is None or RESTORE_INCOMPLETE in topic.configs):
             await self._proposer.propose(command, deadline=deadline)
+        if not message.validate_only and topic is not None:
+            await self._topics.wait_until_applied(topic.topic_id, len(topic.partitions), deadline)
         return Reply(b.RestoreTopicResponse(message.complete))
 
     async def _create(self, message: b.RestoreTopicRequest, deadline: float) -> int:

@@ -251,9 +251,13 @@ class TopicController:
                 await self._proposer.raise_level(level.level, deadline)
             for command in commands:
                 await self._proposer.propose(command, deadline=deadline)
-        await self._partitions.wait_applied(_remaining_seconds(deadline))
-        await self._serving.wait(topic.topic_id, count, deadline)
+        await self.wait_until_applied(topic.topic_id, count, deadline)
         return Change(topic.topic_id, count)
+
+    async def wait_until_applied(self, topic_id: int, partition_count: int, deadline: float) -> None:
+        """Wait until a committed change is in effect on this broker, and the topic's leaders serve its partitions."""
+        await self._partitions.wait_applied(_remaining_seconds(deadline))
+        await self._serving.wait(topic_id, partition_count, deadline)
 
     # -- helpers ------------------------------------------------------------------------------------------
 
