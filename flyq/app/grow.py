@@ -1,5 +1,7 @@
 """Convert stopped brokers from one voter to three, or from three to five (RF21).
 
+A voter is a broker that votes in the Raft quorum; an observer is a broker that does not.
+
 Everything is checked before the first change. Each data directory is then marked as growing, which keeps its broker
 from starting, and the mark is removed last. Every step in between is idempotent, so an interrupted run can be resumed.
 """
@@ -53,7 +55,8 @@ _PEER_FILES = {"peer.authority": "peer-authority.pem", "peer.certificate": "peer
 class GrowthResult(NamedTuple):
     """The outcome for one broker. `config` is the path of its configuration file.
 
-    `action` is `converted`, `created`, `unchanged`, or `elsewhere` for a broker whose files were not given.
+    `action` is `converted`, `created`, `unchanged` or `elsewhere`. The last means that the broker is in the cluster,
+    but its configuration file was not passed to this run.
     """
 
     broker_id: int
@@ -86,6 +89,7 @@ class Growth:
     """One run of `flyq admin cluster grow`.
 
     New brokers are created under the path `directory`. If that argument is an empty string, no brokers are created.
+    `brokers` is the value of --brokers. `names` are additional host names for the new brokers' TLS certificates.
     """
 
     def __init__(
@@ -104,7 +108,10 @@ class Growth:
         self._voters: dict[int, Member] = {}
 
     def run(self, paths: Sequence[str] = (), *, dry_run: bool = False) -> list[GrowthResult]:
-        """Convert the brokers with these configuration files, by default DIR/ID/flyq.toml. Raises `FlyqError`."""
+        """Convert the brokers with these configuration files, by default `directory`/ID/flyq.toml.
+
+        Raises `FlyqError`.
+        """
         paths = paths or (find_configs(self._fs, self._directory) if self._directory else ())
         if not paths:
             raise UsageError("no broker was found; pass the flyq.toml of each broker on this machine")
@@ -233,8 +240,8 @@ class Growth:
         if sole_voter is not None and not self._directory:
             raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
         # When growing from one voter to three, new brokers start from a copy of the original voter's Raft state. Once
-        # that voter is converted, create no more: a broker that is created again would not remember the Raft votes that
-        # it has cast since, and could vote twice in one term. `VOTER_COUNTS[1]` is three.
+        # that voter is converted, no more brokers are created: a broker that is created a second time would forget the
+        # Raft votes that it has cast, and could vote twice in one term. `VOTER_COUNTS[1]` is three.
         if not self._directory or (sole_voter is None and len(self._voters) == VOTER_COUNTS[1]):
             return {}
         template, new = (sole_voter or self._brokers[0]).after, {}

@@ -23,7 +23,7 @@ class RebalanceListener:
         """
 
     def on_partitions_revoked(self, partitions: list[TopicPartition]) -> Any:
-        """Called before partitions are released, once their returned records are processed. It may call `commit`.
+        """Called before partitions are released, once their delivered records are processed. It may call `commit`.
 
         Args:
             partitions: The partitions that are released when this method returns.

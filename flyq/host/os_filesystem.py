@@ -126,13 +126,13 @@ class OsMappedFile:
     def close(self) -> None:
         self._view.release()
         if self._map is not None:
-            # A slice that a reader still holds keeps the map alive; it is freed with the last one.
+            # A slice that a reader still holds keeps the map alive. The map is freed with the last slice.
             with contextlib.suppress(BufferError):
                 self._map.close()
 
 
 class OsDirectoryLock:
-    """An flock on `<directory>/.lock`, which the kernel drops with the process."""
+    """An flock on `<directory>/.lock`, which the kernel releases when the process exits."""
 
     def __init__(self, directory: str) -> None:
         path = f"{directory}/.lock"
@@ -169,7 +169,7 @@ def write_private(path: str, data: bytes) -> None:
 
 
 def replace_as_owner(path: str, data: bytes, *, like: str, mode: int | None = None) -> None:
-    """Atomically write a file with the owner and, by default, the mode of `like`. Raises `OSError`.
+    """Atomically write a file with the owner and, by default, the mode of the file `like`. Raises `OSError`.
 
     A file that root writes this way stays readable for the broker's user.
     """
@@ -203,7 +203,7 @@ class OsFileSystem:
         return OsMappedFile(path)
 
     def read_bytes(self, path: str, *, limit: int = GIB) -> bytes:
-        # Startup reads several small files per log, and a buffered file would cost four times as much.
+        # Startup reads several small files per log, and reading them with `open()` would take four times as long.
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             pieces, left = [], limit + 1
@@ -290,7 +290,10 @@ class OsFileSystem:
 
 
 def _boot_id() -> str:
-    """Return the kernel's boot id. Without one, return a random id, so that every crash counts as a power failure."""
+    """Return the kernel's boot id, or a random id if the kernel has none.
+
+    A random id looks like a reboot, so the broker then assumes after every crash that unflushed data was lost.
+    """
     with contextlib.suppress(OSError), open(_BOOT_ID_PATH, encoding="ascii") as file:
         if boot_id := file.read().strip():
             return boot_id

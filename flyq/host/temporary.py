@@ -24,7 +24,7 @@ class _UnflushedFile(OsFile):
 
 
 class UnflushedFileSystem(OsFileSystem):
-    """Skips flushes. Only for temporary directories, whose data need not survive a power failure."""
+    """A file system that skips fsync. Only for temporary directories, whose data need not survive a power failure."""
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         return _UnflushedFile(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | (os.O_EXCL if exclusive else 0))

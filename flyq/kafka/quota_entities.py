@@ -1,4 +1,7 @@
-"""Translates quotas to and from Kafka's entities and keys, and matches Kafka's filters. No I/O."""
+"""Translates quotas to and from Kafka's entities and keys, and matches Kafka's filters. No I/O.
+
+A subject is FlyQ's name for an entity: a string such as `User:ann`, `client:ID` or `User:ann/client:ID`.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +18,7 @@ Entity: TypeAlias = dict[str, str | None]
 """A Kafka quota entity: a name for each entity type. None stands for the default user or client id."""
 
 LIMITS = {"producer_byte_rate": "bytes_in_per_second", "consumer_byte_rate": "bytes_out_per_second"}
+"""The name of the FlyQ limit for each supported Kafka quota key."""
 _UNSUPPORTED = {
     "request_percentage": "requests_per_second",
     "controller_mutation_rate": "partitions",
@@ -64,7 +68,7 @@ def to_entity(subject: str) -> Entity | None:
 
 
 def to_limits(changes: Sequence[t.QuotaChange]) -> tuple[dict[str, int], list[str]]:
-    """Return the limits to set and to remove. Raises `InvalidRequest`."""
+    """Return the FlyQ limits to set, and the names of those to remove. Raises `InvalidRequest`."""
     if len({change.key for change in changes}) < len(changes):
         raise InvalidRequest("a quota key is given more than once")
     removed = [LIMITS[change.key] for change in changes if change.remove and change.key in LIMITS]

@@ -22,12 +22,12 @@ if accelerator.ENABLED:
 M = TypeVar("M", bound=Message)
 
 THROTTLE = "throttle_ms"
-"""An optional extra field of any response: how long the client should send no requests on this connection."""
+"""An optional extra field of any response: how long the client should pause its requests on this connection."""
 _MAX_THROTTLE_MS = 3_600_000
 
 
 def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
-    """Encode a message as a CBOR map. A nonzero `throttle_ms` is added to it as the `THROTTLE` field."""
+    """Encode a message as a CBOR map. A nonzero `throttle_ms` is added to the map as the `THROTTLE` field."""
     fields = msgspec.to_builtins(message, builtin_types=(bytes,))
     if throttle_ms:
         fields[THROTTLE] = throttle_ms

@@ -1,4 +1,4 @@
-"""A decoded native request and the interface of its handler."""
+"""A decoded request of FlyQ's native protocol, and the interface of its handler."""
 
 from __future__ import annotations
 
@@ -35,9 +35,11 @@ class Request(msgspec.Struct, Generic[Q_co], frozen=True):
     """A decoded request.
 
     Attributes:
-        payload: Owned by the request, so it stays valid and may be modified.
+        payload: The raw bytes after the message, such as record batches. The request owns this buffer, so it stays
+            valid and may be modified.
         stages: Set if the request is sampled for latency metrics.
-        broker: The broker that should respond to a request about a broker's own state. None means the receiver.
+        broker: For a request about one broker's own state, the ID of that broker. None means the broker that
+            received the request.
     """
 
     api: Api
@@ -53,7 +55,7 @@ class Request(msgspec.Struct, Generic[Q_co], frozen=True):
 Handler: TypeAlias = Callable[[Request[Any]], ServiceResult[Any]]
 """Called on the event loop, in each connection's order of arrival.
 
-Work that must keep this order, such as an append, has to happen before the handler returns. None means no response
-(acks=0). If the request's payload is still in use, the handler instead returns an awaitable that yields None once the
-payload is released. A raised `FlyqError` becomes an error frame.
+Work that must keep this order, such as an append, has to happen before the handler returns. To send no response
+(acks=0), the handler returns None or, if it is still using the request's payload, an awaitable that yields None once
+the payload is released. A raised `FlyqError` becomes an error frame.
 """

@@ -1,11 +1,15 @@
 """Extracts terms (the values to index) from records. Indexing and lookups share this code so that they agree.
 
-- key: its bytes; header:NAME: every value of that header.
-- json, cbor: the scalar at the path, or each scalar of an array. Strings are UTF-8, bytes are unchanged, and numbers
-  and booleans use JSON notation. Null, a map or a missing path yields no term and no error.
+The terms of each kind of indexed field are:
 
-Unreadable values (invalid JSON, non-strict CBOR, too large, too deep, too many terms) are counted and yield no terms,
-so neither an index lookup nor a scan finds them.
+- key: the bytes of the record's key.
+- header:NAME: every value of that header.
+- json, cbor: the scalar at the field's path in the record's value, or each scalar of an array at that path. Strings are
+  UTF-8, bytes are unchanged, and numbers and booleans use JSON notation. Null, a map or a missing path yields no term
+  and no error.
+
+Unreadable values (invalid JSON, non-strict CBOR, too large, too deep, too many terms) count as failures and yield no
+terms, so neither an index lookup nor a scan finds them.
 """
 
 from __future__ import annotations
@@ -37,8 +41,8 @@ MAX_TERMS_PER_RECORD = 1_000
 MAX_BATCH_TERM_BYTES = 16 * MIB
 """The memory limit for one field's distinct terms in one batch."""
 UNINDEXED = b"\xff" * MAX_TERM
-"""A placeholder term that replaces all terms of a batch above `MAX_BATCH_TERM_BYTES`, and counts as one failure. Every
-lookup reads the batches that have this term."""
+"""A placeholder term that replaces a batch's terms if they exceed `MAX_BATCH_TERM_BYTES`. It counts as one failure.
+Every lookup reads the batches that have this term."""
 _TERM_OVERHEAD = 100
 _HEADERS_PER_STEP = 8
 _MAX_INT_BITS = 4_000

@@ -1,6 +1,7 @@
-"""The in-memory index part for offsets after the last index file.
+"""The in-memory part of a secondary index, which covers the offsets after the last index file.
 
-One thread adds entries while others search. Both hold the partition index's lock.
+A term is a value of the indexed record field. The index maps each term to the offsets of the batches that contain it.
+One thread adds terms while others search. Every thread must hold the lock of the partition's index.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class MemoryPart:
         self.records = 0
         self.terms = 0
         self.failures = 0
-        """The number of records from which the field could not be read."""
+        """The number of records from which the indexed field could not be read."""
         self.size = 0
         """The approximate memory use in bytes."""
         self.build_seconds = 0.0
@@ -75,13 +76,13 @@ class MemoryPart:
         self.size += size + _TERM_OVERHEAD * len(new_terms) + sum(map(len, new_terms))
 
     def advance(self, next_offset: int, epoch: int, records: int, failures: int) -> None:
-        """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last."""
+        """Record that all batches below `next_offset` were added. `epoch` is the leader epoch of the last batch."""
         self.next_offset, self.epoch = next_offset, epoch
         self.records += records
         self.failures += failures
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """See `IndexPart`."""
+        """Implement `IndexPart.find`. Return None if a prefix matches more than `MAX_PREFIX_OFFSETS` offsets."""
         if not prefix:
             term_offsets = self._offsets_by_term.get(term)
             return () if term_offsets is None else offsets_in_range(_as_sequence(term_offsets), low, high)
@@ -98,7 +99,7 @@ class MemoryPart:
         return Postings(list(self._offsets_by_term), list(self._offsets_by_term.values()))
 
     def chunks(self, pace: Callable[[int], None]) -> Iterator[Postings]:
-        """Yield the postings in term order, in chunks.
+        """Yield the postings (terms with their offsets) in term order, in chunks.
 
         One large sort would hold the GIL for too long, so the terms are sorted in runs of a few thousand, and the
         throttling callback `pace` is called after each run. Terms sampled from the runs then serve as chunk boundaries.

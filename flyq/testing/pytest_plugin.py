@@ -67,7 +67,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
 
 @contextlib.contextmanager
 def _capture_logs() -> Iterator[deque[str]]:
-    """Collect the broker's log from INFO up. Log levels, and what the application's handlers receive, do not change."""
+    """Collect the broker's log from INFO up, without changing log levels or what the application's handlers get."""
     from flyq.telemetry.logs import TextFormatter
 
     lines: deque[str] = deque(maxlen=_LOG_LINES)

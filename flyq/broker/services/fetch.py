@@ -5,8 +5,9 @@ turn, using a worker for disk reads. With too little data it sleeps, without pol
 partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format.
 
 Memory is bounded in four ways. Only the first batch of a response may exceed a limit. A sleeping fetch drops its data
-and reads it again for the response. Fetches that wake together read a few at a time, so that earlier responses are sent
-first. While slow clients exhaust the response memory budget, responses carry no records.
+and reads it again for the response. When many fetches wake together, only a few read in each event loop iteration, so
+that their responses are sent before the others read. While unsent responses to slow clients exhaust the response memory
+budget, new responses carry no records.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
 _BYTES_PER_ITERATION = MIB
 _WAKEUP_COST_BYTES = 8 * KIB
-"""The bytes charged for each woken fetch, so that one event loop iteration serves about 1 MiB or 128 fetches."""
+"""Each woken fetch adds this towards `_BYTES_PER_ITERATION`, so one event loop iteration serves at most 128 fetches."""
 
 _MAX_DISCARDED_BYTES = 4 * MIB
-"""A fetch responds once it has read this many bytes of batches that exceed their partition's limit."""
+"""A fetch responds once it has read and discarded this many bytes of batches that exceed their partition's limit."""
 
 MAX_WAIT_MS = 60_000
 """The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
@@ -162,6 +163,7 @@ class FetchHandler:
         partition = self._partitions.get(
             tuple.__new__(PartitionId, (fetch_partition.topic_id, fetch_partition.partition))
         )
+        # Detect truncation. A client that has read no record sends `position_epoch`, in which its offset was valid.
         epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
         if epoch >= 0 and (epoch < partition.leader_epoch or fetch_partition.offset > partition.log_end_offset):
             state = self._context.image().partition(partition.id)
@@ -396,7 +398,7 @@ class WaitingFetch:
         self._resume_reading(index + 1)
 
     def _resume_reading(self, start: int) -> None:
-        """Continue reading from a callback. Unexpected exceptions fail the reply, so that the client gets one."""
+        """Continue reading from a callback. An unexpected exception fails the reply, or the client would hang."""
         try:
             self._read_from(start)
         except Exception as error:
@@ -465,7 +467,7 @@ class WaitingFetch:
         self._wake()
 
     def _wake(self) -> None:
-        """Schedule one read, however many high watermark changes, closed partitions or timeouts occur before it."""
+        """Schedule a read. Further wakeups (new records, a closed partition, a timeout) are merged until it runs."""
         if not self._woken and not self._reply.done():
             self._woken = True
             self._handler.wake(self)

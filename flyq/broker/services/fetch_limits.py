@@ -42,11 +42,11 @@ class OversizedBatches:
             self._waiting.pop(_key(fetch_partition), None)
 
     def size(self, fetch_partition: FetchPartition) -> int:
-        """Return the size of a queued batch, or 0."""
+        """Return the size of the batch at this fetch offset, or 0 if it is not queued or its size is unknown."""
         return self._waiting.get(_key(fetch_partition), (0, 0))[1] if self._waiting else 0
 
     def pop_oldest(self, partitions: Iterable[FetchPartition]) -> int:
-        """Dequeue the one of `partitions` that was queued first and return its index, or 0 if none is queued."""
+        """Dequeue the longest-queued of `partitions`. Return its index in `partitions`, or 0 if none is queued."""
         if not self._waiting:
             return 0
         keys = enumerate(map(_key, partitions))

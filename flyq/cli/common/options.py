@@ -158,7 +158,7 @@ def parse_numbers(text: str | None, option: str = "-p") -> list[int] | None:
 
 
 def matching(names: Sequence[str], known: Iterable[str], *, regex: bool) -> list[str]:
-    """Return the distinct `names` or, with `regex`, the known names that match one of them."""
+    """Return the distinct `names`. With `regex`, treat them as patterns and return the matching names in `known`."""
     if not regex:
         return list(dict.fromkeys(names))
     try:
@@ -187,8 +187,8 @@ def confirm(question: str, *, yes: bool) -> None:
 def _interruptible() -> Iterator[None]:
     """Make Ctrl-C interrupt a blocking call inside a command's coroutine, as it does outside one.
 
-    The handler of `asyncio.Runner` only cancels the task, which continues until its next suspension. By then, it would
-    have read the user's reply and sent its request.
+    The SIGINT handler of `asyncio.Runner` only cancels the task, which keeps running until it next suspends. By then,
+    the command would have read the user's reply to the prompt and sent its request.
     """
     import asyncio
 
@@ -200,7 +200,7 @@ def _interruptible() -> Iterator[None]:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         task = asyncio.current_task()
-        if task is not None and task.cancelling():  # Ctrl-C came just before
+        if task is not None and task.cancelling():  # Ctrl-C was pressed before the handler was replaced
             raise click.Abort
         yield
     finally:

@@ -200,7 +200,7 @@ def _directories(path: str) -> list[str]:
 @contextlib.contextmanager
 def _locked(path: str) -> Iterator[None]:
     """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
-    # A link can lead into a data directory, or out of one if a partition was moved to another disk.
+    # A symbolic link can lead into a data directory, or out of one if a partition was moved to another disk.
     for directory in (os.path.abspath(path), os.path.realpath(path)):
         for _ in range(3):  # log file, partition directory, data directory
             if FS.exists(f"{directory}/{DIRECTORY_META}"):

@@ -211,7 +211,7 @@ class Admin:
     ) -> dict[TopicPartition, int]:
         """Advance the log start offset of partitions.
 
-        Disk space is freed later: fully deleted segments are removed, and one that is at least half deleted is
+        Disk space is freed later: fully deleted segments are removed, and a segment that is at least half deleted is
         rewritten.
 
         Args:
@@ -409,7 +409,7 @@ class Admin:
 
         Args:
             data: The result of `export_group_offsets`.
-            group: The target group, or `None` for the exported one.
+            group: The target group, or `None` for the group that was exported.
             dry_run: Validate the request without applying it.
 
         Returns:
@@ -481,7 +481,9 @@ class Admin:
     async def plan_reassignments(
         self, topics: Iterable[str] | None = None, *, replication_factor: int | None = None, drain: Collection[int] = ()
     ) -> list[Reassignment]:
-        """Plan rack-aware replica moves without starting them. With neither option, plan a rebalance.
+        """Plan rack-aware replica moves without starting them.
+
+        Without `replication_factor` and `drain`, the plan balances the replicas across the brokers.
 
         Args:
             topics: The topics to change, or None for all.
@@ -590,7 +592,7 @@ class Admin:
 
         Args:
             state: The partition, as returned by `describe_partitions`.
-            broker: The broker whose replica to accept, as returned by `describe_cluster`.
+            broker: The broker whose replica becomes the leader, as returned by `describe_cluster`.
             reason: The operator's reason, which is recorded.
             timeout_ms: How long the broker may take, in milliseconds.
             validate_only: Validate the request without applying it.
@@ -618,7 +620,7 @@ class Admin:
     async def acknowledge_loss(
         self, state: c.PartitionDescription, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:
-        """Clear a partition's `data_loss_possible`, so that health checks stop reporting it. No record is changed.
+        """Clear a partition's `data_loss_possible` flag, so that health checks stop reporting it. No records change.
 
         Args:
             state: The partition, as returned by `describe_partitions`.
@@ -629,7 +631,7 @@ class Admin:
             Whether the partition had a loss that was not yet acknowledged.
 
         Raises:
-            MetadataConflict: The partition was recovered again after it was described.
+            MetadataConflict: A leader was forced on the partition again after `state` was obtained.
             InvalidRequest: A broker must be upgraded first.
         """
         if not state.data_loss_possible:
@@ -706,7 +708,9 @@ class Admin:
     async def drain_broker(
         self, broker_id: int, *, cancel: bool = False, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:
-        """Stop placing new replicas on an observer. Its existing replicas stay until they are reassigned.
+        """Stop placing new replicas on an observer (a broker without a Raft vote).
+
+        Its existing replicas stay until they are reassigned.
 
         Args:
             broker_id: The observer.
@@ -729,7 +733,7 @@ class Admin:
     async def remove_broker(
         self, broker_id: int, *, timeout_ms: int | timedelta = 30_000, validate_only: bool = False
     ) -> bool:
-        """Remove a drained observer. Its process exits, and its ID cannot be used again.
+        """Remove a drained observer (a broker without a Raft vote). Its process exits, and its ID cannot be reused.
 
         Args:
             broker_id: The observer.
@@ -737,12 +741,12 @@ class Admin:
             validate_only: Validate the request without applying it.
 
         Returns:
-            False if it was already removed.
+            False if the broker was already removed.
 
         Raises:
             UnknownBroker: There is no such observer.
             InvalidRequest: The broker is a voter, or is not draining.
-            MetadataConflict: It still has replicas.
+            MetadataConflict: The broker still has replicas.
         """
         return await self._cluster.alter_broker(
             c.AlterBrokerRequest(broker_id, "remove", to_ms(timeout_ms), validate_only)
@@ -847,7 +851,9 @@ class Admin:
         wait_seconds: float | timedelta | None = None,
         validate_only: bool = False,
     ) -> list[CompactionOutcome]:
-        """Compact now, ignoring `min.cleanable.dirty.ratio`. The minimum lag and bandwidth limit still apply.
+        """Compact now, ignoring `min.cleanable.dirty.ratio`.
+
+        `min.compaction.lag.ms` and the broker's bandwidth limit for compaction still apply.
 
         Args:
             topics: Topic names, or `None` for all compacted topics.
@@ -858,7 +864,7 @@ class Admin:
             validate_only: Validate the request without applying it.
 
         Returns:
-            The outcome for each replica. Failures are reported in its `error`, not raised.
+            The outcome for each replica. A failure is reported in the outcome's `error`, not raised.
 
         Raises:
             UnknownTopic: A topic does not exist.
@@ -882,7 +888,7 @@ class Admin:
             states: Partitions, as returned by `describe_partitions`.
 
         Returns:
-            The strategy, density, staleness, gaps and any error of each index.
+            For each index: its strategy, density and gaps, how much data it does not cover yet, and any error.
         """
         return await self._indexes.describe_indexes(states)
 
@@ -919,7 +925,7 @@ class Admin:
     # -- security -------------------------------------------------------------------------------------------
 
     async def describe_users(self) -> dict[str, s.UserInfo]:
-        """Return each user's password status and token count, by name."""
+        """Return, by user name, whether each user has a password and how many tokens it has."""
         return await self._security.describe_users()
 
     async def create_user(self, name: str, password: str | None = None, *, validate_only: bool = False) -> None:
@@ -1096,7 +1102,7 @@ class Admin:
         return await self._executor.read(apis.CHECK_ACCESS, request)
 
     async def describe_quotas(self) -> dict[str, dict[str, int]]:
-        """Return the quota limits by subject."""
+        """Return the quota limits by subject (a principal, client ID or network; see `alter_quota`)."""
         return await self._security.describe_quotas()
 
     async def alter_quota(

@@ -22,7 +22,10 @@ _IN_PROGRESS = ("running", "queued")
 
 
 class BrokerCompaction(msgspec.Struct, frozen=True):
-    """The compaction state of one replica. `bytes_per_second` is the broker's total limit, or 0 for none."""
+    """The compaction state of one replica.
+
+    `bytes_per_second` is the broker's bandwidth limit for all compaction, or 0 for no limit.
+    """
 
     broker_id: int
     info: k.CompactionInfo
@@ -33,8 +36,9 @@ class CompactionOutcome(msgspec.Struct):
     """The result of a compaction request for one replica.
 
     `attempt` is the sequence number of the requested compaction on that replica. If it is 0, nothing was started and
-    `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass. A pass
-    reads `pass_bytes` in `pass_segments` segments, of which `cleanable_bytes` are not compacted yet.
+    `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass (one
+    run of compaction). The pass has `pass_segments` segments to read, `pass_bytes` in total. Of those bytes,
+    `cleanable_bytes` have not been compacted before.
     """
 
     broker_id: int

@@ -1,6 +1,6 @@
 """Admin operations on users, tokens, ACLs and quotas.
 
-New passwords and tokens stay in the client; the cluster receives only their verifiers.
+New passwords and tokens stay in the client; the cluster receives only SCRAM verifiers and token hashes.
 """
 
 from __future__ import annotations

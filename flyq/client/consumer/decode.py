@@ -19,7 +19,7 @@ if accelerator.ENABLED:
     from flyq.records import _decode
 
 Decoded = tuple[Sequence[ConsumerRecord], int, int]
-"""The records of consecutive batches, the size of those batches, and the offset after them."""
+"""The records of consecutive batches, the size of those batches in bytes, and the offset after them."""
 
 _MAX_INLINE_BYTES = 256 * 1024
 """The maximum number of bytes that the event loop decompresses at a time. Larger batches go to a thread."""
@@ -72,7 +72,7 @@ def _decompression_budget(data: memoryview, settings: ConsumerSettings) -> int:
 def python_read_run(
     tp: TopicPartition, data: memoryview, from_offset: int, max_records: int, settings: ConsumerSettings
 ) -> Decoded:
-    """Decode the first batch of `data`, and further batches while there are fewer than `max_records` records.
+    """Decode the first batch of `data`, and further batches until `max_records` records are decoded.
 
     `data` holds whole batches with valid lengths. Raises `CorruptBatch` or `UnsupportedCodec` for the first batch only;
     a later invalid batch ends the result, so that the records before it are delivered.
@@ -113,7 +113,7 @@ read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 def to_records(
     topic: str, partition: int, batch: Buffer, header: BatchHeader, from_offset: int
 ) -> list[ConsumerRecord]:
-    """Decode the records from `from_offset` on, of a batch that has passed `check`.
+    """Decode a batch that has passed `check`, and return its records from `from_offset` on.
 
     Raises `CorruptBatch` or `UnsupportedCodec` with the batch's offsets.
     """

@@ -28,6 +28,7 @@ async def _existing_acls(call: Call) -> list[tuple[s.AclInfo, t.AclBinding]]:
     while True:
         # `extended` includes the ACLs for IDEMPOTENT_WRITE and for transactional ids.
         page = await call.run(s.DescribeAclsRequest(after, extended=True), s.DescribeAclsResponse)
+        # `to_binding` returns None for an ACL that Kafka cannot express.
         found += [(acl, binding) for acl in page.acls if (binding := to_binding(acl))]
         if not page.more:
             return found
@@ -52,7 +53,7 @@ async def create(call: Call, request: t.CreateAclsRequest) -> t.CreateAclsRespon
     except e.FlyqError as error:
         _report_all(results, error)
         return t.CreateAclsResponse(0, results)
-    # Check the ACL limit here, where it is cheap. Each refusal by the service costs a pass over all ACLs.
+    # Check `MAX_ACLS` here, where it is cheap. The broker checks it too, but scans all ACLs for each rejected request.
     stored_acls = set(map(astuple, call.broker.image.security.acls))
     for binding, result in zip(request.creations, results, strict=True):
         try:
@@ -94,9 +95,9 @@ async def delete(call: Call, request: t.DeleteAclsRequest) -> t.DeleteAclsRespon
 
 
 async def _apply(call: Call, entries: Sequence[tuple[s.AclInfo, Outcome]], *, add: bool) -> None:
-    """Apply ACL changes, with a result for each.
+    """Add or remove the ACL of each entry, and record any error in the entry's result.
 
-    The service applies all changes or none, so a rejected list is retried in halves to find the invalid changes.
+    An `AlterAclsRequest` is atomic, so a rejected list is retried in halves to find the invalid changes.
     """
     if not 0 < len(entries) <= MAX_ACLS_PER_COMMAND:
         for position in range(0, len(entries), MAX_ACLS_PER_COMMAND):

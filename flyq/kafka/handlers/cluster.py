@@ -25,7 +25,7 @@ _UNCLEAN_ELECTION_MESSAGE = "an unclean election can lose records; use flyq admi
 
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
-    # An empty Metadata request checks the client's permission. Both APIs reveal the same information about brokers.
+    # An empty Metadata request checks the client's permission: it reveals the same brokers as DescribeCluster.
     await call.run(m.MetadataRequest([]), m.MetadataResponse)
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:
@@ -79,7 +79,7 @@ def _partition(call: Call, topic: str, p: MetadataPartition) -> t.DescribedParti
 async def describe_log_dirs(call: Call, request: t.DescribeLogDirsRequest) -> t.DescribeLogDirsResponse:
     try:
         broker = await call.run(DescribeBrokerRequest(), DescribeBrokerResponse)
-    except e.NotAuthorized:  # versions without an error code report this by listing no directory
+    except e.NotAuthorized:  # old response versions have no error code, and just list no directory
         return t.DescribeLogDirsResponse(0, Code.CLUSTER_AUTHORIZATION_FAILED)
     wanted = {(topic.topic, number) for topic in request.topics or () for number in topic.partitions}
     local = [

@@ -30,7 +30,7 @@ _LOCAL_TIMEOUT_MS = 30_000
 _MAX_RECORD_ERROR_MESSAGES = 10
 """How many record errors repeat the error message. For the others, clients report the partition's message."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
-"""Every client retries this error, and knows that nothing was written."""
+"""The code for temporary failures, because every Kafka client retries it and knows that nothing was written."""
 _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
 
 
@@ -54,7 +54,7 @@ class _Write(msgspec.Struct, gc=False):
 
 
 _Topics = list[tuple[bytes, list[_Write]]]
-"""For each topic: its encoded name and partition count, which the response repeats, and its partitions."""
+"""For each topic: its encoded name and partition count, which the response repeats, and a `_Write` per partition."""
 
 
 def produce(call: Call, reader: Reader) -> Result:
@@ -83,7 +83,8 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code, write.message = call.missing_topic_error(name), ""
             elif not write.code:
                 writes.append(write)
-                # Only the oldest batch may start at any sequence number if the producer is unknown (P6).
+                # The last argument lets a batch start at any sequence number if the partition does not know its
+                # producer. Only the producer's oldest unacknowledged batch may do that (P6).
                 wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest))
                 if write.stream is not None:
                     # An idempotent write always waits for all in-sync replicas.
@@ -115,7 +116,10 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
 
 
 def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
-    """Join the batches in place, at the start of the request's buffer. A copy would not count as request memory."""
+    """Join the batches in place, at the start of the request's buffer.
+
+    A copy is avoided because the broker's limit on request memory would not account for it.
+    """
     end = 0
     for write in writes:
         start, end = end, end + len(write.batch)
@@ -125,7 +129,7 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
 
 
 def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
-    # If an append timed out, the request's buffer stays in use until `settled` completes.
+    # If an append timed out, the request's buffer stays in use until the future `settled` completes.
     call.settled = reply.settled
     for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
@@ -160,7 +164,7 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
 def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
     """Return the positions of the records that caused an error (KIP-467).
 
-    The positions are checked, because they may come from a validator plugin.
+    Invalid positions are dropped, because they may come from a third-party plugin that validates records.
     """
     details = result.details or {}
     positions = details.get("records") if result.error == e.KeyRequired.code else [details.get("record")]
@@ -170,7 +174,7 @@ def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
 
 
 def _result_end(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
-    """Encode the log start offset (always -1), the record errors and the error message."""
+    """Encode the end of a partition's result: the log start offset (always -1), record errors and error message."""
     if version < 8:
         return b"\xff" * (0 if version < 5 else 8)
     flexible = version >= 9

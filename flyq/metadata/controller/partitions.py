@@ -1,5 +1,7 @@
 """Handlers for ISR changes (M3), resignation and replica removal (M4), unclean recovery (M5) and preferred leader
 election (M8). Each entry of a batched command is validated independently (M2).
+
+The ELR is the set of eligible leader replicas (KIP-966). An incarnation identifies one registration of a broker.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ Transition = Callable[[PartitionState, int, EntryT], PartitionState]
 
 
 def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
-    """Apply each ISR proposal that names the current leader and partition epochs (M3).
+    """Apply each ISR proposal that names the current leader epoch and partition epoch (M3).
 
     Such a proposal increments the partition epoch even if it is rejected, so a delayed duplicate has no effect.
     """
@@ -57,7 +59,7 @@ def alter_isr(image: MetadataImage, index: int, command: AlterIsr) -> Decision:
 
 
 def _may_join_isr(image: MetadataImage, partition: PartitionState, proposal: IsrProposal) -> bool:
-    """Whether every added member is an unfenced replica that is still in the incarnation that the leader saw."""
+    """Whether every broker added to the ISR is an unfenced replica and still has the incarnation in the proposal."""
     if not set(proposal.isr) <= set(partition.replicas):
         return False
     for member in set(proposal.isr) - set(partition.isr):
@@ -130,9 +132,10 @@ def elect_preferred(image: MetadataImage, index: int, command: ElectPreferred) -
 
 
 def unclean_recover(image: MetadataImage, index: int, command: UncleanRecover) -> Decision:
-    """Elect a replica of a leaderless partition, if the epochs and incarnation that the operator saw are current (M5).
+    """Elect the replica that an operator chose for a leaderless partition (M5).
 
-    The command in the Raft log serves as the audit record.
+    The epochs and the broker incarnation in the command must still be current. The command in the Raft log serves as
+    the audit record.
     """
     partition = image.partition(PartitionId(command.topic_id, command.partition))
     if partition is None:

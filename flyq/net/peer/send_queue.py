@@ -19,7 +19,7 @@ _MAX_JOINED_BYTES = 128 * 1024
 _CHUNK_BYTES = 256 * 1024
 """A large buffer is written in slices of at most this size."""
 _MAX_FLUSH_BYTES = 1024 * 1024
-"""The bytes written before yielding to the event loop."""
+"""A flush yields to the event loop after writing this many bytes."""
 
 
 class SendQueue:
@@ -64,7 +64,7 @@ class SendQueue:
             self._flush()
 
     def drain(self) -> None:
-        """Pass everything to the transport regardless of flow control, even if it must copy the data."""
+        """Pass all queued data to the transport, ignoring flow control, even if the transport must copy it."""
         while self._parts and self._transport is not None:
             self._write(self._transport)
 

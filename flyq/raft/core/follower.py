@@ -1,6 +1,7 @@
 """The follower's side of replication: responding to appends and receiving snapshots (RF1b, RF5, RF7, RF9).
 
-A comment that starts with "Defect" describes what PySyncObj would do wrong without the code that it marks.
+`Library` wraps PySyncObj, a third-party Raft library. A comment that starts with "Defect" describes a fault of
+PySyncObj that the code below the comment prevents.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from flyq.raft.messages import Append, AppendReply, SnapshotChunk, SnapshotReply
 
 
 class Follower:
-    """Tracks how far the log matches that of the current term's leader."""
+    """Tracks how far this node's log matches the log of the current term's leader."""
 
     def __init__(self, state: PersistentState, peers: Peers, library: Library) -> None:
         self._state, self._peers, self._library = state, peers, library
@@ -38,7 +39,7 @@ class Follower:
 
     def acknowledge(self, leader: int, prev_index: int = 0) -> None:
         """Report to the leader how far the log matches, and how much of that is durable."""
-        rejoin = not self._state.full_member
+        rejoin = not self._state.full_member  # this node lost its Raft state and is still catching up (RF18)
         response = AppendReply(self.term, True, prev_index, self.match(), self.verified, 0, self._sent_at, rejoin)
         self._peers.send(leader, response)
 
@@ -72,7 +73,10 @@ class Follower:
         self._peers.send(peer, response)
 
     def on_snapshot_chunk(self, peer: int, chunk: SnapshotChunk) -> None:
-        """Collect a chunk and respond with the offset reached. A snapshot that the log covers is not installed."""
+        """Collect a snapshot chunk and respond with the number of bytes received so far.
+
+        If the local log already covers the snapshot, the snapshot is acknowledged without being installed.
+        """
         state, offset = self._state, 0
         if chunk.term == self.term:
             self._sent_at = max(self._sent_at, chunk.sent_at)

@@ -21,7 +21,7 @@ def total_cost(entries: Sequence[Entry]) -> int:
 
 
 class RaftLog:
-    """Invariant: `entries[i].index == base_index + 1 + i`. The base is the entry before the first, initially 0."""
+    """Invariant: `entries[i].index == base_index + 1 + i`. The base is the last compacted entry, initially index 0."""
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Iterable[Entry] = ()) -> None:
         self.base_index = base_index
@@ -55,7 +55,10 @@ class RaftLog:
         return tuple(self._entries[first - self.base_index - 1 : last - self.base_index])
 
     def batch(self, first: int, max_bytes: int, max_entries: int) -> tuple[tuple[Entry, ...], int]:
-        """Return entries from `first` on, within the limits, and their cost. The first may exceed `max_bytes`."""
+        """Return the entries from index `first` on that fit the limits, and their total cost.
+
+        The first entry is returned even if it exceeds `max_bytes`.
+        """
         position = first - self.base_index - 1
         size, stop = 0, position
         end = min(len(self._entries), position + max_entries)
@@ -73,7 +76,7 @@ class RaftLog:
         self._update_last()
 
     def first_of_term_at(self, index: int) -> int:
-        """Return the first retained index that has the same term as `index`."""
+        """Return the first retained index that has the same term as the entry at `index`."""
         term = self.term_at(index)
         while index > self.base_index + 1 and self.term_at(index - 1) == term:
             index -= 1

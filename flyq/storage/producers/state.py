@@ -19,7 +19,7 @@ from flyq.model.limits import MAX_PRODUCERS_PER_PARTITION, PRODUCER_EXPIRY_MS
 from flyq.storage.producers.evictions import FIRST_PAGE_ROW, EvictedProducers
 
 WINDOW = 5
-"""The batches remembered per producer. A client has at most this many in flight per partition (P4)."""
+"""The number of batches remembered per producer. A client has at most this many in flight per partition (P4)."""
 SEQUENCES = 2**31
 """Sequences count records and wrap from 2^31 - 1 to 0 (P4)."""
 SEQUENCE_MASK = SEQUENCES - 1
@@ -66,6 +66,7 @@ class ProducerTable:
     def __init__(self, limit: int = MAX_PRODUCERS_PER_PARTITION) -> None:
         self.limit = limit
         self.evicted = EvictedProducers()
+        """The ids of the producers that were evicted because the table was full."""
         self._states: OrderedDict[int, ProducerState] = OrderedDict()
 
     def __len__(self) -> int:
@@ -91,10 +92,11 @@ class ProducerTable:
         base_offset: int,
         now_ms: int,
     ) -> None:
-        """Record an appended batch. Never rejects one.
+        """Record an appended batch, without validating its epoch or sequence.
 
         A batch that does not continue the known sequence (a new epoch, or a producer that expired on the leader) starts
-        a new window. The last sequence is computed from offsets, not records, so compaction does not change it (S8).
+        a new window. The last sequence comes from `last_offset_delta`, not from the record count, so compaction does
+        not change it (S8).
         """
         states = self._states
         first = base_sequence & SEQUENCE_MASK
@@ -159,7 +161,7 @@ class ProducerTable:
         return self.evicted.rows(now_ms) + rows
 
     def rows_as_of(self, earlier: ProducerTable, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """Return the rows of `earlier`, which is this table as of an earlier offset.
+        """Return the rows of `earlier`, which holds this partition's producer state at an earlier offset.
 
         Producers that are no longer in this table are omitted, and idle times are taken from this table (P4).
         """

@@ -1,6 +1,7 @@
 """Describes and alters users, tokens, ACLs and quotas.
 
-Changes are validated here. Checks that depend on the metadata run when the command is applied.
+Changes are validated here. Checks that depend on the cluster metadata run later, when the controller applies the
+change from the Raft log.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ from flyq.security.authz.permissions import KAFKA_ACL_OPERATIONS
 from flyq.security.quotas import RATES
 
 PAGE_SIZE = 1_000
-"""Users, tokens, ACLs or quotas per response. Each takes at most a kilobyte."""
+"""The number of users, tokens, ACLs or quotas per response. Each item takes at most a kilobyte."""
 
 CanDescribe: TypeAlias = Callable[[Peer, ResourceKind, str], bool]
 """Returns whether the client may describe a resource."""
@@ -68,7 +69,7 @@ S = TypeVar("S", Scram, ScramSha512)
 
 
 class SecurityHandlers:
-    """One method per operation. Describe operations read this broker's current image, without a Raft barrier."""
+    """One method per operation. Describe operations read this broker's metadata, which may lag behind Raft."""
 
     def __init__(self, context: ClusterContext, can_describe: CanDescribe) -> None:
         self._controller = SecurityController(context)
@@ -107,7 +108,7 @@ class SecurityHandlers:
         return Reply(s.AlterUsersResponse(results))
 
     def describe_tokens(self, request: ServiceRequest[s.DescribeTokensRequest]) -> Reply[s.DescribeTokensResponse]:
-        """Return one page of tokens, of the users that the client may describe."""
+        """Return one page of the tokens whose users the client may describe."""
         after = request.message.after
         page, next_page = _page(
             self._controller.view.tokens,
@@ -182,7 +183,7 @@ class SecurityHandlers:
     async def _apply_each(
         self, api: str, changes: Iterable[T], change: Callable[[T, float], Awaitable[None]], timeout_ms: int
     ) -> list[FlyqError | None]:
-        """Apply the changes sequentially, because one may depend on an earlier one. Returns an error or None each."""
+        """Apply the changes in order, as each may depend on earlier ones. Return the error, or None, per change."""
         deadline = _deadline(timeout_ms)
         errors: list[FlyqError | None] = []
         for item in changes:
@@ -262,8 +263,8 @@ class SecurityController:
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
         """Create, alter or delete a token.
 
-        Raises `InvalidRequest` for an invalid note. Another user's token raises `UnknownToken`, because the request
-        was authorized only for the user that it names.
+        Raises `InvalidRequest` for an invalid note. Raises `UnknownToken` if the token does not belong to
+        `change.user`, because the request was authorized only for that user.
         """
         if Operation.IDEMPOTENT_WRITE in (change.scopes or ()):
             raise InvalidRequest("idempotent_write is not a token scope; use write")
@@ -351,7 +352,7 @@ class SecurityController:
     ) -> dict[str, Any]:
         """Propose a command, first raising the feature level to `level` if necessary (M9).
 
-        The level is raised only for the first valid command, so that the cluster can be downgraded until then.
+        Raising the level prevents a downgrade of the brokers, so it is done only after the command has been validated.
         """
         if dry_run or self._context.image().feature_level < level:
             await self._proposer.refresh(deadline)
