@@ -191,7 +191,7 @@ class Growth:
                 raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {configured_members[key]}")
             voters[key] = broker.member
         if self._voters and self._voters.keys() != voters.keys():
-            raise UsageError(f"{file.path} lists other voters than the other brokers do")
+            raise UsageError(f"the voters in {file.path} differ from those in the other brokers' files")
         self._voters = voters
         return tuple(sorted(voters))
 

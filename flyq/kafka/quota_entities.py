@@ -94,7 +94,7 @@ def entity_filter(components: Iterable[t.FilterComponent], strict: bool) -> Call
     for component in components:
         kind = component.entity_type
         if not kind or kind in types:
-            raise InvalidRequest("each filter component needs an entity type of its own")
+            raise InvalidRequest("each filter component needs an entity type, and no type may be repeated")
         if kind not in (_USER, _CLIENT, _IP):
             raise UnsupportedVersion(f"unknown entity type {kind[:100]!r}")
         if component.match_type not in (_EXACT, _DEFAULT, _ANY):

@@ -252,8 +252,8 @@ class WaitingFetch:
         self._reply: EagerFuture[Reply[FetchResponse]] = EagerFuture(loop=self._loop)
         self._total_bytes = self._discarded_bytes = 0
         self._first_slot = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
-        self._limit = max_bytes  # the original limit; `_add_result` may lower `_max_bytes` to respond early
-        self._dropped = False  # data was released before sleeping and must be read again
+        self._original_max_bytes = max_bytes  # `_add_result` may lower `_max_bytes` to respond early
+        self._data_dropped = False  # data was released before sleeping and must be read again
         self._final = False  # the next response is sent without sleeping or reading again
         self._failed = False
         self._wait_expired = False  # `max_wait_ms` has elapsed
@@ -429,7 +429,7 @@ class WaitingFetch:
 
     def _discard(self, slot: _Slot, size: int) -> None:
         self._discarded_bytes += size if self._total_bytes + size <= self._max_bytes else _MAX_DISCARDED_BYTES
-        if not slot.size and size > min(partition_limit(slot.fetch_partition, size), self._limit):
+        if not slot.size and size > min(partition_limit(slot.fetch_partition, size), self._original_max_bytes):
             self._handler.oversized.add(slot.fetch_partition, size)
 
     def _fail(self, slot: _Slot, error: FlyqError) -> None:
@@ -460,7 +460,7 @@ class WaitingFetch:
         for slot in self._slots:
             if slot.pieces:
                 slot.pieces = []
-                self._dropped = True
+                self._data_dropped = True
 
     def _on_partition_changed(self, slot: _Slot) -> None:
         slot.idle = False
@@ -501,7 +501,7 @@ class WaitingFetch:
     # -- the response -------------------------------------------------------------------------------------
 
     def _respond(self) -> None:
-        if self._dropped and not self._final:
+        if self._data_dropped and not self._final:
             self._reread_all()
             return
         # Queue the skipped partitions that have records, so that a later fetch starts with one of them.

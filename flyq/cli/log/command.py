@@ -160,9 +160,21 @@ def stat(path: str, form: str) -> None:
 @log.command(epilog=EXIT_CODES)
 @path_argument
 @click.option("--index-strategy", default="sparse-bytes", show_default=True, metavar="NAME", help="Index strategy.")
-@click.option("--index-interval-bytes", metavar="SIZE", help="Entry interval for sparse-bytes.  [default: 4096]")
-@click.option("--index-interval-records", metavar="N", help="Entry interval for sparse-records.  [default: 1000]")
-@click.option("--index-interval-ms", metavar="TIME", help="Entry interval for sparse-time.  [default: 1s]")
+@click.option(
+    "--index-interval-bytes",
+    metavar="SIZE",
+    help="Bytes between index entries, for the sparse-bytes strategy.  [default: 4096]",
+)
+@click.option(
+    "--index-interval-records",
+    metavar="N",
+    help="Records between index entries, for the sparse-records strategy.  [default: 1000]",
+)
+@click.option(
+    "--index-interval-ms",
+    metavar="TIME",
+    help="Time between index entries, for the sparse-time strategy.  [default: 1s]",
+)
 @dry_run_option
 @format_option
 def reindex(path: str, index_strategy: str, dry_run: bool, form: str, **intervals: str | None) -> None:
