@@ -22,7 +22,7 @@ def module_environment() -> dict[str, str]:
     """
     dropped = (_SECRET_PREFIX, "PYTHON") if sys.flags.ignore_environment else (_SECRET_PREFIX,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(dropped)}
-    # An empty entry, as `PYTHONPATH=$PYTHONPATH:x` can leave, stands for the working directory.
+    # Drop empty entries, which `PYTHONPATH=$PYTHONPATH:x` can leave: Python reads them as the working directory.
     path = [entry for entry in environment.pop("PYTHONPATH", "").split(os.pathsep) if entry]
     if not sys.flags.safe_path and sys.path[:1] == [_PACKAGE_PARENT]:
         path.insert(0, _PACKAGE_PARENT)  # FlyQ was imported from sys.path[0], which -P omits in the child

@@ -1,4 +1,7 @@
-"""Feature levels (M9). Commands and formats of a level are written only once every broker supports it."""
+"""Feature levels (M9). Each constant is the level that introduced the feature that its docstring names.
+
+The metadata commands and stored formats of a level are written only once every broker supports that level.
+"""
 
 SECURITY_LEVEL = 2
 """Users, ACLs and quotas."""
@@ -11,7 +14,7 @@ EVICTION_LEVEL = 4
 KAFKA_LEVEL = 5
 """Batches with magic 2, and the groups and offset commits of Kafka clients."""
 REASSIGNMENT_LEVEL = 5
-"""Partition reassignments, and brokers that do not vote."""
+"""Partition reassignments, and brokers that do not vote in the Raft quorum."""
 RESTORE_LEVEL = 5
 """Topics that are restored from a backup."""
 DISK_STATE_LEVEL = 6
@@ -19,9 +22,9 @@ DISK_STATE_LEVEL = 6
 UNUSED_GROUPS_LEVEL = 6
 """Keeping a group without members or offsets until it expires, instead of deleting it at once."""
 DATA_LOSS_LEVEL = 6
-"""Acknowledging a data loss, and rewinding committed offsets after one."""
+"""An operator's acknowledgement of a data loss, and rewinding committed offsets after a data loss."""
 CLIENT_QUOTAS_LEVEL = 6
-"""Quotas for client ids, and for the subject `default`."""
+"""Quotas for client ids, and the `default` quota, which applies to users that have no more specific quota."""
 SCRAM_SHA_512_LEVEL = 6
 """SCRAM-SHA-512 credentials."""
 UNDERSCORE_TOPICS_LEVEL = 6

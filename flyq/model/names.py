@@ -45,7 +45,7 @@ def group_text(group: bytes) -> str:
 
 
 def member_text(member: bytes) -> str:
-    """Display a member id: the text of a Kafka client's id, or hexadecimal for the 16 bytes of a native one."""
+    """Display a group member id: as text for a Kafka client, or in hexadecimal for a FlyQ client's 16-byte id."""
     return member.decode() if _TEXT_MEMBER.match(member) else member.hex()
 
 

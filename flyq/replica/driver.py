@@ -1,8 +1,8 @@
 """Connect the `ReplicationEngine` to the network, worker threads and the clock, on the event loop.
 
 After each input, the driver at once completes requests, starts steps (disk operations) and wakes waiting fetches.
-Frames to other brokers are sent at the end of the loop iteration, so that concurrent pushes and acknowledgements go in
-one frame (L3).
+Frames to other brokers are sent at the end of the loop iteration, so that concurrent pushes (batches that a leader
+sends to a follower) and acknowledgements go in one frame (L3).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class FrameSender(Protocol):
 
 
 class PendingWrite:
-    """Holds a write's outcome if it arrives immediately, and otherwise a future for it.
+    """Holds a write's outcome if the write completes immediately, and otherwise a future for the outcome.
 
     The outcome refers back to this object, and the garbage collector does not track outcomes. The outcome and the
     future must therefore be cleared once they are returned or resolved, or the reference cycle leaks.
@@ -71,7 +71,7 @@ class PendingWrite:
                 future.fail(outcome.error)
 
     def result(self) -> WriteOutcome | asyncio.Future[WriteOutcome]:
-        """Return the outcome, or a future if it has not arrived. Raise the outcome's error, if any."""
+        """Return the outcome, or a future if the write has not completed. Raise the outcome's error, if any."""
         outcome, self.outcome = self.outcome, None
         if outcome is None:
             self.future = EagerFuture(loop=asyncio.get_running_loop())
@@ -117,7 +117,7 @@ class ReplicationDriver:
         self._schedule_tick()
 
     def now(self) -> Now:
-        """Return the current time in the form that the state machines take."""
+        """Return the current monotonic and wall-clock times, for the replication engine."""
         return Now(self._clock.monotonic(), self._clock.wall_ms())
 
     def replica(self, partition: PartitionId) -> Replica | None:
@@ -218,7 +218,7 @@ class ReplicationDriver:
             self._on_advanced(partition)
 
     def _send(self, peer: int, frame: PeerFrame) -> None:
-        """Send a frame. An oversized frame is dropped, so that it affects only its own partitions."""
+        """Send a frame. An oversized frame is dropped instead of raising, so that other partitions are unaffected."""
         try:
             if self._peers is not None:
                 self._peers.send_frame(peer, frame)
@@ -228,8 +228,8 @@ class ReplicationDriver:
     def _run_or_stop_broker(self, function: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Run background work, and stop the broker if it raises.
 
-        No caller would see the error, and half-finished work would lose steps and heartbeats permanently. Stopping
-        lets other brokers become the leaders.
+        No caller would see the error, and the disk operations and heartbeats that the work had yet to start would never
+        run. Stopping lets other brokers take over this broker's partitions.
         """
         try:
             function(*args, **kwargs)

@@ -1,4 +1,4 @@
-"""Selects adjacent index files and merges them in bounded memory.
+"""Selects a partition's adjacent secondary index files and merges them in bounded memory.
 
 Merging speeds up lookups but costs writes. A run of adjacent files is merged when it has enough files and the largest
 holds at most half of the run's bytes, so each byte is rewritten about log2(size) times.
@@ -25,7 +25,10 @@ MAX_MERGED_BYTES = 128 * MIB
 
 
 def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
-    """Return the runs of two or more contiguous files that span at most `MAX_SPAN` offsets."""
+    """Return the runs of two or more contiguous files among the `parts` of an index. Parts in memory are skipped.
+
+    A run is omitted if it spans more than `MAX_SPAN` offsets, which is the most that one file can cover.
+    """
     runs: list[list[IndexFile]] = [[]]
     for part in parts:
         if not isinstance(part, IndexFile):
@@ -37,7 +40,7 @@ def runs_of_files(parts: Iterable[object]) -> list[list[IndexFile]]:
 
 
 def merged_summary(field: str, files: Sequence[IndexFile]) -> PartSummary:
-    """Return the range and statistics of the merged file."""
+    """Return the offset range, last leader epoch and statistics of the file that merging `files` will produce."""
     footers = [file.footer for file in files]
     return PartSummary(
         field,
@@ -51,7 +54,10 @@ def merged_summary(field: str, files: Sequence[IndexFile]) -> PartSummary:
 
 
 def merged_postings(files: Sequence[IndexFile]) -> Iterator[Postings]:
-    """Yield the merged postings in term order, holding one block per file in memory. Raises `IndexDamaged`."""
+    """Yield the merged postings (indexed terms, each with the offsets of its records) in term order.
+
+    Only one block per file is held in memory. Raises `IndexDamaged`.
+    """
     sources = [file.chunks() for file in files]
     current_chunks = [next(source, None) for source in sources]
     while remaining := [chunk for chunk in current_chunks if chunk is not None]:

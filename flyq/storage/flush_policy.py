@@ -23,7 +23,7 @@ mark, so their bytes count as unflushed for longer."""
 
 
 class _Mark(msgspec.Struct, frozen=True, gc=False):
-    """The log ended at `end_offset` after `total_bytes` had been appended, at `time` (s)."""
+    """An unflushed append: the log end offset and cumulative bytes after it, and its time in seconds."""
 
     end_offset: int
     total_bytes: int
@@ -40,7 +40,7 @@ class FlushPolicy:
         self._marks: deque[_Mark] = deque()
         self._urgent = False
         self.eager = False
-        """Set while a reassignment adds this replica: flush as with flush.policy=group, whatever the policy (A3)."""
+        """Whether to flush as with flush.policy=group. Set while a reassignment is adding this replica (A3)."""
         self.apply_config(config)
 
     def apply_config(self, config: TopicConfig) -> None:
@@ -109,7 +109,7 @@ class FlushPolicy:
     def must_wait(self, size: int) -> bool:
         """Return whether an append of `size` bytes must wait.
 
-        If so, the caller calls `request_immediate_flush` and flushes.
+        If so, the caller must call `request_immediate_flush` and flush the log.
         An append of any size may proceed when nothing is unflushed.
         """
         if self.policy == "os" or not self._marks:
@@ -123,6 +123,7 @@ class FlushPolicy:
 def needs_unflushed_marker(policy: str) -> bool:
     """Return whether a log must be listed in the `unflushed` marker file before its first append (B3).
 
-    flush.policy=group is exempt because it acknowledges only flushed records.
+    After a crash, that file identifies the logs that may have lost acknowledged records. flush.policy=group is exempt
+    because it acknowledges only flushed records.
     """
     return policy != "group"

@@ -1,7 +1,7 @@
 """Passes records from application threads to the asyncio producer, and their results back.
 
-Threads append a `Delivery` to the `Inbox`, which keeps call order and wakes the loop once for all queued records.
-Records wait there while the producer's buffer is full.
+Threads append a `Delivery` to the `Inbox`, which keeps call order and wakes the background thread's event loop ("the
+loop") once for all queued records. Records wait in the inbox while the producer's buffer is full.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
 _GRACE_SECONDS = 1.0
-"""Seconds that a timed-out `send` waits while the loop is passing a record to the producer."""
+"""Extra seconds that a timed-out `send` waits for the outcome if the loop is just passing a record to the producer."""
 
 log = logging.getLogger("flyq.client")
 
@@ -116,7 +116,7 @@ class Delivery:
         """Register a completion callback. If the delivery is already complete, call it now in this thread.
 
         Args:
-            callback: Called with this delivery in the background thread, which logs its exceptions. It must not block.
+            callback: Called with this delivery in the background thread. It must not block. Its exceptions are logged.
         """
         if not callable(callback):
             raise wrong_type("callback", "a function", callback)
@@ -155,13 +155,13 @@ class Delivery:
         self._urgent = True
 
     def _put_and_wait(self) -> None:
-        """Enqueue the record and wait until it is buffered or has failed. Withdraw it if interrupted."""
+        """Enqueue the record and wait until it is buffered or has failed. Withdraw it if the wait is interrupted."""
         buffered = threading.Event()
         # With a callback list, even an empty one, the loop holds `Inbox.transfer_lock` while it takes the record.
         # This thread can then withdraw the record safely.
         self._tell = []
         self._inbox.put(self)
-        # The deadline belongs to the calling thread; -1 means that it has none.
+        # The time until the calling thread's deadline, or -1 if the thread has no deadline.
         limit = seconds_left()
         try:
             self._inbox.background.call_soon(lambda: self._inbox.call_when_transferred(self, buffered.set))
@@ -227,7 +227,7 @@ class Delivery:
     def _fail(self, error: FlyqError) -> None:
         """Fail a record that never reached the producer."""
         self._value, self._key, self._headers = None, None, b""
-        self._error = _copy_error(error).with_traceback(None)  # its frames would form a cycle with this object
+        self._error = _copy_error(error).with_traceback(None)  # a traceback would form a cycle with this object
         callbacks, self._tell = self._tell, None
         for callback in callbacks or ():
             callback()
@@ -255,20 +255,22 @@ def _call_when_done(inner: batch.Delivery, callback: Callable[[], None]) -> None
 
 
 def _copy_error(error: FlyqError) -> FlyqError:
-    """Copy an error. The records of a batch share one, and each caller that raises it needs its own traceback."""
+    """Copy an error, because the records of a batch share one error object and each caller needs its own traceback."""
     copy = type(error)(error.message, error.details)
     copy.__cause__ = error.__cause__
     return copy.with_traceback(error.__traceback__)
 
 
 _MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000
-"""The most records passed to the producer in one loop iteration. It is more than an application thread can send before
-it must release the GIL, so the loop keeps up."""
+"""The most records passed to the producer in one loop iteration. An application thread sends fewer than this before it
+must release the GIL, so the loop keeps up."""
 _LOAD_INTERVAL = 0.001
-"""Seconds between the send rate checks of adaptive batching. With a check in every loop iteration, application threads
-might not get the GIL in between, and a busy producer would look idle."""
+"""Seconds between checks of the send rate, from which adaptive batching chooses the linger time. If each loop
+iteration checked, application threads might not get the GIL between two checks, and a busy producer would look idle.
+"""
 
 Entry: TypeAlias = "Delivery | asyncio.Future[None]"
+"""An inbox entry: a record, or a future that `Inbox.drain` waits on until the earlier records have left the inbox."""
 
 
 class Inbox:
@@ -396,7 +398,8 @@ class Inbox:
     def _process_entries(self) -> None:
         if not self._entries:
             with self.lock:
-                # Clear the flag before checking again: `Handoff.put` appends without the lock while the flag is set.
+                # Clear `_awake` before checking again: while it is set, the compiled fast path (`Handoff.put`) appends
+                # without the lock.
                 self._awake = False
                 if not self._entries:
                     return
@@ -440,7 +443,7 @@ class Inbox:
             self._transfer_callbacks.pop(delivery)()
 
     async def _wait_for_room(self, entry: Delivery) -> None:
-        with suppress(ClientClosed):  # the record fails with the same error when it is taken
+        with suppress(ClientClosed):  # `_transfer` will fail the record with the same error
             await self._producer.room(entry._size)
         self._space_waiter = None
         self._process_entries()  # immediately, because the space is reserved only until another task runs

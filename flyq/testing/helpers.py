@@ -83,7 +83,7 @@ class AsyncHelpers:
             All records, even if there are more than `count`, ordered by partition and offset.
 
         Raises:
-            TimeoutError: There were too few records. The message shows the last ones.
+            TimeoutError: There were too few records. The error message shows the last records found.
             UnknownTopic: The topic does not exist and `count` is 0.
             UsageError: `count` is not a non-negative integer.
         """
@@ -108,7 +108,7 @@ class AsyncHelpers:
         return await self._wait(f"{count or 'the'} record(s) in topic {topic!r}", check, timeout)
 
     async def wait_for_group(self, group: str, *topics: str, timeout: float | timedelta = TIMEOUT_SECONDS) -> None:
-        """Wait until a native or Kafka consumer group has committed offsets up to the end of every partition.
+        """Wait until a group of FlyQ or Kafka consumers has committed offsets up to the end of every partition.
 
         Args:
             group: The group ID.
@@ -192,7 +192,7 @@ async def _offset_ranges(admin: Admin, topics: Sequence[str]) -> dict[TopicParti
 async def _read_new_records(
     client: Client, topic: str, by_partition: dict[TopicPartition, list[ConsumerRecord]]
 ) -> None:
-    """Extend `by_partition` up to the high watermarks."""
+    """Add the topic's unread records, up to the high watermarks, to `by_partition`."""
     for tp, offsets in (await _offset_ranges(client.admin, [topic])).items():
         records = by_partition.setdefault(tp, [])
         start = records[-1].offset + 1 if records else offsets.start
@@ -251,9 +251,9 @@ class Helpers:
     """A context manager with the blocking form of the helpers."""
 
     bootstrap_servers = ""
-    """The addresses for `flyq.connect`, set on entry."""
+    """The addresses for `flyq.connect`, set when the `with` block is entered."""
     kafka_bootstrap_servers = ""
-    """The value of `bootstrap.servers` for Kafka clients, set on entry."""
+    """The value of `bootstrap.servers` for Kafka clients, set when the `with` block is entered."""
     aio: AsyncHelpers
     """The same helpers as coroutines."""
     _thread: LoopThread[None]

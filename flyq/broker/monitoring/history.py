@@ -25,7 +25,7 @@ TREND_MS = 20_000
 MAX_TREND_POINTS = 45
 """15 minutes of lag values."""
 MAX_TRENDS = 10_000
-"""The limit on (group, partition) pairs with a lag history, at 360 bytes each. The rest report only the current lag."""
+"""The limit on (group, partition) pairs that have a trend, at 360 bytes each. Others report only the current lag."""
 _ROWS_PER_YIELD = 200
 
 
@@ -89,7 +89,7 @@ class History:
     async def _take_trends(self) -> None:
         while True:
             await asyncio.sleep((TREND_MS - self._wall_ms() % TREND_MS) / 1000)
-            # Record a deletion event if log start offsets have advanced.
+            # If log start offsets have advanced, add an event that says that old records were deleted.
             self._events.log_starts(self._log_starts())
             with contextlib.suppress(FlyqError):
                 self.record_lags(await self._lag.lags_of_in_sync_replicas())

@@ -96,7 +96,7 @@ class Outcome:
 
 
 def message_with_hint(error: FlyqError) -> str:
-    """Return the error's message, with a hint if an option would avoid it."""
+    """Return the error's message, with a hint if a command-line option would avoid the error."""
     hint = "; --create-topic creates it" if isinstance(error, UnknownTopic) else ""
     return error.message + hint
 
@@ -267,7 +267,7 @@ async def _send(producer: Producer, job: Job, message: Message, number: int, out
 
 
 async def _batches(job: Job) -> AsyncIterator[list[Message]]:
-    """Yield up to `job.limit` messages in batches. With --rate, a batch holds the messages for 0.1 s.
+    """Yield up to `job.limit` messages in batches. With --rate, a batch holds 0.1 s worth of messages.
 
     Raises `UsageError` for an invalid line, after yielding all messages before it.
     """
@@ -340,7 +340,7 @@ def _message(job: Job, number: int, line: bytes) -> Message:
 
 
 def _records_of(argument: str, is_json: bool) -> list[bytes]:
-    """Split a MESSAGE argument into records. Only a JSON array holds more than one."""
+    """Split a MESSAGE argument into records. Only a JSON array can hold several records."""
     data = argument_bytes(argument)
     if not is_json or not data.lstrip().startswith(b"["):
         return [data]

@@ -1,4 +1,4 @@
-"""Compute and sort the `flyq top` rows from two samples, without I/O."""
+"""Compute and sort the `flyq top` rows from two samples (successive polls of the cluster), without I/O."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def topic_row(topic: str, rows: Sequence[Row]) -> Row:
 
 
 def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
-    """Build a row for each broker, even if unresponsive. Throughput covers the partitions that it leads."""
+    """Build a row for each broker, responsive or not. A broker's throughput covers the partitions that it leads."""
     rows = []
     for broker in current.cluster.brokers:
         led = [row for row in partitions if row["leader"] == broker.broker_id]
@@ -112,6 +112,7 @@ def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
                 # "silent" means that the broker did not respond.
                 "state": "fenced" if broker.fenced else "silent" if unresponsive is not None else "live",
                 "controller": broker.broker_id == current.cluster.controller,
+                # The numbers of partitions that the broker leads, has a replica of, and is in the ISR of.
                 "leads": broker.leads,
                 "replicas": broker.replicas,
                 "in_sync": broker.in_sync,
@@ -126,8 +127,8 @@ def broker_rows(current: Sample, partitions: Sequence[Row]) -> list[Row]:
 def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
     """Build a row for each group, with its lag in records over the sampled topics.
 
-    The lag is None if a high watermark is unknown or the group was not described. Without `every_group`, groups that
-    have no committed offset in the sampled topics are omitted.
+    The lag is None if a high watermark is unknown or the sample lacks the group's offsets. Without `every_group`,
+    groups that have no committed offset in the sampled topics are omitted.
     """
     ends = {(s.topic_id, s.partition): s.high_watermark for s in current.states}
     rows = []
@@ -182,7 +183,7 @@ def order(sort: str, name: Callable[[Row], Any]) -> Callable[[Row], tuple[Any, .
 
 
 def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
-    """Return the sort key for groups: name or largest lag. TROUBLE puts lagging groups without members first."""
+    """Return the sort key for groups: by name, or largest lag first. TROUBLE starts with lagging empty groups."""
     if sort == NAME:
         return lambda row: (row["group"],)
     if sort == TROUBLE:

@@ -138,7 +138,7 @@ class ClusterAdmin:
         return health
 
     async def health(self) -> dict[int, list[str] | FlyqError]:
-        """Return each broker's health problems. They are part of every DescribeLogs response, even for no topics."""
+        """Return each broker's health problems. A DescribeLogs response has them even if no topic was requested."""
         responses = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
         return {
             broker: response if isinstance(response, FlyqError) else response.health
@@ -148,7 +148,7 @@ class ClusterAdmin:
     async def leader_logs(
         self, states: Iterable[c.PartitionDescription], *, unresponsive_brokers: frozenset[int] = frozenset()
     ) -> dict[tuple[int, int], m.LogInfo]:
-        """Return the leaders' logs by topic ID and partition, omitting leaders that do not respond.
+        """Describe each leader's log, keyed by topic ID and partition. Leaders that do not respond are omitted.
 
         `unresponsive_brokers` lists brokers that the caller already knows to be unresponsive. They are not queried.
         """

@@ -1,4 +1,7 @@
-"""Handlers for producer ids (M6), cluster-wide configuration (M5) and broker settings (A8)."""
+"""The controller's handlers for producer ids (M6), cluster-wide configuration (M5) and broker settings (A8).
+
+Each handler takes the command's Raft index as `index`, and returns the metadata records to apply and the reply.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from flyq.model.errors import InvalidRequest, UnknownBroker
 from flyq.model.feature_levels import BROKER_CONFIG_LEVEL
 
 MAX_REMEMBERED_EPOCHS = 10_000
-"""The number of producers whose epoch is stored. An evicted producer gets a new id at its next bump, which is safe."""
+"""The most producers whose epoch is stored. An evicted producer gets a new id at its next epoch bump, which is safe."""
 
 
 def allocate_producer_ids(image: MetadataImage, index: int, command: AllocateProducerIds) -> Decision:
@@ -70,7 +73,10 @@ def _evict_oldest(epochs: dict[int, int]) -> dict[int, int]:
 
 
 def alter_cluster_configs(image: MetadataImage, index: int, command: AlterClusterConfigs) -> Decision:
-    """Compare-and-set the topic defaults. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
+    """Compare-and-set the cluster-wide defaults for topic configuration (M0, M5).
+
+    If min.insync.replicas changes, recompute the eligible leader replicas (ELR) of the affected partitions.
+    """
     configs = altered_configs(image.configs, command, "the cluster", image.feature_level)
     if configs == image.configs:
         return (), Reply({"configs": configs})
@@ -81,7 +87,7 @@ def alter_cluster_configs(image: MetadataImage, index: int, command: AlterCluste
 
 
 def alter_broker_configs(image: MetadataImage, index: int, command: AlterBrokerConfigs) -> Decision:
-    """Remove keys, then set keys. Removing a key that is not set is not an error."""
+    """Remove and then set the settings of one broker or of all brokers. Removing an unset key is not an error."""
     if image.feature_level < BROKER_CONFIG_LEVEL:
         raise InvalidRequest(f"broker settings need feature level {BROKER_CONFIG_LEVEL}; upgrade all brokers first")
     if command.broker_id != ALL_BROKERS and command.broker_id not in image.brokers:

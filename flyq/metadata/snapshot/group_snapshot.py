@@ -11,10 +11,14 @@ entry     = [topic_id, partition, offset, leader_epoch, metadata, time_ms, membe
 tombstone = [group, topic_id, partition, log_offset, time_ms]
 
 `assigned_epoch` is the member epoch in which the partition was assigned. `emptied_ms` is when the group's last member
-left, or 0 if it never had one. An `entry` is a committed offset; see `OffsetEntry`.
+left, or 0 if it never had one. A `partition` is a partition of __consumer_offsets, and `deleted` is a deleted topic.
 
-From feature level 5, a classic group always has [deleted ...], followed by `generation` and `classic_index`. A member
-that is a Kafka client ends with two more fields, `kafka` and `classic`, one of which is null:
+An `entry` is a committed offset. Its `member` (a member id) and `seq` (a sequence number) identify the commit, `index`
+is the commit's Raft index, and `log_offset` is its offset in __consumer_offsets.
+
+From feature level 5, a group that uses Kafka's classic protocol always has [deleted ...], followed by `generation` and
+`classic_index`. A member that is a Kafka client ends with two more fields, `kafka` (for the KIP-848 protocol) and
+`classic`, one of which is null:
 
 generation = [number, phase, protocol type, protocol, leader]
 kafka      = [joined, [[topic ...], pattern]]
@@ -22,7 +26,7 @@ classic    = [[[protocol, metadata] ...], assignment]
 
 `classic_index` is the Raft index of the last `set-classic-group` command, and `joined` is the member's first epoch.
 
-At feature level 6, a group whose emptied_ms is not 0 can lack members, entries and deleted topics.
+A group must have a member, an entry or a deleted topic. From feature level 6, a nonzero `emptied_ms` is also enough.
 """
 
 from __future__ import annotations

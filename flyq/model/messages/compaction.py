@@ -46,7 +46,8 @@ class HeldBack(Message):
 class CompactionPass(Message):
     """One compaction pass. `ended_ms` is a wall clock time, or 0 while the pass runs.
 
-    The `before` and `after` fields cover only the segments that were replaced. Sizes are in bytes.
+    The `*_before` and `*_after` fields cover only the segments that were replaced. Sizes are in bytes. `keys` is the
+    number of distinct record keys that the pass found in the uncompacted part of the log.
     """
 
     ended_ms: int
@@ -66,14 +67,19 @@ class CompactionInfo(PartitionResult):
     """The compaction state of one replica. Sizes are bytes of whole segments. Counters reset when the broker starts.
 
     Attributes:
-        state: `running`, `queued`, `failed` (see `failure`; it is retried later), `due`, `too-little-dirty`, `clean`,
+        state: `running`, `queued`, `failed` (the pass is retried later), `due`, `too-little-dirty`, `clean`,
             `not-compacted`, or the `HeldBack.reason` that blocks all dirty segments.
         reason: The state as a sentence.
+        policy: The topic's cleanup.policy.
+        strategy: The name of the compaction strategy, which decides when a pass is due.
         cleanable_bytes: The part of `dirty_bytes` that may be compacted now.
         pass_bytes: The size of the `pass_segments` segments that a pass would read now.
+        compacted_to: The first offset that has not been compacted.
+        tombstones_due: Whether any tombstones have expired and can be removed.
         held: The segments that cannot be compacted now, by reason.
         last: The most recent finished pass.
-        attempts: All attempts, whatever their outcome.
+        attempts: The number of attempts to run a pass, whatever their outcome.
+        failure: The error message of the pass that failed at the wall clock time `failed_ms`.
     """
 
     topic: str = ""
@@ -115,7 +121,10 @@ class DescribeCompactionResponse(Message):
 
 
 class RunCompactionRequest(Message):
-    """Compacts all cleanable segments of these replicas, even if their strategy would wait. Responds at once."""
+    """Compacts all cleanable segments of these replicas, even if no pass is due yet.
+
+    The broker responds without waiting for the passes to finish.
+    """
 
     partitions: Refs
     validate_only: bool = False

@@ -1,14 +1,19 @@
 """The follower state machine for one partition and leader epoch (F1 to F6, L10).
 
-A push may need a step (a disk operation such as a truncation) before it can be applied. It is validated again after
-each step, because the log may have changed. Logs are compared offset by offset, because a hole (an empty batch that
-stands for offsets removed by compaction) may span many local batches.
+Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. The follower replies with an
+ack or a rejection. Both echo the push's `round`, which counts how often the leader has gone back to an earlier offset.
 
-Unlike in Kafka, the leader sends batches without being asked, in messages called pushes. To set a log aside is to move
-it to `set-aside/` and continue with an empty one.
+A push may need a step (a disk operation such as a truncation) before it can be applied. The push is validated again
+after each step, because the log may have changed. Appends wait while an exclusive step, `Store.busy`, is running.
 
-Invariants: `matched` is at most the log end offset, and the log below `matched` equals the leader's. Only F2 and F4
-truncate, and never below the local high watermark (I8).
+Logs are compared offset by offset, because a hole (an empty batch that stands for offsets removed by compaction) may
+span many local batches.
+
+To set a log aside is to move it to `set-aside/` and continue with an empty log. An unclean recovery elects a leader
+that may lack committed records; `recovery_epoch` is the leader epoch of the latest such election.
+
+Invariants: the offset `matched` is at most the log end offset, and the log below `matched` equals the leader's.
+Only F2 and F4 truncate, and never below the local high watermark (I8).
 """
 
 from __future__ import annotations
@@ -177,14 +182,16 @@ class Follower:
     def _reset(self, push: PartitionPush, start: int) -> bool:
         """Discard the log and restart at the leader's log start (F6).
 
-        The push must begin at or below that offset. If the leader has committed records, the push must also contain a
-        batch: the leader's log start may lie inside that batch, and the log must restart at the batch's base (L10).
+        `start`, the push's first offset, must be at or below the leader's log start.
+
+        If the leader has committed records, the push must also contain a batch: the leader's log start may lie inside
+        that batch, and the log must restart at the batch's base offset (L10).
         """
         if start > push.log_start or (not push.data and push.high_watermark > start):
             return self._nack(self._leader(), push, GAP, _FROM_LEADER_START)
         log = self._store.log
-        # A log that ends below the leader's start or horizon may be discarded even if `start` is below its high
-        # watermark: the batch that holds the leader's start may be a compaction hole that begins far earlier.
+        # A log that ends below the leader's log start or tombstone horizon may be discarded even if `start` is below
+        # the local high watermark: the batch that holds the leader's log start may be a hole that begins far earlier.
         if start < log.high_watermark and log.log_end_offset >= max(push.horizon, push.log_start):
             return self._handle_truncation_below_watermark(start)
         try:
@@ -200,8 +207,8 @@ class Follower:
     def _previous_record_matches(self, push: PartitionPush, batches: Batches) -> bool:
         """Return whether the record before the push matches the leader's (F3).
 
-        Offsets below the local log start count as matching. If the leader does not know that record's epoch, because it
-        is below the leader's log start, the epoch of the first batch is compared instead.
+        Offsets below the local log start count as matching. If the record is below the leader's log start, the leader
+        does not know its epoch, and the epoch of the push's first batch is compared instead.
         """
         log = self._store.log
         if push.prev_offset < log.log_start_offset:
@@ -260,7 +267,7 @@ class Follower:
         return True
 
     def _drop_records(self, push: PartitionPush) -> bool:
-        """Drop the batches for lack of space, but still follow the leader's log start, which frees space (S7).
+        """Drop the batches for lack of disk space, but still adopt the leader's log start, which frees space (S7).
 
         The whole local log matches the leader's. No ack is sent, because the leader would resend the batches at once.
         """

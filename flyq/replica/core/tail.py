@@ -1,7 +1,7 @@
 """Cache a leader's latest appends, so that followers that keep up are served without reading the log.
 
-Invariants: the cache equals the end of the log, so any change other than an append must clear it. A broker's caches
-together hold at most `MAX_BYTES` bytes and `MAX_APPENDS` appends; the oldest appends are evicted first.
+Invariants: the cache equals the end of the log, so any change to the log other than an append must clear the cache.
+A broker's caches together hold at most `MAX_BYTES` bytes and `MAX_APPENDS` appends; the oldest are evicted first.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ MAX_APPENDS = 4096
 
 
 class BatchRange(msgspec.Struct, frozen=True, gc=False):
-    """Whole batches of the offsets [start_offset, next_offset)."""
+    """Whole record batches that cover the offsets [start_offset, next_offset)."""
 
     data: Buffer
     start_offset: int
@@ -41,14 +41,14 @@ class Tails:
         return Tail(self, self._number)
 
     def added(self, tail: Tail, start: int, size: int) -> None:
-        """Account for a new entry of `tail`, and evict the broker's oldest entries while over a limit."""
+        """Count a new append in `tail`, and evict the broker's oldest appends while a limit is exceeded."""
         self._entries[tail.number, start] = (tail, size)
         self.size += size
         while self.size > self._max_bytes or len(self._entries) > self._max_appends:
             next(iter(self._entries.values()))[0].drop_first()
 
     def dropped(self, tail: Tail, start: int) -> None:
-        """Account for an entry that `tail` has removed."""
+        """Stop counting the append at offset `start`, which `tail` has evicted."""
         self.size -= self._entries.pop((tail.number, start))[1]
 
 

@@ -1,4 +1,4 @@
-"""Decide whether this broker's disk is stalled, and when to report it and resign as controller (B6)."""
+"""Decide whether this broker's disk is stalled, and when to report its state and resign as controller (B6)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,14 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.feature_levels import DISK_STATE_LEVEL
 
 SUSPECT_SECONDS = 0.5
-"""A write that takes this long starts probes (small test writes). It proves no stall, because it may be large."""
+"""A write that takes this long makes the disk suspect and starts probes (small test writes). A slow write does not
+prove a stall, because the write may just be large."""
 SLOW_PROBE_SECONDS = 0.7
 """A probe that takes this long is slow: creating a partition takes about ten flushes, and must fit in 10 s (I20)."""
 SLOW_PROBES = 2
+"""This many consecutive slow probes are a stall."""
 HUNG_PROBE_SECONDS = 2.0
+"""A single probe that takes this long is a stall."""
 HUNG_WRITE_SECONDS = 5.0
 """A write that takes this long is a stall by itself, because one file can hang while the probes succeed."""
 RECOVERY_SECONDS = 5.0
@@ -50,7 +53,10 @@ class StallDetector:
             self.stalled |= self._slow_probes >= SLOW_PROBES
 
     def tick(self, now: float, oldest_write_age: float) -> bool:
-        """Update `stalled`, and return whether to start a probe. Times are in seconds."""
+        """Update `stalled`, and return whether to start a probe.
+
+        `oldest_write_age` is how long the oldest unfinished write has been running. Times are in seconds.
+        """
         probe_age = 0.0 if self._probe_started is None else now - self._probe_started
         if probe_age >= HUNG_PROBE_SECONDS or oldest_write_age >= HUNG_WRITE_SECONDS:
             self.stalled, self._last_slow_at = True, now
@@ -65,7 +71,7 @@ class StallDetector:
 
 
 class DiskReporter:
-    """Keeps the metadata's copy of one broker's disk state current."""
+    """Keeps the disk state of this broker, whose id is `me`, up to date in the cluster metadata."""
 
     def __init__(self, me: int) -> None:
         self._me = me
@@ -90,7 +96,7 @@ class DiskReporter:
     def successor(self, image: MetadataImage, voters: Iterable[int], now: float) -> int | None:
         """Return the voter that should replace this controller, whose disk is full or stalled.
 
-        `voters` are in order of preference.
+        `voters` are in order of preference. Those that are fenced or impaired (a full or stalled disk) are skipped.
         """
         if now - self._handed_over_at < HANDOVER_SECONDS:
             return None

@@ -25,7 +25,7 @@ class Marker:
     """A set of partitions stored in a file; a missing file means empty. Not thread-safe. Methods raise `OSError`."""
 
     def __init__(self, fs: FileSystem, data_dir: str, name: str, all_partitions: Iterable[PartitionId]) -> None:
-        """Load the set. A damaged file could have listed any partition, so it counts as listing `all_partitions`."""
+        """Load the set. If the marker file itself is corrupt, set `damaged` and assume it listed `all_partitions`."""
         self._fs = fs
         self._data_dir = data_dir
         self.path = f"{data_dir}/{name}"

@@ -33,9 +33,9 @@ class ReadResult(NamedTuple):
 
 
 class RecoveryPoint(msgspec.Struct, frozen=True):
-    """A log's entry in the broker's checkpoint (S4). All records below `offset` were durable.
+    """A log's entry in the broker's checkpoint (S4). All records below `offset` were durable at the checkpoint.
 
-    `generation` increases whenever the log's tail is discarded; a log ignores a point from another generation.
+    `generation` increases whenever the log's tail is discarded; a log ignores another generation's recovery point.
     `high_watermark_epoch` is the leader epoch in which the high watermark last advanced (F5).
     """
 
@@ -46,15 +46,15 @@ class RecoveryPoint(msgspec.Struct, frozen=True):
 
 
 class RecoveryReport(msgspec.Struct):
-    """The actions taken while opening a log. Each list item is a message."""
+    """The actions taken while opening a log. The items of `rebuilt` and `removed` are texts for the operator."""
 
     recovery_offset: int = 0
     scanned_bytes: int = 0
     truncated_bytes: int = 0
     truncation_reason: str = ""
     saved_tail_path: str = ""
-    """The file that holds the truncated tail, saved because intact batches followed the invalid one. Corruption cannot
-    be distinguished from a power failure that persisted pages out of order."""
+    """The file that holds the truncated tail, if intact batches followed the first invalid batch. The tail is saved
+    because corruption cannot be distinguished from a power failure that persisted pages out of order."""
     rebuilt: list[str] = msgspec.field(default_factory=list)
     """Index, epoch or state files that were rebuilt from the log."""
     removed: list[str] = msgspec.field(default_factory=list)
@@ -95,8 +95,8 @@ class DeletedSegments(msgspec.Struct, frozen=True):
 class SegmentDescription(msgspec.Struct, frozen=True):
     """A segment and its index.
 
-    `index_tag` names the index strategy and its parameters. `stale` means that they differ from the topic's, or
-    that the index must be rebuilt for another reason.
+    `index_tag` names the index strategy and its parameters. `stale` means that they differ from the topic's
+    configuration, or that the index must be rebuilt for another reason.
     """
 
     base_offset: int
@@ -111,7 +111,7 @@ class SegmentDescription(msgspec.Struct, frozen=True):
 
 
 class IndexGap(msgspec.Struct, frozen=True):
-    """The offsets [base_offset, next_offset), `size` bytes of log, that lack an up-to-date index, and the reason."""
+    """An offset range [base_offset, next_offset) that lacks an up-to-date index. `size` is its bytes of log."""
 
     base_offset: int
     next_offset: int
@@ -125,7 +125,7 @@ class IndexState(msgspec.Struct, frozen=True):
     Attributes:
         tag: The configured strategy and its parameters.
         gaps: The ranges that are not indexed as configured.
-        to_build: The number of sealed segments among the gaps.
+        to_build: The number of sealed segments whose index has yet to be built.
         since_ms: The wall-clock time at which this broker first saw a gap, or -1.
         built_ms: The wall-clock time of the last rebuild, or -1.
     """
@@ -162,7 +162,10 @@ class LogTotals(NamedTuple):
 
 
 class LogDescription(msgspec.Struct, frozen=True):
-    """The offsets, sizes and segments of a log. Sizes are in bytes."""
+    """The offsets, sizes and segments of a log. Sizes are in bytes.
+
+    `stale_segments` counts the segments whose index is out of date. `compacted_to` is the first uncompacted offset.
+    """
 
     log_start_offset: int
     log_end_offset: int
@@ -182,10 +185,10 @@ class LogDescription(msgspec.Struct, frozen=True):
 
     @property
     def entries_per_mib(self) -> float:
-        """Index density by bytes."""
+        """The number of index entries per MiB of log."""
         return self.index_entries * 1048576 / self.size if self.size else 0.0
 
     @property
     def entries_per_1000_records(self) -> float:
-        """Index density by records."""
+        """The number of index entries per 1,000 records."""
         return self.index_entries * 1000 / self.records if self.records else 0.0

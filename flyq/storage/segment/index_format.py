@@ -3,9 +3,9 @@
 An offset entry is a u32 relative offset and a u32 position. A time entry is an i64 timestamp and a u32 relative offset;
 no earlier batch in the segment has a larger max_timestamp. In both indexes, both fields strictly increase.
 
-A sealed file ends with a 128-byte footer, which holds a checksum of the entries and one of the footer.
+A sealed (no longer active) segment's index ends with a 128-byte footer that holds checksums of the entries and itself.
 
-An active segment's file is a journal of blocks, each ending in a check entry. A check entry has the relative offset
+An active segment's index is a journal of blocks, each ending in a check entry. A check entry has the relative offset
 0xFFFFFFFF or the timestamp -1, and a running CRC-32C that is seeded with the base offset. Data after the last valid
 check entry is ignored. A block's checksum in the offset journal also covers the time journal's current checksum, which
 keeps the two consistent although neither is synced. Stale, misaligned, torn and overlong indexes are thus detected.
@@ -56,7 +56,7 @@ class Footer(NamedTuple):
     """The footer of a sealed index.
 
     It holds the segment's offsets [base_offset, next_offset), log file size and largest timestamp, the number and
-    checksum of the entries, and the tag of the index strategy.
+    checksum of the entries, and the tag (name and parameters) of the strategy that chose the entries.
     """
 
     base_offset: int
@@ -112,7 +112,7 @@ class Journal(NamedTuple):
         entries: The index entries, without check entries.
         valid_bytes: The length of the prefix in bytes.
         crcs: The running checksum before the first block and after each block.
-        counts: The number of entries at the same points.
+        counts: The cumulative number of entries before the first block and after each block.
         link: For the offset journal, the number of time journal blocks that preceded its last block. It is an index
             into the `links` argument of `decode_journal`.
     """
@@ -125,7 +125,10 @@ class Journal(NamedTuple):
 
 
 def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tuple[bytes, int]:
-    """Return the block to append and the new running checksum. `link` is the other journal's running checksum."""
+    """Return the block to append and the new running checksum.
+
+    For a block of the offset journal, `link` is the time journal's running checksum.
+    """
     crc = crc32c(link.to_bytes(4, "little"), crc32c(entries, crc))
     return entries + kind.check_entry(crc), crc
 
@@ -133,8 +136,8 @@ def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tu
 def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int] = (0,)) -> Journal:
     """Decode a journal up to its last valid check entry.
 
-    `links` are the other journal's successive checksums. Each block must have been encoded with one of them, and not
-    with an earlier one than the previous block.
+    For the offset journal, `links` are the time journal's successive checksums. Each block must have been encoded with
+    one of these checksums: the same as the previous block, or a later checksum.
     """
     width, first = kind.entry.size, _first_field(kind)
     view = memoryview(data)

@@ -1,6 +1,7 @@
 """Splits requests by partition leader and merges the responses. No I/O.
 
-Invariant: the response has one result per requested partition, in request order, and the payload is in that order.
+Invariant: the response has one result per requested partition, in request order. The response's payload (record
+batches) is in the same order.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from flyq.protocol import apis
 from flyq.protocol.apis import Api, R
 
 PositionsByBroker = dict[int, list[int]]
-"""By broker, the positions of its partitions in the request's partition list."""
+"""Maps a broker id to the positions, in the request's partition list, of the partitions that the broker leads."""
 
 
 class ResponseShape(NamedTuple):
@@ -41,9 +42,9 @@ LEADER_APIS: Mapping[int, ResponseShape] = {
 }
 """APIs that are forwarded to partition leaders."""
 NAMED_BROKER_APIS = frozenset(api.key for api in _apis_with_routing(Routing.NAMED_BROKER))
-"""APIs that are forwarded to `Request.broker`."""
+"""APIs that are forwarded to the broker that the request names in `Request.broker`."""
 APIS_WITH_BATCHES = (apis.FETCH, apis.LOOKUP)
-"""APIs whose responses have a payload, with `size` bytes for each result."""
+"""APIs whose responses have a payload. Each partition's result gives the length of its part in `size`."""
 
 
 class PartialResponse(NamedTuple):
@@ -52,7 +53,7 @@ class PartialResponse(NamedTuple):
     results: Sequence[Any]
     payload: Sequence[Buffer] = ()
     settled: Future[Any] | None = None
-    """If the request's payload is still in use after this response, a future that completes when it is released."""
+    """If the request's payload is still in use after this response, this future completes when that use ends."""
 
 
 def group_by_leader(partitions: Iterable[m.PartitionRef], leader_of: Callable[[int, int], int]) -> PositionsByBroker:
@@ -113,7 +114,7 @@ def merge(
 
 
 def split_by_sizes(payload: Sequence[Buffer], sizes: Sequence[int]) -> list[list[Buffer]]:
-    """Split the payload into one buffer list per entry of `sizes`, which must sum to its length. Nothing is copied."""
+    """Split the payload into one buffer list per entry of `sizes`, without copying. The sizes must cover it all."""
     groups: list[list[Buffer]] = []
     remaining = list(reversed(payload))
     for size in sizes:
