@@ -85,7 +85,7 @@ async def produce(
 
 @perf.command(epilog=EXIT_CODES)
 @click.argument("topic")
-@click.option("-n", "--count", type=click.IntRange(1), help="Stop after about COUNT records.  [default: at the end]")
+@click.option("-n", "--count", type=click.IntRange(1), help="Stop after about COUNT records.  [default: all records]")
 @progress_option
 @format_option
 @with_client

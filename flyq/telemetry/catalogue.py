@@ -57,7 +57,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_connections", GAUGE, "Open connections: `client` (native protocol), `http`, `broker`", ("kind",),
                "`client` near `limits.max_connections`"),
         Metric("flyq_limit_refusals_total", COUNTER,
-               "Rejections by limit: `connections`, `busy` (memory, commands, lookups), `disk` (full), "
+               "Rejections by limit: `connections`, `busy` (no memory or too much pending work), `disk` (full), "
                "`partition-queue`, `record-size`, `producers`, `group-members`", ("limit",), "a sustained increase"),
         Metric("flyq_request_memory_bytes", GAUGE, "Bytes of in-flight requests", (),
                "near `limits.connection_byte_budget`"),
@@ -66,7 +66,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Time that clients were throttled, by a quota or by `memory` (the shared "
                "`limits.connection_byte_budget`)", ("limit",), "more than 0.1 a second for `memory`"),
         Metric("flyq_unsent_answer_bytes", GAUGE, "Bytes of buffered responses not yet sent", (),
-               "clients that do not read"),
+               "clients that do not read their responses"),
         Metric("flyq_tls_handshakes_total", COUNTER,
                "Client TLS handshakes: `done`, `failed`, or `cut` (idle and evicted for a new connection)",
                ("outcome",), "`failed`: clients do not trust the CA; `cut`: a connection flood"),
@@ -82,7 +82,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
     ),
     "Cluster (from this broker's metadata)": (
         Metric("flyq_cluster_brokers", GAUGE, "Live brokers", (), "fewer than `flyq_cluster_brokers_configured`"),
-        Metric("flyq_cluster_brokers_configured", GAUGE, "Voters and registered observers"),
+        Metric("flyq_cluster_brokers_configured", GAUGE, "All brokers: Raft voters and registered observers"),
         Metric("flyq_cluster_brokers_impaired", GAUGE, "Brokers that have reported a full or stalled disk", (),
                "above 0 for 30 s"),
         Metric("flyq_cluster_topics", GAUGE, "Topics"),
@@ -176,7 +176,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Age of a group's first uncommitted record; reported by the partition leader", _GROUP_PARTITION,
                "above 300"),
         Metric("flyq_consumer_group_lag_left_out", GAUGE,
-               "Committed offsets omitted from lag metrics by the limit of 10,000", (), "above 0"),
+               "Committed offsets omitted from the lag metrics, which cover at most 10,000", (), "above 0"),
         Metric("flyq_consumer_group_members", GAUGE, "Group members; reported by the coordinator", _GROUP,
                "0 while there is lag"),
         Metric("flyq_consumer_group_state", GAUGE,
@@ -200,13 +200,13 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                "Unix time of the last background build; 0 = none since startup", _INDEX),
         Metric("flyq_index_unreadable_records", GAUGE,
                "Records in which the field of a secondary index could not be read", _INDEX,
-               "most records: the field does not match their format"),
+               "most records unreadable: the field does not match the record format"),
     ),
     "Compaction": (
         Metric("flyq_compaction_dirty_ratio", GAUGE, "Fraction of a compacted log written since its last compaction",
                _PARTITION, "above `min.cleanable.dirty.ratio` for hours"),
         Metric("flyq_compaction_runs_total", COUNTER,
-               "Compaction passes: `done` or `failed` (including concurrent log changes)", ("result",),
+               "Compaction passes: `done` or `failed` (also if the log changed during the pass)", ("result",),
                "`failed` increasing"),
         Metric("flyq_compaction_reclaimed_bytes_total", COUNTER, "Bytes reclaimed by compaction"),
     ),

@@ -117,7 +117,7 @@ def message_with_hint(error: FlyqError) -> str:
     show_default=True,
     metavar="FORMAT",
     help="Input format: value, json (as written by consume -f json, or an array of such records), or a format "
-    "string with %k %v %h %d, such as '%k:%v'.",
+    "string with %k (key), %v (value), %h (headers) and %d (timestamp), such as '%k:%v'.",
 )
 @click.option("--input-file", metavar="FILE", help="Read lines from FILE, not from standard input.")
 @click.option("--text", "as_text", is_flag=True, help="Read text: accept CRLF and a byte order mark, skip blank lines.")
