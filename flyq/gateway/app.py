@@ -130,7 +130,7 @@ class Gateway:
         self.port = _port_of(self._server.sockets)
 
     async def stop_accepting(self) -> None:
-        """Stop accepting connections. Existing ones stay open, except live streams, which would never end."""
+        """Stop accepting connections. Existing ones stay open, except the endless event streams of `/v1/live`."""
         self.live.stop()
         if isinstance(self._server, TlsAcceptor):
             self._server.close()
@@ -138,7 +138,10 @@ class Gateway:
             await close_port(self._server)
 
     async def close(self) -> None:
-        """Close the HTTP connections. Upgraded connections belong to the registry, which must be closed first."""
+        """Close the HTTP connections.
+
+        Connections that were upgraded to the native protocol belong to the registry, which must be closed first.
+        """
         await self.stop_accepting()
         if self._runner is not None:
             assert self._runner.server is not None
@@ -217,14 +220,17 @@ class Gateway:
         return _health_response(facts, health.not_ready(facts))
 
     def _visible_facts(self, request: web.Request) -> health.HealthFacts:
-        """Return the health facts. The failure text can name topics, so it needs Describe permission on the cluster."""
+        """Return the health facts that this client may see.
+
+        The failure text can name topics, so it is hidden from clients without Describe permission on the cluster.
+        """
         facts = self._facts()
         if not facts.failure or self._can_describe_cluster(request):
             return facts
         return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
-        """Report health. Reasons can name topics, so clients without Describe on the cluster get only their codes."""
+        """Report health. Reasons can name topics, so clients without Describe on the cluster get only reason codes."""
         facts = self._facts()
         return _health_response(facts, health.not_healthy(facts), include_text=self._can_describe_cluster(request))
 
@@ -239,7 +245,7 @@ class Gateway:
         return web.Response(body=text, headers={"Content-Type": CONTENT_TYPE, "Cache-Control": "no-store"})
 
     def _snapshots(self) -> list[Snapshot]:
-        """Return the port's metrics. Upgraded connections are excluded, because the broker reports them."""
+        """Return the port's metrics. Connections upgraded to the native protocol are left for the broker to report."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
         acceptor = self._server if isinstance(self._server, TlsAcceptor) else None

@@ -1,7 +1,8 @@
 """Kafka's topic configuration keys that have no effect in FlyQ.
 
-A value is accepted if it describes what FlyQ does anyway, or is only tuning. It is stored (feature level 5) so that
-tools read back what they set. The check runs in the replicated state machine, so what it accepts must not change.
+A value is accepted if it describes what FlyQ does anyway, or if it only tunes performance. From feature level 5 on, the
+value is stored so that tools read back what they set. Values are validated in the replicated state machine, where every
+release must reach the same result, so the set of accepted values must not change.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ RECORD_SETTINGS = {
     "message.timestamp.before.max.ms": LONG_MAX,
     "message.timestamp.type": "CreateTime",
 }
-"""Keys that take effect from feature level 6. At level 5 they are Kafka-only keys that accept just these defaults."""
+"""Keys that take effect from feature level 6 (`RECORD_SETTINGS_LEVEL`) on, with their defaults.
+
+At level 5 (`KAFKA_LEVEL`) they are Kafka-only keys that accept just these defaults.
+"""
 
 
 def required_feature_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:

@@ -45,7 +45,7 @@ async def try_addresses(
         first: The index of the address to start with, modulo the number of addresses.
 
     Returns:
-        The first result of `connect`.
+        The result of the first `connect` call that succeeds.
 
     Raises:
         TimeoutError: No attempt succeeded in time.

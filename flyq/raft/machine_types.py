@@ -2,7 +2,8 @@
 
 Times are microseconds of a monotonic clock that keeps running while the host is suspended. Indexes start at 1. A node
 that is not in `RaftConfig.voters` is an observer (RF20). The writer is the thread that executes the machine's disk
-operations, which are called steps.
+operations, which are called steps. The driver is the code that feeds events to the machine and acts on its outputs.
+A node that has lost its Raft state must rejoin: it does not vote until it is a full member again (RF18).
 """
 
 from __future__ import annotations
@@ -56,15 +57,18 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     fallback_ms: int = 1200
     """A leader that has had no responses from a majority for this long steps down."""
     lease_ms: int = 900
-    """Shorter than `election_min_ms`, to allow for clock drift (RF10)."""
+    """How long a leader may assume that it still leads after a majority has acknowledged one of its messages.
+
+    It is shorter than `election_min_ms`, to allow for clock drift (RF10).
+    """
     writer_stall_ms: int = 2000
     """The writer counts as stalled if it completes no step for this long (RF1c)."""
     rejoin_query_ms: int = 200
-    """How often a rejoining node repeats its `TermQuery` (RF18)."""
+    """How often a rejoining node repeats its query for its peers' terms (RF18)."""
     first_election_wait_ms: int = 5000
     """How long a new cluster's first election waits for absent voters (RF22).
 
-    It leaves them time to connect, plus one election timeout.
+    The default allows time for them to connect, plus one election timeout.
     """
     stall_grace_ms: int = 200
     """After a stall of its own process, a node reads messages for this long before it times out any peer (RF10)."""
@@ -73,8 +77,11 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     batch_bytes: int = RAFT_BATCH_BYTES
     batch_entries: int = RAFT_BATCH_ENTRIES
     window_bytes: int = RAFT_WINDOW_BYTES
+    """The limit on the entries in flight to one peer."""
     chunk_bytes: int = RAFT_CHUNK_BYTES
+    """The size of one chunk of a snapshot transfer."""
     tail_bytes: int = RAFT_TAIL_BYTES
+    """How much of the log before a snapshot stays in memory, for peers that lag slightly."""
     max_undurable_bytes: int = MAX_RAFT_UNFLUSHED_BYTES
 
     def validate(self) -> RaftConfig:
@@ -131,11 +138,11 @@ class LoadedState(msgspec.Struct, frozen=True):
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Time has passed. Due at `deadline()`; harmless at any time."""
+    """Time has passed. A tick is due at the machine's `deadline()`, and is harmless at any other time."""
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from an authenticated `peer`. `process_id` comes from the connection's `Hello`."""
+    """A message from an authenticated `peer`. `process_id` is the one in the connection's `PeerUp`."""
 
     peer: int
     process_id: bytes
@@ -143,7 +150,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """A command to replicate. `KIND_NOOP` with an empty command is a barrier (RF14).
+    """A command to replicate. A barrier (RF14) is proposed with kind `KIND_NOOP` and an empty command.
 
     `ticket` identifies the proposal in its `Outcome`. `expires_at` is when the caller stops waiting.
     """
@@ -176,7 +183,11 @@ class SnapshotTaken(msgspec.Struct, frozen=True):
 
 
 class PeerUp(msgspec.Struct, frozen=True):
-    """`peer` has connected and sent its hello. Any older connection to it must be reported as lost first."""
+    """`peer` has connected and sent its hello. Any older connection to it must be reported as lost first.
+
+    `incarnation` is a stored number that changes when the peer restarts, and `process_id` is random at every start.
+    `rejoin` is set while the peer is rejoining.
+    """
 
     peer: int
     incarnation: int
@@ -191,7 +202,7 @@ class PeerDown(msgspec.Struct, frozen=True):
 
 
 class IncarnationSeen(msgspec.Struct, frozen=True):
-    """The metadata records this incarnation for `peer` (RF19)."""
+    """The cluster metadata shows that `peer` has registered with this incarnation (RF19)."""
 
     peer: int
     incarnation: int
@@ -235,7 +246,7 @@ class AppendGroup(msgspec.Struct, frozen=True):
 
 
 class Truncate(msgspec.Struct, frozen=True):
-    """Remove the records from `index` on; durable before the next step (RF3b)."""
+    """Remove the journal's entries from `index` on. The removal is durable before the next step starts (RF3b)."""
 
     seq: int
     generation: int
@@ -276,7 +287,10 @@ class SetMarker(msgspec.Struct, frozen=True):
 
 
 class NoteCommit(msgspec.Struct, frozen=True):
-    """Record the commit index in the hints file, capped at the journal's last index. The write is not synced."""
+    """Record the commit index in the hints file, capped at the journal's last index. The write is not synced.
+
+    At the next start, this lower bound on the commit index is used to detect a truncated journal (RF4).
+    """
 
     seq: int
     generation: int
@@ -351,6 +365,7 @@ class Status(msgspec.Struct, frozen=True):
     """Whether the node is a full member. False while it rejoins after losing its Raft state (RF18)."""
     commit: int
     durable: int
+    """The last index that is durable on this node."""
     last_index: int
     base_index: int
     """The index just before the first entry that the log holds in memory."""

@@ -32,7 +32,10 @@ if accelerator.ENABLED:
     from flyq.records import _transcode
 
 RUN_BYTES = 8 * MIB
-"""The output size at which `convert` may stop early. A batch can grow a lot when split: parts compress worse."""
+"""The output size at which `convert` may stop early.
+
+A batch can grow a lot when it is split, because its parts compress worse than the whole.
+"""
 _LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
 
 
@@ -47,7 +50,7 @@ class Part(NamedTuple):
 
 
 def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
-    """Return whether any of the whole batches in `data` has a format that is not listed."""
+    """Return whether any of the whole batches in `data` has a known format that is not in `formats`."""
     position, last = 0, len(data) - HEADER_SIZE
     while position <= last:
         length, magic = _LENGTH_AND_MAGIC(data, position)
@@ -68,10 +71,13 @@ def convert(
 ) -> list[Part]:
     """Convert a CRC-verified batch to the other format, `magic`, splitting it into batches of at most `limit` bytes.
 
-    Waits for the memory budget; see `budget.hold`. Without `start`, the result covers the whole batch. With it, a large
-    batch may be converted only in part: from the offset `start` forward, or backward if `descending`, until the output
-    reaches about `RUN_BYTES`. The parts are always consecutive and in offset order.
+    Without `start`, the result covers the whole batch. With it, a large batch may be converted only in part: from the
+    offset `start` forward, or backward if `descending`, until the output reaches about `RUN_BYTES`. The parts are
+    always consecutive and in offset order.
+
+    To bound memory use, the call may block while another thread holds a large batch body; see `budget.hold`.
     """
+    # The output's header has the new magic, no CRC yet and no `HOLE` flag (a placeholder left by compaction).
     target = BatchHeader(*header[:3], magic, 0, header.attributes & ~HOLE, *header[6:])
     first, next_offset, codec = header.base_offset, header.next_offset, header.codec
     if not header.record_count:
@@ -88,7 +94,10 @@ def convert(
 
 
 def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> Part | None:
-    """Convert a batch in one step. Return None if that fails, or a compressed batch is too large to hold twice."""
+    """Convert a batch in one step.
+
+    Return None if that fails, or if the batch is compressed and too large to hold in memory in both formats.
+    """
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:

@@ -68,7 +68,7 @@ def decode_plain(body: Buffer, header: BatchHeader) -> Columns:
 
 
 def check_offsets(header: BatchHeader, offsets: Sequence[int] | None) -> None:
-    """Raise `CorruptBatch` if a body's offsets column disagrees with the header."""
+    """Raise `CorruptBatch` if a body's offset deltas disagree with the header. None means consecutive offsets."""
     if offsets is None:
         if header.record_count != header.last_offset_delta + 1:
             raise CorruptBatch("the batch has an incorrect record count")

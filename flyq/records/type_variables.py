@@ -10,6 +10,7 @@ if TYPE_CHECKING:
 else:
     from typing import TypeVar
 
-    # Defaults need Python 3.13. msgspec uses the bound when it decodes a class without type arguments.
+    # `default` needs Python 3.13, so `bound` stands in for it at run time: msgspec uses the bound as the type when it
+    # decodes a class without type arguments.
     K = TypeVar("K", bound=bytes)
     V = TypeVar("V", bound=bytes)

@@ -1,4 +1,4 @@
-"""Statistics of a field's index."""
+"""Statistics of a secondary index, which finds a partition's records by the value of one field."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ class FieldDescription(msgspec.Struct, frozen=True):
 
     Attributes:
         entries: The number of terms (indexed values) found.
-        records: The number of records read.
+        records: The number of records that were read to build the index.
         failures: The number of unreadable records.
         size: The bytes in index files.
-        memory: The bytes in memory.
+        memory: The bytes of the index that are in memory and not yet in a file.
         indexed_to: The offset below which all records are indexed.
         gaps: The unindexed ranges below the high watermark.
         stale_segments: The number of sealed segments that overlap a gap.
         stale_seconds: How far the index lags in time: it covers the records that were committed this long ago. If it
             has never caught up, the time since it was opened. 0 if there are no gaps.
-        built_ms: The wall-clock time at which the last file was built, or 0.
+        built_ms: The wall-clock time at which the last index file was built, or 0.
         build_ms: The duration of that build.
     """
 

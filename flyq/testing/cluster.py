@@ -127,7 +127,7 @@ class LocalCluster:
         await self.disconnect()
 
     async def launch(self, broker_id: int) -> None:
-        """Start a stopped broker without waiting. The caller's `FLYQ_*` variables are not passed on."""
+        """Start a stopped broker without waiting. It does not inherit the `FLYQ_*` environment variables."""
         environment = {**module_environment(), **self._environment}
         command = [*module_command("flyq"), "serve", "-c", f"{self._directory}/{broker_id}/flyq.toml"]
         try:
@@ -216,7 +216,7 @@ class LocalCluster:
         return connect(self.bootstrap, client_id=client_id, **options)
 
     async def connected(self) -> None:
-        """Wait until all brokers are registered."""
+        """Connect the internal admin client, and wait until all brokers are registered."""
 
         async def responds() -> bool:
             client = self.connect(
@@ -252,7 +252,7 @@ class LocalCluster:
             rack: The broker's rack.
 
         Returns:
-            Its ID. It has no replicas yet.
+            The ID of the new broker, which has no replicas yet.
         """
         assert self._admin is not None
         admin, fs = self._admin.admin, OsFileSystem()
@@ -278,7 +278,7 @@ class LocalCluster:
         return broker_id
 
     async def decommission(self, broker_id: int) -> None:
-        """Move all replicas off an observer, remove it and end its process.
+        """Move all replicas off an observer (a non-voting broker), remove it from the cluster and end its process.
 
         Failed steps are retried, so a test may kill brokers while this runs.
 

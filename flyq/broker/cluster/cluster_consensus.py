@@ -4,7 +4,8 @@ A command that was certainly not proposed is retried. If it may have been propos
 If there is no leader for several seconds, `NotAvailable` is raised and nothing was done.
 
 Two calls are sent to the leader, both with the body `[VERSION]`. PROPOSE has the command as its payload, and returns
-`[index, payload, code, message, details]`. BARRIER returns `[index]`, which covers everything committed before it.
+`[index, payload, code, message, details]`. BARRIER returns `[index]`, a Raft index at or above every entry that was
+committed before the call. Error messages call the Raft leader the controller.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ T = TypeVar("T")
 
 VERSION = 1
 DEADLINE_SECONDS = 30.0
-"""The default for callers that pass no deadline."""
+"""The time limit of a call whose caller passes no deadline."""
 LEADER_WAIT_SECONDS = 6.0
 """How long to wait for a leader before raising `NotAvailable`. It allows for an election and its first retries."""
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.25
@@ -120,7 +121,8 @@ class ClusterConsensus:
     """A `Consensus` that forwards proposals and barriers to the Raft leader.
 
     Use it only on the event loop. It subscribes to `node`, so create it before the node starts. `image` returns the
-    latest applied metadata.
+    latest applied metadata. `make_room` releases the reserved disk space, so that an essential command can be stored
+    on a full disk.
     """
 
     def __init__(
@@ -165,7 +167,7 @@ class ClusterConsensus:
     # -- proposals ------------------------------------------------------------------------------------------
 
     def within(self, deadline: float) -> DeadlineConsensus:
-        """Return a view of this object for one request, which expires at `deadline` (event loop time)."""
+        """Return a view of this object whose calls all use `deadline` (event loop time), for one request."""
         return DeadlineConsensus(self, deadline)
 
     async def propose(self, command: bytes, deadline: float | None = None) -> Applied:
@@ -223,7 +225,7 @@ class ClusterConsensus:
         return self.applied_index()
 
     async def query(self, method: Method, respond: Callable[[], bytes]) -> bytes:
-        """Make a read-only call to the leader, which may be this broker. Raises `NotAvailable` without a leader."""
+        """Make a read-only call to the leader, or call `respond` if this broker leads. Raises `NotAvailable`."""
         deadline = _deadline(None)
 
         async def run_locally() -> bytes:

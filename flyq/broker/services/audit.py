@@ -21,7 +21,11 @@ _MAX_LISTED_NAMES = 5
 
 
 class AuditPolicy(NamedTuple):
-    """`subjects` lists the resources that a request changes, without secrets. If None, only denials are recorded."""
+    """What the audit log records about one type of request.
+
+    `subjects(message, image)` lists the resources that a request changes, without secrets. If `subjects` is None, only
+    denials are recorded.
+    """
 
     subjects: Callable[[Any, MetadataImage], Iterable[str]] | None
 
@@ -29,6 +33,7 @@ class AuditPolicy(NamedTuple):
 DENIALS_ONLY = AuditPolicy(None)
 """The audit policy of reads and of producer and consumer traffic."""
 NAME_ONLY = AuditPolicy(lambda message, image: ())
+"""Records the operation's name, without any resources."""
 TOPICS = AuditPolicy(lambda message, image: map(_topic, message.topics))
 PARTITIONS = AuditPolicy(lambda message, image: [_partition(ref, image) for ref in message.partitions])
 GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
@@ -77,7 +82,7 @@ class Auditor:
         self._publish = publish
 
     def denied(self, peer: Peer, operation: str, error: FlyqError) -> None:
-        """Record that a request, or one of its items, was not authorized."""
+        """Record the denial of a request, or of one of its items, if `error` is `NotAuthorized`."""
         if isinstance(error, NotAuthorized):
             self._write(Event(DENIED, peer.principal, peer.remote, operation, error.message))
 

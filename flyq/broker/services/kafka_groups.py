@@ -1,4 +1,4 @@
-"""Membership in classic groups (O6, O7) and by KIP-848 heartbeats (O8)."""
+"""Group membership of Kafka clients, by the classic protocol (O6, O7) or by KIP-848 heartbeats (O8)."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ class KafkaGroupHandlers:
         self._authorizer = authorizer
 
     async def join(self, request: ServiceRequest[JoinGroupRequest]) -> Reply[JoinGroupResponse]:
-        """Wait for the next generation, which can take the rebalance timeout."""
-        await self._directory.kafka_groups()
+        """Join a classic group and wait for its next generation, for up to the rebalance timeout."""
+        await self._directory.kafka_groups()  # raises the feature level and creates `__consumer_offsets` if needed
         message, peer = request.message, request.peer
         return Reply(await self._directory.driver.join(message, peer.client_id, peer.remote))
 
     async def sync(self, request: ServiceRequest[SyncGroupRequest]) -> Reply[SyncGroupResponse]:
-        """Wait for the leader's assignment."""
+        """Wait for the group leader to send the assignment, and return this member's part."""
         return Reply(await self._directory.driver.sync(request.message))
 
     def classic_heartbeat(self, request: ServiceRequest[ClassicHeartbeatRequest]) -> Reply[Result]:
@@ -81,7 +81,7 @@ class KafkaGroupHandlers:
     ) -> Reply[GroupHeartbeatResponse]:
         """Resolve a KIP-848 member's subscription to topics, and pass the heartbeat to the coordinator.
 
-        The coordinator's errors are in the response. Raises `NotAuthorized` and `InvalidPattern`.
+        The coordinator's errors are returned in the response, not raised. Raises `NotAuthorized` and `InvalidPattern`.
         """
         message = request.message
         self._directory.check_coordinator((await self._directory.kafka_groups()).partition_of(message.group), request)

@@ -26,7 +26,7 @@ CHANGE_KEYS = ("set", "remove", "num_partitions")
 
 
 class TopicOutcome(msgspec.Struct, frozen=True):
-    """The result for one topic. `error` is `None` on success."""
+    """The result for one topic. `partitions` is its partition count. `error` is `None` on success."""
 
     name: str
     topic_id: int
@@ -154,7 +154,7 @@ class TopicAdmin:
         return logs
 
     async def _refresh_metadata(self, names: list[str]) -> None:
-        """Refresh cached metadata of changed topics, without invalidating it for producers and consumers."""
+        """Refresh the cached metadata of changed topics. Producers and consumers use the old entries meanwhile."""
         cached = [name for name in names if name in self._cluster.cache.topics or name in self._cluster.cache.errors]
         if cached:
             try:
@@ -252,7 +252,7 @@ def config_strings(configs: Mapping[str, Any]) -> dict[str, str]:
 
 def _config_string(value: object) -> str:
     if isinstance(value, timedelta):
-        return f"{to_ms(value)}ms"  # with the unit, a size or count setting rejects a duration given by mistake
+        return f"{to_ms(value)}ms"  # the unit makes a size or count setting reject a duration given by mistake
     if isinstance(value, list | tuple):
         return ",".join(map(str, value))
     if isinstance(value, set | frozenset):

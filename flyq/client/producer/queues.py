@@ -1,4 +1,4 @@
-"""The accumulator's per-topic and per-partition batch queues."""
+"""The per-topic and per-partition queues in which a producer's batches wait to be sent."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flyq.model.ids import TopicPartition
 
 
 class PartitionQueue:
-    """The batches of one partition, in order. The last batch is `open` while it accepts records.
+    """The batches of one partition, in order. `open` is the last batch while it still accepts records, or None.
 
     `Sequencer` manages `identity` (producer ID and epoch), `next_sequence` and `stale`, which means that the sequence
     cannot continue and must restart under a newer identity.
@@ -48,6 +48,8 @@ class TopicQueues:
 
     Attributes:
         count: The number of partitions.
+        record_limit: The size limit in bytes of a batch that holds a single record.
+        batch_limit: The size in bytes up to which a batch is filled.
         run: The sticky partition's queue, which gets keyless records while its batch is open and has room. If None, the
             partitioner chooses.
         pending_calls: The number of suspended calls that are about to add records.
@@ -95,7 +97,7 @@ class TopicQueues:
         )
 
     def keyless_queue(self, limit: int) -> PartitionQueue:
-        """Choose the queue for a keyless record. An open batch has room for it if its size is at most `limit`."""
+        """Choose the queue for a keyless record. The record fits into an open batch of at most `limit` bytes."""
         queue = self.queues[self.partitioner.for_keyless(self.count)]
         if self.partitioner.keyless_run(self.count):  # the partitioner is sticky
             # Switch partitions if the open batch is full, or if the partition has no open batch and none in flight.

@@ -40,7 +40,10 @@ ISSUED_ID_SECONDS = 6.0
 
 
 class HeldResponse(NamedTuple):
-    """A response that is delayed until the group state that it describes is stored in the metadata (O6)."""
+    """A response that is delayed until the group state that it describes is stored in the metadata (O6).
+
+    `token` is the caller's opaque identifier for the request that is being answered.
+    """
 
     token: Token
     member: bytes
@@ -54,8 +57,9 @@ class Member:
     stored: StoredMember
     expires: float
     waiting: Token | None = None
-    """The member's JoinGroup or SyncGroup request that awaits a response, if any."""
+    """Identifies the member's JoinGroup or SyncGroup request that awaits a response, if any."""
     synced: bool = True
+    """False from the start of a sync phase until the member sends SyncGroup."""
 
     def extend_session(self, now: float) -> None:
         self.expires = now + self.stored.session_ms / 1000
@@ -68,9 +72,10 @@ class ClassicGroup:
         self.generation = generation
         self.members = {m.member: Member(m, now + m.session_ms / 1000 + FAILOVER_GRACE_SECONDS) for m in members}
         self.snapshot = PersistentMap((member_id, m.stored) for member_id, m in self.members.items())
-        """The `stored` part of every member. It is immutable, so it need not be copied while it is being stored."""
+        """The `stored` part of every member. It is immutable, so it can be written to the metadata without a copy."""
         self.responses: list[HeldResponse] = []
         self.issued_ids: dict[bytes, float] = {}
+        """The expiry time of each member id that was issued with `MemberIdRequired` and has not joined yet."""
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
         self._preferences = Counter(_preference(m.stored) for m in self.members.values())
         """For each list of protocol names, in order of preference, the number of members that sent it."""
@@ -83,7 +88,7 @@ class ClassicGroup:
     # -- requests -------------------------------------------------------------------------------------------
 
     def join(self, token: Token, request: JoinGroupRequest, new: StoredMember, max_members: int, now: float) -> None:
-        """Handle JoinGroup. `new` is the member as requested, with a fresh id if the request has none."""
+        """Handle JoinGroup. `new` is the member that the request describes, with a fresh id if the request has none."""
         self._check_protocols(request)
         if request.member and (request.member not in self.issued_ids or request.instance is not None):
             self._rejoin(token, self._find(request.member, request.instance), new, now)

@@ -1,5 +1,6 @@
-"""Produce and InitProducerId. The Produce handler parses and encodes by hand; tests compare it with these classes.
+"""The wire layouts of Kafka's Produce and InitProducerId messages.
 
+The Produce handler has its own hand-written parser and encoder. Tests check those against the classes here.
 `V(n)` marks a field that exists from API version n on.
 """
 

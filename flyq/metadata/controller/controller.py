@@ -1,7 +1,8 @@
 """Turn a command into records and a reply, without side effects.
 
-Every handler depends only on the image, the index and the command (R6). It must not use a clock, randomness, or
-behaviour that varies between Python or Unicode versions, so stored text is ASCII.
+Every broker must get the same result, so a handler depends only on the metadata image, the command and the command's
+Raft index (R6). It must not use a clock, randomness, or behaviour that varies between Python or Unicode versions. For
+that reason, stored text is ASCII.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
 
 
 def handle(image: MetadataImage, index: int, command: Command) -> Decision:
-    """Return the records and reply for `command`, committed at `index`. A rejected command has no records."""
+    """Return the records and reply for `command`, committed at Raft `index`. A rejected command has no records."""
     try:
         return _HANDLERS[type(command)](image, index, command)
     except FlyqError as error:

@@ -1,4 +1,4 @@
-"""The pending group changes of one command, layered over the immutable image."""
+"""The pending group changes of one command, layered over the immutable metadata image."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from flyq.model.limits import MAX_OFFSETS_PARTITION_BYTES
 
 
 class PartitionDraft:
-    """The pending changes that the command at `index` makes to one offsets partition."""
+    """The pending changes that the command at Raft `index` makes to one partition of `__consumer_offsets`."""
 
     def __init__(self, partition: OffsetsPartition, index: int) -> None:
         self.index = index
@@ -39,7 +39,7 @@ class PartitionDraft:
 
     @property
     def next_offset(self) -> int:
-        """The log offset of the next record to be written."""
+        """The offset that the next record in this `__consumer_offsets` partition will get."""
         return self._before.next_offset + len(self.written)
 
     def group(self, group_id: bytes) -> GroupDraft:
@@ -58,7 +58,7 @@ class PartitionDraft:
             )
 
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
-        """Return the record of the pending changes, or an empty tuple if there are none.
+        """Return the metadata record of the pending changes, or an empty tuple if there are none.
 
         A non-zero `tombstones_below` also expires the tombstones below that log offset.
         """
@@ -109,7 +109,9 @@ class GroupDraft:
         self.member_count = len(self._base.members)
         self.configs = self._base.configs
         self.classic = self._base.classic
+        """The group's generation, if its current or last members use the classic protocol."""
         self.classic_index = self._base.classic_index
+        """The Raft index of the last `SetClassicGroup` command."""
         self._emptied_ms = self._base.emptied_ms
         self._changed_ms = 1  # the time of this change; `after` stores it as the `emptied_ms` of an unused group
         self._remove_if_unused = False
@@ -214,7 +216,7 @@ class GroupDraft:
         return sorted(self._base.offsets)
 
     def write(self, key: PartitionKey, entry: OffsetEntry) -> None:
-        """Store a committed offset. Its `log_offset` must be the partition's `next_offset`. Raises `GroupFull`."""
+        """Store a committed offset. Its `log_offset` must be `PartitionDraft.next_offset`. Raises `GroupFull`."""
         before = self.entry(key)
         extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)
         self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
@@ -240,7 +242,11 @@ class GroupDraft:
     # -- outcome --------------------------------------------------------------------------------------------
 
     def after(self, *, keep_unused: bool) -> GroupState | None:
-        """Return the group's new state: `before` itself if nothing changed, or None if the group is removed (O4)."""
+        """Return the group's new state: `before` itself if nothing changed, or None if the group is removed (O4).
+
+        A group is unused if it has no members or offsets and remembers no deleted topic. A change that leaves the group
+        unused removes it, unless `keep_unused` is set and `remove_if_unused` was not called.
+        """
         base = self._base
         if self._remove_if_unused and base.is_unused:
             return None

@@ -1,4 +1,7 @@
-"""Apply an ISR change to a partition and elect its leader (M0)."""
+"""Apply an ISR change to a partition and elect its leader (M0).
+
+The ELR (eligible leader replicas) are replicas that have left the ISR but still have every committed record.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Metadata records: the results of a command, which `replay` applies without further decisions.
+"""Metadata records: the results of a command, which are applied to the metadata image without further decisions.
 
 Records exist only in memory. The command is what is stored, and every broker derives the same records from it.
 """
@@ -15,7 +15,7 @@ from flyq.model.security import SecurityView
 
 
 class WrittenOffset(msgspec.Struct, frozen=True, gc=False):
-    """One record in the log of an offsets partition. It is a tombstone if `entry` is None."""
+    """One record in the log of an offsets partition (of `__consumer_offsets`). It is a tombstone if `entry` is None."""
 
     group: bytes
     topic_id: int
@@ -39,7 +39,7 @@ class CoordinatorChange(msgspec.Struct, frozen=True):
 
 
 class CoordinatorsChanged(msgspec.Struct, frozen=True):
-    """Some offsets partitions changed their coordinator, or its epoch (O5)."""
+    """Some offsets partitions changed their coordinator or their leader epoch (O5)."""
 
     changes: tuple[CoordinatorChange, ...]
 
@@ -137,13 +137,13 @@ class BrokerConfigsChanged(msgspec.Struct, frozen=True):
 
 
 class ProducerIdsChanged(msgspec.Struct, frozen=True):
-    """Producer ids were allocated, or an epoch was bumped (M6)."""
+    """Producer ids were allocated, or a producer's epoch was bumped (M6)."""
 
     producers: ProducerIds
 
 
 class FeatureLevelSet(msgspec.Struct, frozen=True):
-    """Commands and formats of this level may be used from now on (M9)."""
+    """Commands and formats of this feature level may be used from now on (M9)."""
 
     level: int
 

@@ -27,8 +27,8 @@ Names = Annotated[list[Name], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
 Formats = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=16)]
 """The batch formats (magic numbers) that a client reads. The leader converts batches of another format."""
 UserInput = str
-"""A new name or setting as the user typed it. Only the frame size bounds it here, so that the handler can reject each
-invalid one individually and say why."""
+"""A new name or setting as the user typed it. This type has no length limit, so that decoding does not fail the whole
+request: the handler rejects each invalid name or setting individually and says why."""
 Configs = Annotated[dict[UserInput, UserInput], Meta(max_length=100)]
 
 NO_EPOCH = -1
@@ -67,7 +67,7 @@ class PartitionResult(Result):
 
 
 class ErrorResponse(Message):
-    """Metadata of an error frame."""
+    """The response to a request that failed as a whole. `code` is a code of `flyq.model.errors`."""
 
     code: int
     message: str = ""
@@ -80,8 +80,8 @@ class ErrorResponse(Message):
 class ApiVersionsRequest(Message):
     """Identifies the client for logs and metrics.
 
-    With `forward`, the broker forwards requests, for one hop, to the leaders of their partitions. A client that
-    connects to the leaders itself sends False, and gets `NotLeader` with the leader's address instead.
+    With `forward`, the broker forwards requests to the leaders of their partitions, which never forward them again. A
+    client that connects to the leaders itself sends False, and gets `NotLeader` with the leader's address instead.
     """
 
     client_id: Name = ""
@@ -99,7 +99,10 @@ class ApiRange(Message):
 
 
 class ApiVersionsResponse(Message):
-    """The broker's supported APIs, identity and frame size limits."""
+    """The broker's supported APIs and identity, and its size limits for the two parts of a frame.
+
+    A frame's metadata is the encoded message, and its payload is the raw data that follows, such as record batches.
+    """
 
     apis: list[ApiRange]
     broker_version: str
@@ -231,7 +234,7 @@ class DescribeTopicsRequest(Message):
 
 
 class ConfigValue(Message):
-    """Effective value and where it comes from: `topic`, `cluster`, `broker` (its configuration file) or `default`."""
+    """A setting's effective value and its origin: `topic`, `cluster`, `broker` (the config file) or `default`."""
 
     value: str
     origin: str
@@ -260,7 +263,7 @@ class DescribeTopicsResponse(Message):
 class ProducePartition(PartitionRef):
     """One partition's batches, which are the next `size` bytes of the payload, in list order.
 
-    With `resume`, a producer may start at any sequence number if the partition has no state for it (P6).
+    With `resume`, a producer may start at any sequence number if the partition has no state for that producer (P6).
     """
 
     size: Size = 0
@@ -422,6 +425,7 @@ class DescribeLogsRequest(Message):
     Attributes:
         topics: None means all topics.
         after: The previous response's `next_page`.
+        segments: Also list each log's segments.
         partitions: If set, only these partitions are described.
         details: Also return the segment properties that must be read from disk.
     """
@@ -436,8 +440,9 @@ class DescribeLogsRequest(Message):
 class SegmentInfo(Message):
     """One segment file. `max_timestamp` is -1 if it is empty.
 
-    `stale` means that it was indexed with a strategy other than the topic's current one, or that its index must be
-    rebuilt for another reason. The fields after `stale` are set only if `details` was requested, and -1 means unknown.
+    `stale` means that the segment was indexed with a strategy other than the topic's current one, or that its index
+    must be rebuilt for another reason. The fields after `stale` are set only if `details` was requested, and -1 means
+    unknown. `is_open` means that the log file is open, and `is_mapped` that the index is mapped or held in memory.
     """
 
     base_offset: int
@@ -461,7 +466,8 @@ class LogInfo(PartitionResult):
     """The state of a partition's log.
 
     `index_stale_bytes` is the size of the segments whose index is stale (see `SegmentInfo`), and `index_stale_segments`
-    counts the sealed ones among them. Compaction has processed all offsets below `compacted_to`.
+    counts the sealed ones among them. Compaction has processed all offsets below `compacted_to`. `health` is "ok", or
+    describes the log's damage or error.
     """
 
     topic: str = ""

@@ -29,7 +29,7 @@ Int32 = Annotated[int, Meta(ge=-(2**31), lt=2**31)]
 Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
 MemberData = Annotated[bytes, Meta(max_length=MAX_CLASSIC_MEMBER_BYTES)]
 Protocols = Annotated[tuple[tuple[ProtocolName, MemberData], ...], Meta(max_length=MAX_CLASSIC_PROTOCOLS)]
-"""(name, metadata), in order of preference."""
+"""The (protocol name, member metadata) pairs that a member supports, in order of preference."""
 
 
 class JoinGroupRequest(Message):
@@ -38,7 +38,7 @@ class JoinGroupRequest(Message):
     Attributes:
         member: Empty for a new member.
         require_member_id: A new dynamic member gets `MemberIdRequired` with its id, and must join again with that id.
-        can_skip_assignment: The client understands `skip_assignment`.
+        can_skip_assignment: The client understands `JoinGroupResponse.skip_assignment`.
     """
 
     group: GroupId
@@ -53,7 +53,11 @@ class JoinGroupRequest(Message):
 
 
 class JoinGroupResponse(Message):
-    """Only the leader gets `members`: (member id, instance id, metadata)."""
+    """The member's id and the generation that it has joined.
+
+    Only the group leader gets `members`: (member id, instance id, metadata). `skip_assignment` tells a restarted static
+    leader not to compute an assignment, because the group keeps its current one.
+    """
 
     member: bytes
     generation: Generation
@@ -88,7 +92,7 @@ class SyncGroupResponse(Message):
 
 
 class LeaveGroupRequest(Message):
-    """`members` are (member id, instance id). The member id of a static member may be empty."""
+    """Removes `members`, given as (member id, instance id). The member id of a static member may be empty."""
 
     group: GroupId
     members: Annotated[list[tuple[bytes, bytes | None]], Meta(max_length=MAX_GROUP_MEMBERS)]
@@ -105,8 +109,9 @@ class LeaveGroupResponse(Message):
 
 
 class ConsumerHeartbeatRequest(Message):
-    """A KIP-848 heartbeat. A field that is None is unchanged.
+    """A KIP-848 heartbeat. A field that is None is unchanged since the member's previous heartbeat.
 
+    `owned` lists the partitions that the member holds. `topics` and `pattern` are its subscription.
     Member epochs, here and in the response, are in the 32-bit form that `kafka_member_epoch` returns.
     """
 

@@ -1,8 +1,10 @@
 """The adapter around PySyncObj, which grants and counts votes, builds and checks appends, and decides commits.
 
-The library runs on FlyQ's log, and its timers never fire. Its messages stay in this module: incoming ones are built
-from validated fields, so nothing is unpickled (RF11). A comment that starts with "Defect" marks a guard against a
-defect of PySyncObj 0.3.17; tests/unit/raft/core/test_library.py removes each guard to show that it is needed.
+PySyncObj ("the library") runs on FlyQ's log, and its timers never fire on their own. Its messages stay in this module:
+incoming ones are built from validated fields, so nothing is unpickled (RF11).
+
+A comment that starts with "Defect" describes what PySyncObj 0.3.17 would do wrong without the guard next to it.
+tests/unit/raft/core/test_library.py removes each guard to show that it is needed.
 """
 
 from __future__ import annotations
@@ -48,7 +50,11 @@ class _Node(int, Node):  # type: ignore[misc]
 
 
 class _Journal(Journal):  # type: ignore[misc]
-    """FlyQ's log as the library's journal. Row 0 is the log's base. Entries after `end`, if it is set, are hidden."""
+    """FlyQ's log as the library's journal.
+
+    Row 0 stands for the log's base, the index just before its first entry. If `end` is set, the entries after that
+    index are hidden from the library. `batch` holds the rows to send, and is set only during `Library.build_append`.
+    """
 
     def __init__(self, state: PersistentState) -> None:
         self._state, self._log = state, state.log
@@ -113,7 +119,7 @@ class _Journal(Journal):  # type: ignore[misc]
 
 
 class _Transport(Transport):  # type: ignore[misc]
-    """Collects the library's messages. Its admin commands are not registered."""
+    """Collects the library's messages. The library's admin commands are not registered."""
 
     setOnUtilityMessageCallback = _ignore  # noqa: N815
 
@@ -147,7 +153,10 @@ syncobj.createJournal = lambda source: source if isinstance(source, _Journal) el
 
 
 class Library:
-    """Wraps one `SyncObj`, whose decisions take effect in `state`. `next` and `match` are its per-peer index tables."""
+    """Wraps one `SyncObj`, whose decisions take effect in `state`.
+
+    `next` and `match` are Raft's nextIndex and matchIndex for each peer.
+    """
 
     def __init__(self, state: PersistentState) -> None:
         self._state = state
@@ -158,7 +167,7 @@ class Library:
         conf = pysyncobj.SyncObjConf(
             autoTick=False,
             commandsWaitLeader=False,
-            commandsQueueSize=_UNLIMITED,  # `PendingTable` enforces the limit
+            commandsQueueSize=_UNLIMITED,  # FlyQ's `PendingTable` limits the pending proposals
             dynamicMembershipChange=False,
             journalFile=self._journal,
             appendEntriesBatchSizeBytes=_UNLIMITED,  # an entry above this limit would be pickled
@@ -177,7 +186,7 @@ class Library:
         vars(globalDnsResolver()).update(dns_settings)
         raft._poller = SimpleNamespace(poll=_ignore)
         raft._SyncObj__serializer = SimpleNamespace(cancelTransmisstion=_ignore)
-        raft._SyncObj__raftCurrentTerm = state.term  # the constructor may raise it without storing it
+        raft._SyncObj__raftCurrentTerm = state.term  # the constructor may increase the term without storing it
         raft._SyncObj__raftLastApplied = 0
         self.next: dict[int, int] = raft._SyncObj__raftNextIndex
         self.match: dict[int, int] = raft._SyncObj__raftMatchIndex
@@ -188,13 +197,13 @@ class Library:
         return self._transport.take()
 
     def add_observer(self, peer: int) -> None:
-        """Add a read-only node, which gets appends and is not counted (RF20)."""
+        """Add a read-only node, which gets appends but does not count towards a majority (RF20)."""
         node = self._nodes[peer] = _Node(peer)
         self._transport._onReadonlyNodeConnected(node)
         self._transport._onNodeDisconnected(node)  # nodes appear connected only during `build_append`
 
     def remove_observer(self, peer: int) -> None:
-        """Forget a read-only node and its indexes."""
+        """Forget a read-only node and its next and match indexes."""
         self._transport._onReadonlyNodeDisconnected(self._nodes.pop(peer))
 
     # -- terms and elections ----------------------------------------------------------------------------------
@@ -222,7 +231,7 @@ class Library:
             self._raft._SyncObj__raftElectionDeadline = -_NEVER
         else:
             self._deliver(requested_by, {"type": "timeout_now", "term": term})
-        # Defect sole-voter-commit: a sole voter wins and commits its no-op in this tick, before it is durable.
+        # Defect sole-voter-commit: a sole voter wins and commits its no-op in this tick, before the no-op is durable.
         self._raft._SyncObj__raftCommitIndex = _UNLIMITED
         self._raft.doTick()
         requests = self._transport.take()

@@ -6,6 +6,8 @@ leader advances it. `epoch_start` is the leader epoch start offset: the log end 
 The quorum is the ISR plus any replicas proposed for it. A step is a disk operation that runs in a worker thread; an
 exclusive step blocks appends. A push is a message that sends batches to a follower. A replica's position is its
 log end offset, or its flushed offset if flush.policy is `group`. An impaired broker has a full or stalled disk.
+The ELR (eligible leader replicas) are replicas that have left the ISR but may still be elected. The outbox,
+`store.out`, collects the responses, messages and steps that the caller must deliver or run.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from flyq.storage.files.log_types import ReadResult
 from flyq.storage.producers.snapshot import Rows
 
 DISK_FULL_BACKOFF_SECONDS = 5.0
-"""How long appends are rejected after one found the disk full (L2)."""
+"""How long produce requests are rejected after an append has found the disk full (L2)."""
 
 
 class Leader:
@@ -88,7 +90,10 @@ class Leader:
         self._schedule_push()
 
     def update(self, state: PartitionState, min_insync: int, now: Now) -> None:
-        """Apply a change within the leader epoch: the ISR, min.insync.replicas, incarnations or a resolved proposal."""
+        """Apply a change within the leader epoch.
+
+        The ISR or min.insync.replicas may have changed, a broker may have restarted, or an ISR proposal may have ended.
+        """
         self.state, self.min_insync = state, min_insync
         self.isr_proposer.resolved_by(state)
         self._members = quorum(state.isr, self.isr_proposer.proposed)
@@ -130,13 +135,16 @@ class Leader:
             raise StorageFull
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
-        else:  # a duplicate may be acknowledged at once (P3)
+        else:  # nothing was appended, but a duplicate batch may be acknowledged at once (P3)
             self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())
         if self.produce_queue.full_since != full_since:
             self.resign(now)
 
     def _check_isr_disk_space(self) -> None:
-        """Reject a write if too few ISR members have disk space: it would only push them out of the ISR (L2)."""
+        """Reject a write if too few ISR members have disk space (L2).
+
+        The write would only make the members with a full disk fall out of the ISR.
+        """
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
         full_disk_brokers = sorted(broker for broker in live if image.brokers[broker].disk_full)
@@ -159,7 +167,7 @@ class Leader:
             self._store.out.partitions_to_push[self._store.id] = None
 
     def push_pending(self, now: Now) -> None:
-        """Send the followers their pending pushes, after a group of inputs. Raises `CorruptLog` (S5)."""
+        """Send the followers their pending pushes, which may combine several appends. Raises `CorruptLog` (S5)."""
         if self.serving:
             self.pusher.push_pending(now)
 
@@ -225,9 +233,9 @@ class Leader:
         )
 
     def _is_nearly_in_sync(self, broker: int, now: Now) -> bool:
-        """Return whether a new replica is close enough to be proposed for the ISR early (A10).
+        """Return whether a replica that a reassignment adds is close enough to be proposed for the ISR early (A10).
 
-        Under constant writes it might otherwise never reach the high watermark, which does not wait for it.
+        Under constant writes the replica might otherwise never reach the high watermark, which advances without it.
         """
         progress = self.pusher.followers[broker]
         return (
@@ -357,7 +365,7 @@ class Leader:
         return min(self.pusher.next_due(), self.isr_proposer.next_due())
 
     def resign(self, now: Now) -> None:
-        """Ask the controller to elect another leader if it can, at most once a second (M4, L2, L8)."""
+        """Ask the controller to elect another leader if possible. Asks at most once a second (M4, L2, L8)."""
         if now.seconds - self._resigned_at >= 1.0:
             self._resigned_at = now.seconds
             self._store.out.resigns.append(PartitionAtEpoch(*self._store.id, self.leader_epoch))
@@ -367,8 +375,8 @@ class Leader:
     def delete_records(self, request: Any, before_offset: int, now: Now) -> None:
         """Advance the log start offset on all replicas to `before_offset`, or to the high watermark if -1 (L10).
 
-        The outcome has the new start in `base_offset`. Raises `NotReady`, or `OffsetOutOfRange` above the high
-        watermark.
+        The request's `WriteOutcome` has the new log start offset in `base_offset`. Raises `NotReady`, or
+        `OffsetOutOfRange` if `before_offset` is above the high watermark.
         """
         self.move_start(before_offset, now, request)
 
@@ -397,7 +405,7 @@ class Leader:
     def _complete_deletes(self) -> None:
         """Complete the DeleteRecords requests whose log start offset every electable replica has stored (L10).
 
-        The ISR and ELR together must have at least min.insync.replicas members.
+        No request completes while the ISR and ELR together have fewer than min.insync.replicas members.
         """
         if len(self.state.isr) + len(self.state.elr) < self.min_insync:
             return
@@ -413,9 +421,9 @@ class Leader:
     def check_fetch(self, offset: int, leader_epoch: int, last_epoch: int) -> int:
         """Validate a fetch and return the offset below which it may read (C1).
 
-        If that is not above `offset`, the response is empty and the client retries (C2). `leader_epoch` and
-        `last_epoch` come from the client and are -1 if unknown. Raises `FencedLeaderEpoch`, `NotReady`,
-        `OffsetOutOfRange` or `LogTruncated` (C3).
+        If the result is not above `offset`, the response is empty and the client retries (C2). `leader_epoch` is the
+        current epoch as the client knows it, and `last_epoch` is the epoch of the last record that it read. Either is
+        -1 if unknown. Raises `FencedLeaderEpoch`, `NotReady`, `OffsetOutOfRange` or `LogTruncated` (C3).
         """
         self.check_epoch(leader_epoch)
         log = self._store.log

@@ -13,14 +13,14 @@ _KIND = b"FQVT"
 
 
 class VoterSet(msgspec.Struct, frozen=True):
-    """Sorted broker ids. `growing_from` is the previous set while `cluster grow` has not finished."""
+    """The voters' sorted broker ids. `growing_from` is the previous set until `flyq admin cluster grow` finishes."""
 
     voters: tuple[int, ...]
     growing_from: tuple[int, ...] = ()
 
 
 def read_voters(fs: FileSystem, data_dir: str) -> VoterSet | None:
-    """Return None if there is no file. Raises `CorruptState` or `OSError`."""
+    """Return the stored voter set, or None if there is no file. Raises `CorruptState` or `OSError`."""
     path = f"{data_dir}/{VOTERS_FILE}"
     if not fs.exists(path):
         return None

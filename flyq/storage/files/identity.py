@@ -25,7 +25,7 @@ class PartitionIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def directory_name(self) -> str:
-        """The default directory name; see `directory_names`."""
+        """The default name of the partition's directory. The module `directory_names` has the other forms."""
         return f"{self.topic}-{self.partition}"
 
     @property

@@ -1,7 +1,7 @@
 """The in-memory offset and time index of a segment, and the journal that persists it.
 
-One thread appends while others search. Each index is a pair of arrays. An append extends the searched array last, so a
-search never finds an entry that the other array still lacks.
+One thread appends while others search. Each index is a pair of arrays: the keys that are searched, and their values. An
+append extends the keys last, so a search never finds a key whose value is still missing.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class ActiveIndex:
         self._last_position = self._last_relative = 0
 
     def index_batch(self, position: int, relative: int, max_before: int) -> None:
-        """Index a batch if the strategy selects it. `max_before` is the segment's largest timestamp before it."""
+        """Index a batch if the strategy selects it. `max_before` is the largest timestamp of earlier batches."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
         candidate = tuple.__new__(
@@ -230,6 +230,7 @@ class IndexJournal:
         for journal, encode in ((self._times, index.time_bytes), (self._offsets, index.offset_bytes)):
             if start_new_files:
                 journal.written, journal.crc = 0, journal.seed
+            # An offset block's checksum depends on `link`, which ties it to the time entries written so far.
             link = self._times.crc if journal is self._offsets else 0
             self._append(journal, encode(journal.written), link, start_new_files)
         self._start_new_files = False
@@ -257,7 +258,7 @@ class IndexJournal:
 
 
 class _JournalFile:
-    """The entry count and running checksum of one journal file."""
+    """One journal file's number of `written` entries, and its running checksum `crc`, which starts at `seed`."""
 
     __slots__ = ("crc", "kind", "seed", "written")
 

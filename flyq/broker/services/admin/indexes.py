@@ -18,7 +18,7 @@ from flyq.secondary.description import FieldDescription
 from flyq.storage.files import log_types
 
 SORTED_VALUES = "sorted-values"
-"""The `strategy` reported for secondary indexes, which have only one."""
+"""The `strategy` reported for every secondary index. Unlike the offset index, they have no choice of strategy."""
 
 
 def describe_indexes(
@@ -113,7 +113,7 @@ def _gaps(gaps: Sequence[log_types.IndexGap]) -> list[i.IndexGap]:
 async def verify_indexes(
     context: LogContext, request: ServiceRequest[i.VerifyIndexesRequest]
 ) -> Reply[i.VerifyIndexesResponse]:
-    """Verify an index against the segments, which are read in a worker.
+    """Verify an index against the log's segments, which are read in a worker thread.
 
     Raises `UnknownIndex`, `CorruptLog`, and `NotLeader` or `UnknownTopicId` if this broker lacks the replica.
     """
