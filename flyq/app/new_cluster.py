@@ -5,7 +5,7 @@ DIR/client.toml (0600)                             CLI settings for `--config`; 
 DIR/<id>/flyq.toml                                 for `flyq serve -c`; paths are relative to this file
 DIR/<id>/authority.pem, node.pem, node.key (0600)  TLS files for peers and clients
 DIR/<id>/first-user (0600)                         initial superuser; removable after the first start
-DIR/<id>/data/raft                                 Raft state; distinguishes a new broker from a lost disk
+DIR/<id>/data/raft                                 Raft state; tells a new broker from one that lost its disk
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from flyq.storage.datadir.voters import VoterSet, write_voters
 
 FIRST_USER = "admin"
 _STAGING_DIR = ".new-cluster"
-"""Staging directory, so that the files left by a crash cannot be mistaken for a cluster."""
+"""Files are first written to this directory, so that those left by a crash cannot be mistaken for a cluster."""
 _BROKER = re.compile(r"([0-9]{1,10})@((?:\w+://)?(?:\[[^\]]*\]|[^:]*))(?::([0-9]+))?(?::([0-9]+))?(?::([0-9]+))?")
 
 
@@ -219,7 +219,7 @@ def configuration(plan: Plan, broker: NewBroker) -> bytes:
         listen |= {"certificate": "node.pem", "key": "node.key"}
     elif reachable:
         listen["insecure"] = True
-    # With TLS, the certificate lists these host names, so the configuration need not.
+    # With TLS, the certificate lists these host names, so `listen.names` is not needed.
     if plan.names and not plan.security:
         listen["names"] = plan.names
     return encode_toml(

@@ -13,8 +13,8 @@ MAX_CACHED_GROUPS = 10_000
 def group_state(image: MetadataImage, group: GroupState) -> str:
     """Return the group's state.
 
-    The group is stable when every member has exactly its target assignment, and no static member has left
-    temporarily.
+    The group is stable when every member has exactly its target assignment (the partitions that the assignor
+    chose for it), and no static member has left temporarily.
     """
     if not len(group.members):
         return "empty"
@@ -33,7 +33,7 @@ def reported_target(image: MetadataImage, group: GroupState) -> Assignment | Non
     """Return the target assignment, or None if the group's assignor fails."""
     try:
         return target_from_metadata(image, group)
-    except Exception:  # a faulty plugin must not break the listing of other groups; the coordinator logs its error
+    except Exception:  # a faulty assignor plugin must not break the group listing; the coordinator logs the error
         return None
 
 
@@ -51,7 +51,7 @@ class GroupStateCache:
         members = list(group.members.values())
         topics = set().union(*{member.topics for member in members})
         # `version` changes whenever the members do: a join or a new assignment raises the highest member epoch, and a
-        # departure changes the number of members, or of those that are away.
+        # departure changes the number of members, or the number that have left temporarily.
         version = (
             len(members),
             sum(member.left_temporarily for member in members),

@@ -14,7 +14,7 @@ from flyq.host.os_filesystem import OsFile, OsFileSystem
 
 
 class PrivateDirectory:
-    """All methods block, and raise `OSError`."""
+    """Accesses files by their name within the directory. The methods block and may raise `OSError`."""
 
     def __init__(self, path: str) -> None:
         self.path = os.path.abspath(path)
@@ -64,7 +64,8 @@ class PrivateDirectory:
     def replace(self, name: str, data: bytes) -> None:
         """Write a file atomically and durably.
 
-        The directory is also synced before the rename, so that a crash cannot keep this file but lose earlier ones.
+        The directory is also synced before the rename, so that a crash cannot keep this file but lose files that were
+        created before it.
         """
         temporary = f"{name}.tmp"
         self.remove(temporary)

@@ -10,7 +10,7 @@ from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.frame import FrameHeader, Kind
 
 MAX_REQUEST = 8 * MIB
-"""The size limit for requests other than Produce. The largest of them is SyncGroup, which carries assignments."""
+"""The size limit for all requests except Produce. It must allow for SyncGroup, which carries a group's assignments."""
 
 _SIZE_KEY_VERSION = struct.Struct(">ihh")
 _PRODUCE = 0
@@ -27,6 +27,10 @@ class KafkaAssembler(FrameAssembler):
     """Assembles Kafka requests. A frame's payload is the whole request except for its size prefix."""
 
     def _split_frames(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
+        """Add the complete requests in the first `end` bytes of the receive buffer (`_shared`) to `frames`.
+
+        Return the number of bytes used, and the header of the next request if only its body is incomplete.
+        """
         position, shared = 0, self._shared
         while end - position >= 8:
             size, key, version = _SIZE_KEY_VERSION.unpack_from(shared, position)

@@ -1,8 +1,8 @@
 """Accept TLS connections, limiting the number and rate of handshakes to protect established clients.
 
-A connection occupies a handshake slot from the moment it is accepted; when all slots are taken, the oldest connection
-is evicted. Connections that have sent a ClientHello queue for their handshake. While that queue is long, new
-connections stay in the kernel's backlog.
+A connection occupies a handshake slot from the moment it is accepted; when all slots are taken, the connection that
+has held its slot longest is closed (evicted). Once a connection has sent a ClientHello, it waits in a queue for its
+handshake. While that queue is long, new connections stay in the kernel's backlog.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _MAX_RECORD = 16 * KIB
 
 
 class HandshakeOptions(NamedTuple):
-    """One connection's TLS context and protocol factory. `cost` is the event loop time of a handshake, in seconds."""
+    """One connection's TLS context and protocol factory. A handshake takes `cost` seconds of event loop time."""
 
     context: SSLContext
     protocol: Callable[[], asyncio.BaseProtocol]
@@ -50,7 +50,7 @@ class HandshakeRateLimiter:
         self._due = 0.0
 
     def take(self, now: float, gap: float) -> float:
-        """Account for an event that costs `gap` seconds, and return how long to wait."""
+        """Record an event that should follow the previous one by `gap` seconds, and return how long it must wait."""
         self._due = max(self._due, now - BURST_SECONDS) + gap
         return max(0.0, self._due - now)
 

@@ -1,4 +1,4 @@
-"""The key, name, versions and messages of each native API. A key is never reused."""
+"""The key, name, versions and messages of each API of FlyQ's native protocol. An API key is never reused."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ ResultCallback: TypeAlias = Callable[[int, Any], None]
 
 
 class EntrySource(Protocol):
-    """The log in memory."""
+    """The Raft log entries that are held in memory."""
 
     def entries(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries from `first` to `last`, inclusive."""
@@ -35,9 +35,9 @@ class Applier:
         self.index = 0
         """The index of the last applied entry, including no-ops."""
         self.last_command = 0
-        """Index of the last command that was applied, or of the snapshot."""
+        """The index of the last applied command (not counting no-ops), or of a snapshot that was restored after it."""
         self.on_progress: Callable[[int], None] = lambda index: None
-        """Called with the applied index after each slice."""
+        """Called with the applied index after each time slice."""
         self._machine = machine
         self._clock = clock
         self._on_result = on_result
@@ -54,7 +54,7 @@ class Applier:
         self._subscribers.append((applied, restored))
 
     def restore(self, snapshot: SnapshotData) -> None:
-        """Restore a snapshot if it is newer than the state (RF5). State machine and subscriber errors propagate."""
+        """Restore a snapshot if it is ahead of `self.index` (RF5). State machine and subscriber errors propagate."""
         if snapshot.index <= self.index:
             return
         self._machine.restore(snapshot.body, snapshot.index)
@@ -64,7 +64,7 @@ class Applier:
                 restored(snapshot.index)
 
     def commit(self, source: EntrySource, index: int) -> None:
-        """Schedule the entries up to `index` to be applied. `source` must continue from the applied state."""
+        """Schedule the entries up to `index` to be applied. `source` must hold all that are not yet applied."""
         self._source = source
         self._commit = max(self._commit, index)
         self._schedule()

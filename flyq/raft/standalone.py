@@ -1,7 +1,7 @@
 """The Raft node of a standalone broker: a cluster of one, without a network.
 
-It starts in term 0 and elects itself into term 1 every time. Reusing the term is safe because no other node has a vote
-or a copy of the log, so neither term nor vote is stored and the election works on a full disk.
+It starts in term 0 and elects itself into term 1 at every start. Reusing the term is safe because no other node has a
+vote or a copy of the log. Neither term nor vote is therefore stored, so the election works on a full disk.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class NoPeers:
 
 class _StandaloneWriter(ClusterWriter):
     def put(self, steps: Sequence[Step]) -> None:
-        """Complete `StoreTerm` at once, because the term is not stored."""
+        """Queue disk operations, but report a `StoreTerm` as done at once, because the term is not stored."""
         for step in steps:
             if isinstance(step, StoreTerm):
                 self._on_done(StepDone(step.seq, step.generation), None)
@@ -82,7 +82,7 @@ class StandaloneNode(ClusterNode):
         self._restart_index: int | None = None
 
     async def barrier(self) -> int:
-        """See `Consensus.barrier`. Writes nothing: all commands are proposed here, so it only waits for them."""
+        """See `Consensus.barrier`. Only waits for the pending proposals, because no other node can propose any."""
         self._check_open()
         await self._tickets.drained()
         if self._failure is not None:
@@ -92,9 +92,9 @@ class StandaloneNode(ClusterNode):
     async def take_snapshot(self) -> None:
         """See `Consensus.take_snapshot`."""
         # After a full disk, `_admit` restarts Raft as if a snapshot existed at `_restart_index`, so Raft would not
-        # write one at that index. The barrier moves the applied index past it.
+        # write a snapshot at that index. The base class's barrier appends an entry, which advances the applied index.
         while self._check_open().waiting_for_space or self._applier.index == self._restart_index:
-            await super().barrier()  # restarts the engine if there is space again
+            await super().barrier()  # calls `_admit`, which restarts Raft if there is disk space again
         await super().take_snapshot()
 
     async def _load(self, writer: ClusterWriter) -> LoadedState:
@@ -104,7 +104,7 @@ class StandaloneNode(ClusterNode):
 
     def _start_engine(self, loaded: LoadedState) -> Driver:
         driver = super()._start_engine(loaded)
-        driver.turn()  # wins the election
+        driver.turn()  # runs the Raft engine once, which is enough to win the election
         return driver
 
     async def _join_cluster(self, driver: Driver) -> None:
@@ -122,7 +122,7 @@ class StandaloneNode(ClusterNode):
     def _disk_full(self) -> None:
         """Reject the unwritten commands, so that they do not block a command that frees space.
 
-        A Raft leader cannot remove entries from its log, so the engine is stopped. `_admit` starts a new one.
+        A Raft leader cannot remove entries from its log, so the Raft engine is stopped. `_admit` starts a new one.
         """
         driver = self._require_driver()
         driver.turn()  # report the commands that were committed before the disk filled
@@ -133,6 +133,7 @@ class StandaloneNode(ClusterNode):
         )
 
     def _admit(self, size: int) -> Driver:
+        """Return the driver for a proposal of `size` bytes, first restarting Raft if a full disk has stopped it."""
         driver = self._require_driver()
         if not driver.waiting_for_space:
             return driver
@@ -141,6 +142,6 @@ class StandaloneNode(ClusterNode):
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
         self._restart_index = applied
-        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # no body: only peers read it
+        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read its body
         unapplied = machine.entries(applied + 1, machine.commit)
         return self._start_engine(LoadedState(snapshot=base, entries=unapplied, commit=machine.commit))

@@ -1,4 +1,6 @@
-"""The columnar body of `magic = 3`: one CBOR array `[timestamps, keys, values, headers, offsets]`.
+"""The columnar body of FlyQ's own record batch format (`magic = 3`).
+
+The body is one CBOR array `[timestamps, keys, values, headers, offsets]`:
 
 - timestamps: null (all equal base_timestamp) or little-endian i64 deltas in ms from base_timestamp
 - keys: null (no record has a key) or an array of byte strings and nulls
@@ -35,8 +37,8 @@ _NULL = 0xF6
 _I32_SIZE = 4
 _I64 = struct.Struct("<q")
 _MAX_UNSCANNED_BYTES = 256 * KIB
-"""A headers column up to this size is decoded without `check_header_column` first: it takes at most 60 times its size
-in memory."""
+"""A headers column up to this size is decoded without first calling `check_header_column`. That is safe because the
+decoded column takes at most 60 times its encoded size in memory."""
 
 
 class Columns(msgspec.Struct):
@@ -104,7 +106,7 @@ def timestamp_deltas(body: Buffer, count: int) -> Iterator[int]:
 
 
 def without_timestamps(body: Buffer, count: int) -> Iterator[Buffer]:
-    """Yield the pieces of a valid uncompressed body, with its timestamps column (not null) replaced by null."""
+    """Yield the pieces of a valid uncompressed body, replacing its non-null timestamps column with null."""
     yield _BODY_HEAD + bytes([_NULL])
     yield memoryview(body)[_timestamps_start(body) + _I64.size * count :]
 
@@ -115,7 +117,7 @@ def _timestamps_start(body: Buffer) -> int:
 
 
 def item_head(major: int, argument: int) -> bytes:
-    """Encode the head of a CBOR item in its shortest form."""
+    """Encode the head of a CBOR item (its major type and its length or value) in the shortest form."""
     if argument < 24:
         return bytes([major << 5 | argument])
     additional_info, width = next((s, w) for s, w in ((24, 1), (25, 2), (26, 4), (27, 8)) if argument < 1 << 8 * w)

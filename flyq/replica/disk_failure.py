@@ -1,8 +1,9 @@
 """On a fatal disk error, mark replicas with unflushed data so that recovery does not trust them (S3).
 
 After a failed flush, the page cache may hold records that never reach the disk, even if a later flush succeeds. A
-process restarted without a reboot would count them as flushed and join the ISR. Such replicas are marked damaged, to be
-set aside and replicated again. A partition's only replica is instead marked lossy: it may have lost records.
+process restarted without a reboot would count those records as flushed and join the ISR. Each such replica is marked
+lossy, which means that it may have lost records. Unless it is the partition's only replica, it is also marked damaged,
+so that its log is set aside and replicated again.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _log = logging.getLogger("flyq.replica")
 
 
 class Markers(Protocol):
-    """The marker methods of `storage.manager.LogManager`."""
+    """The methods of `storage.manager.LogManager` that record these marks on disk."""
 
     def mark_lossy(self, partitions: Iterable[PartitionId]) -> None: ...
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None: ...
@@ -30,7 +31,7 @@ class Markers(Protocol):
 def mark_untrusted_replicas(
     logs: Mapping[PartitionId, Log], replicas: Mapping[PartitionId, Replica], markers: Markers
 ) -> None:
-    """Mark the replicas that have unflushed data. Runs in a worker; a failure to mark them is only logged."""
+    """Mark the replicas that have unflushed data. Runs in a worker thread; a failure to mark is only logged."""
     unflushed = [partition for partition, log in logs.items() if log.flushed_offset < log.log_end_offset]
     unreplicated = {partition for partition, replica in replicas.items() if len(replica.state.replicas) == 1}
     _write_markers(unflushed, unreplicated, markers)
@@ -39,7 +40,8 @@ def mark_untrusted_replicas(
 def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, markers: Markers) -> None:
     """Mark every replica as untrusted, because the flush at startup after a crash failed.
 
-    That flush covers all logs before any of them is open, so it is not known which ones had unflushed data.
+    `owned` lists the partitions that have a replica on this broker. The startup flush covers all their logs before any
+    log is open, so it is not known which logs had unflushed data.
     """
     states = {partition: image.partition(partition) for partition in owned}
     _write_markers(
@@ -58,7 +60,7 @@ def _write_markers(untrusted: Collection[PartitionId], unreplicated: Container[P
 def flush_all(logs: Iterable[Log]) -> StorageFailed | None:
     """Flush all logs for a clean shutdown and return the first failure, if any.
 
-    Runs in a worker before any log is closed, so that a failure can still be recorded.
+    Runs in a worker thread before any log is closed, so that replicas can still be marked if a flush fails.
     """
     failure = None
     for log in logs:

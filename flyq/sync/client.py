@@ -1,4 +1,7 @@
-"""`flyq.sync.connect`: the client for scripts and web workers without asyncio."""
+"""`flyq.sync.connect`: the client for scripts and web workers without asyncio.
+
+It wraps an asyncio client, which runs on an event loop in a background thread.
+"""
 
 from __future__ import annotations
 
@@ -36,13 +39,13 @@ from flyq.sync.serializing import SerializingProducer
 from flyq.sync.wrappers import same_doc
 
 _RECORDS_PER_CALL = 500
-"""The number of records that `lookup` fetches per call into the loop."""
+"""The number of records that `lookup` fetches per call into the background event loop."""
 
 
 class Client:
-    """A thread-safe cluster client. Create it with `connect` and use it in `with`.
+    """A thread-safe cluster client. Create it with `connect` and use it in a `with` statement.
 
-    It connects on first use. A client that has not connected yet can be used in forked children.
+    It connects on first use. A client that has not connected yet can be used in forked child processes.
     """
 
     def __init__(self, factory: Callable[[], api.Client]) -> None:
@@ -71,7 +74,7 @@ class Client:
 
     @property
     def events(self) -> Notifier:
-        """The state events, counted by kind."""
+        """The source of the events passed to `on_state`. Its `counts` holds the number of events of each kind."""
         return (self._child_client or self)._inner.events
 
     def start(self) -> None:
@@ -175,7 +178,7 @@ class Client:
         return inner, inbox
 
     def _for_child(self) -> Client:
-        """Return the client that inherited producers use in this forked process. The caller holds `_start_lock`."""
+        """Return the client for producers that this process inherited by a fork. The caller holds `_start_lock`."""
         if self._closed:
             raise ClientClosed("the client is closed")
         if self._child_client is None:
@@ -295,19 +298,19 @@ class ClientCloser:
         self._inboxes: list[Inbox] = []
 
     def add(self, inbox: Inbox) -> None:
-        """Register a new producer's inbox, and drop those that have closed."""
+        """Register a new producer's inbox (its queue of records), and drop the inboxes that have closed."""
         self._inboxes = [*(existing for existing in self._inboxes if not existing.has_ended), inbox]
 
     @property
     def close_seconds(self) -> float:
-        """The time to allow at exit: one timeout for all producers concurrently, then one for all consumers.
+        """The time to allow at exit: one `close_timeout_ms` to close all producers, then another for all consumers.
 
         Closing the connections needs no time of its own, because the end of the process closes them.
         """
         return 2 * self._inner.settings.close_timeout_ms / 1000
 
     async def finish(self) -> None:
-        """Close the producers and the client. Runs in the loop; repeated calls are harmless."""
+        """Close the producers and the client. Runs in the background event loop; repeated calls are harmless."""
         client = self._client()
         if client is not None:
             client._closed = True

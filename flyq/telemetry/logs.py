@@ -12,7 +12,7 @@ import sys
 from typing import Any, TextIO
 
 MAX_LINE = 8_000
-"""The length limit of a message, in characters. In JSON, a traceback has the same limit separately."""
+"""The length limit of a message, in characters. In JSON, the limit applies separately to the traceback."""
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _ROOT = "flyq"
@@ -26,7 +26,7 @@ def escape(text: str) -> str:
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-01-31 12:00:00.123 WARNING flyq.broker message key=value`."""
+    """Formats an event as `2026-01-31 12:00:00.123 WARNING flyq.broker message key=value`."""
 
     def format(self, record: logging.LogRecord) -> str:
         moment = self.formatTime(record, "%Y-%m-%d %H:%M:%S")

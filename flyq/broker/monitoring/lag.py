@@ -1,7 +1,7 @@
 """Consumer lag in the partitions that this broker leads, and metrics of the groups that it coordinates.
 
-Lag is in records and in seconds since the next unread record was written. It is computed locally on each scrape: every
-broker has all committed offsets, and the leader has the watermarks and records.
+Lag is measured in records, and in seconds as the age of the next unread record. It is computed locally on each metrics
+scrape: every broker has all committed offsets, and the leader has the watermarks and records.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 MAX_ROWS = 10_000
 """The limit on rows per refresh. A row is one group's lag in one partition. Further rows are only counted."""
 MAX_READS = 2_000
-"""The limit on log reads per refresh. Rows beyond it have no lag in seconds for that refresh."""
+"""The limit on log reads per refresh. Once it is reached, rows that need a read report no lag in seconds."""
 MAX_CACHED_TIMESTAMPS = 50_000
 """The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
 MAX_EMPTY_BATCHES = 100
@@ -66,7 +66,7 @@ class GroupLag:
         self._reads_left = 0
 
     async def refresh(self) -> None:
-        """Recompute the rows, unless they are fresh. An error in one partition is never raised."""
+        """Recompute the rows, unless they are under `CACHE_SECONDS` old. Errors of single partitions are not raised."""
         async with self._lock:
             loop = asyncio.get_running_loop()
             if loop.time() < self._fresh_until:
@@ -90,7 +90,7 @@ class GroupLag:
     async def lags_of_in_sync_replicas(self) -> dict[GroupPartition, int]:
         """Return the lag in records for all local in-sync replicas.
 
-        Followers are included, so that one that becomes the leader already has a lag history.
+        Followers are included, so that a follower that becomes the leader already has a lag history.
         """
         found, _ = await self._committed_offsets(self._local_replicas(leaders_only=False))
         return {
@@ -141,7 +141,7 @@ class GroupLag:
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         try:
             timestamp_ms, search_end = await self._timestamp_at(partition, offset)
-        except FlyqError:  # leadership moved or the log is damaged, so the time is unknown here
+        except FlyqError:  # leadership moved or the log is damaged, so the lag in seconds is unknown
             timestamp_ms, search_end = None, offset
         if timestamp_ms is None and search_end >= end:  # compaction has removed all remaining records
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
@@ -149,7 +149,7 @@ class GroupLag:
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
     async def _timestamp_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
-        """Return the timestamp of the first record from `offset` on (or None), and where the search ended."""
+        """Return the timestamp of the first record from `offset` on (or None), and the offset the search reached."""
         timestamp, search_end = self._timestamp_cache.pop((partition.id, offset), None), offset
         if timestamp is None:
             timestamp, search_end = await self._read_timestamp(partition, offset)
@@ -176,7 +176,10 @@ class GroupLag:
         return None, offset
 
     def snapshots(self) -> Iterable[Snapshot | None]:
-        """Yield the lag as of the last `refresh`, and the group metrics. A None lets the caller run other tasks."""
+        """Yield the lag as of the last `refresh`, and the group metrics.
+
+        None is yielded at intervals, so that the caller can let other tasks run.
+        """
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
         for number, row in enumerate(self.rows):

@@ -201,7 +201,7 @@ def restore(
 async def _preview_backup(client: Client, directory: BackupDirectory, form: str) -> None:
     with directory.opened():
         metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
-    # A backup skips topics whose restore is incomplete.
+    # A backup skips any topic that is itself only partly restored from a backup.
     rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
     emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
 
@@ -288,7 +288,7 @@ def _warn(warnings: Iterable[str]) -> None:
 
 @contextlib.contextmanager
 def _progress(label: str, total: int | None, no_progress: bool) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar on a terminal, and yield a function that adds bytes to it."""
+    """Show a progress bar on a terminal, and yield a function that advances the bar by a number of bytes."""
     if no_progress or not sys.stderr.isatty():
         yield lambda size: None
         return

@@ -105,7 +105,7 @@ def renew(
 ) -> None:
     """Renew broker, client or CA certificates in place.
 
-    Each certificate keeps its names and key, and may already have expired. The command does not need the key files.
+    Each certificate keeps its names and key, and may already have expired. The only key file needed is the CA's.
     """
     authority, hosts = _load_authority(directory), host_names(list(names))
     renewed = {}

@@ -1,7 +1,7 @@
 """Escape untrusted text in terminal output. Pipes and files receive the original bytes.
 
-Control and bidirectional formatting characters are escaped, as in the dashboard. So is invalid UTF-8, which a
-terminal could read as control characters of another encoding.
+Control and bidirectional formatting characters are escaped, as in FlyQ's web dashboard. Invalid UTF-8 is also escaped,
+because a terminal could read it as control characters of another encoding.
 """
 
 from __future__ import annotations
@@ -42,5 +42,5 @@ def json_line(document: Any, *, terminal: bool) -> bytes:
 
 
 def escape_json(text: str) -> str:
-    """Escape unsafe characters in JSON text as `\\uNNNN`, which does not change its value."""
+    """Escape unsafe characters in JSON text as `\\uNNNN`, which does not change the decoded value."""
     return _UNSAFE_IN_TEXT.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

@@ -70,8 +70,9 @@ class Facts(msgspec.Struct):
     """All collected diagnostics.
 
     `cluster` is None if the cluster could not be described. `partitions` holds only unhealthy partitions, `lagging`
-    only group positions with lag, and `indexes` only indexes with gaps, each with its broker ID. `failed_checks` maps
-    each failed request to its error.
+    only the committed offsets that have lag, and `indexes` only indexes that do not cover their whole log. The integers
+    in `brokers`, `raft`, `compaction`, `indexes` and `metrics` are broker IDs. `failed_checks` maps each failed request
+    to its error. `accelerator_problem` says why FlyQ's compiled extension is unavailable on this machine, if it is.
     """
 
     now_ms: int = 0
@@ -135,7 +136,7 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
     facts.cluster = await _request_or_default(facts, "cluster", admin.describe_cluster())
     requests: dict[str, tuple[Awaitable[Any], Any]] = {
         "raft": (admin.describe_raft(), {}),
-        # `ask_brokers` calls the function with a connection to each broker.
+        # `ask_brokers` calls `_describe_broker` once per broker, with a connection to that broker.
         "brokers": (admin.ask_brokers(_describe_broker), {}),
         "partitions": (admin.describe_partitions(unhealthy_only=True), []),
         "topics": (admin.describe_topics(raise_errors=False), {}),
@@ -182,7 +183,7 @@ async def _request_or_default(facts: Facts, name: str, request: Awaitable[Any], 
 
 
 async def _lagging_positions(client: Client) -> list[Position]:
-    """Return the group positions with lag, measured as the exporter does."""
+    """Return every committed offset that has lag, for all topics and groups, measured as `flyq exporter` does."""
     snapshot = await ClusterPoller(compile_name_filter(".*", "", ".*", "")).poll(client)
     if snapshot.sample.errors:
         raise NotAvailable("; ".join(snapshot.sample.errors))

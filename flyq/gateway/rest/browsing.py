@@ -18,7 +18,7 @@ from flyq.records.message import StoredRecord
 from flyq.records.slices import full_bytes, open_slices
 
 PAGE_BYTES = 4 * MIB
-"""The size limit of a page's JSON. The last record may exceed it."""
+"""The size limit of a page's JSON. The last record may take the page over the limit."""
 _DECODED_BYTES = 8 * MIB
 """Filling a page pauses after this many decoded bytes, so that other requests get decompression memory soon."""
 _MAX_HEADER_BYTES = MIB
@@ -74,7 +74,10 @@ class Page(NamedTuple):
         return len(self.records) >= page_request.limit or self.size >= PAGE_BYTES
 
     def with_older(self, older: list[dict[str, Any]], start: int, page_request: PageRequest) -> Page:
-        """Append older records to a newest-first page. `older` has the matches from offset `start` on, oldest first."""
+        """Append older records to a newest-first page.
+
+        `older` has the records that match the filter, from offset `start` on, oldest first.
+        """
         records, size = list(self.records), self.size
         for record in reversed(older):
             if len(records) >= page_request.limit or size >= PAGE_BYTES:
@@ -87,8 +90,8 @@ class Page(NamedTuple):
 def fill_page(data: Buffer, page: Page, page_request: PageRequest, end: int) -> Page:
     """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
 
-    Stops early once the page is full or `_DECODED_BYTES` were decoded. Call it through `budget.run`, which limits the
-    memory used for decompression. Raises `CorruptBatch`.
+    Stops early once the page is full or `_DECODED_BYTES` were decoded. Call this function through
+    `flyq.records.budget.run`, which limits the memory used for decompression. Raises `CorruptBatch`.
     """
     records, next_offset, size = list(page.records), page.next, page.size
     position = decoded = 0
@@ -142,6 +145,7 @@ def fill_page_backwards(data: Buffer, page: Page, page_request: PageRequest, low
 
 @contextmanager
 def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable[StoredRecord], int]]:
+    """Decode a batch, and yield its records and its decoded size in bytes."""
     if not header.record_count:
         yield (), 0
         return
@@ -152,8 +156,8 @@ def _open_records(batch: Buffer, header: BatchHeader) -> Iterator[tuple[Iterable
 def format_record(record: StoredRecord, max_field_bytes: int) -> dict[str, Any]:
     """Format a record like `flyq consume -f json`, truncating its fields to `max_field_bytes`.
 
-    The result's "cut" entry has the original size of a truncated key or value, and the number of headers if some were
-    omitted.
+    The result's "cut" entry has the original size of a truncated key or value, and the original number of headers if
+    some were omitted.
     """
     found: dict[str, Any] = {"offset": record.offset, "timestamp": record.timestamp}
     sizes: dict[str, int] = {}

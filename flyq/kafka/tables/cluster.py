@@ -1,6 +1,6 @@
-"""DescribeCluster, DescribeTopicPartitions, DescribeLogDirs and ElectLeaders.
+"""The messages of the Kafka APIs DescribeCluster, DescribeTopicPartitions, DescribeLogDirs and ElectLeaders.
 
-`V(n)` marks a field that exists from API version n.
+`V(n)` marks a field that exists in API version n and later.
 """
 
 from __future__ import annotations

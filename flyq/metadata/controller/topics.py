@@ -1,4 +1,7 @@
-"""Handlers for topic commands (M7, and M5 for min.insync.replicas)."""
+"""The controller's handlers for topic commands (M7, and M5 for min.insync.replicas).
+
+A handler receives the current metadata and the command's Raft index, and returns metadata records and a reply.
+"""
 
 from __future__ import annotations
 
@@ -60,13 +63,13 @@ def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Deci
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.partitions, command.replication_factor)
     topic = msgspec.structs.replace(empty, partitions=_new_partitions(image, empty, 0, replicas))
-    # Groups that consumed an earlier topic of this name get start offsets at the beginning of the new one.
+    # Commit offset 0 for groups that consumed an earlier topic of this name, so that they miss no record of this one.
     offsets = topic_created(image, index, topic)
     return (TopicCreated(topic), *offsets), Reply({"topic_id": index, "partitions": command.partitions})
 
 
 def feature_level_for_name(name: str) -> int:
-    """Return the feature level that a new topic's name needs."""
+    """Return the cluster feature level that is needed to create a topic with this name."""
     return UNDERSCORE_TOPICS_LEVEL if name.startswith("__") and not is_internal(name) else 1
 
 
@@ -119,7 +122,7 @@ def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> 
     if command.replicas is not msgspec.UNSET:
         replicas = _checked_assignment(image, command.replicas, command.count_total - count, topic.replication_factor)
     partitions = _new_partitions(image, topic, count, replicas)
-    # Groups that consume the topic get start offsets at the beginning of the new partitions.
+    # Commit offset 0 in the new partitions for the groups that consume the topic, so that they miss no record.
     offsets = partitions_added(image, index, topic, command.count_total)
     return (PartitionsAdded(topic.topic_id, partitions), *offsets), Reply({"partitions": command.count_total})
 

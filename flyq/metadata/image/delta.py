@@ -1,4 +1,4 @@
-"""The partition and group changes between two images. Metadata records, if given, limit what is compared."""
+"""The partition and group changes between two metadata images (versions of the cluster metadata)."""
 
 from __future__ import annotations
 
@@ -52,8 +52,9 @@ class Delta(NamedTuple):
 def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None = None) -> Delta:
     """Return the changes from `before` to `after`.
 
-    If the `records` between them are given, only the topics that they name are compared, unless the cluster defaults
-    changed. Without records (after a restart or a snapshot install), all topics are compared.
+    If the metadata `records` between the images are given, only the topics that they name are compared, unless the
+    cluster-wide topic defaults changed. Without records (after a restart or a snapshot install), all topics are
+    compared.
     """
     compare_all = records is None or before.configs != after.configs
     topic_ids = {*before.topics_by_id, *after.topics_by_id} if compare_all else _affected_topic_ids(records or ())
@@ -84,7 +85,7 @@ def _compare(
     deleted: list[TopicAndPartition],
     changed: list[PartitionChange],
 ) -> None:
-    """Compare two states of a topic by position, which works because a topic never loses partitions."""
+    """Compare two states of a topic partition by partition, which works because a topic never loses partitions."""
     old_partitions = old.partitions if old is not None else ()
     new_partitions = new.partitions if new is not None else ()
     if new is not None:
@@ -99,7 +100,10 @@ def _compare(
 
 
 def merge_deltas(deltas: Iterable[Delta], max_created: int) -> list[Delta]:
-    """Merge consecutive deltas that delete no partitions, until a merged delta creates at least `max_created`."""
+    """Merge consecutive deltas that delete no partitions.
+
+    A merged delta is not extended once it creates at least `max_created` partitions.
+    """
     merged: list[Delta] = []
     for delta in deltas:
         last = merged[-1] if merged else None
@@ -128,6 +132,8 @@ def _affected_topic_ids(records: Iterable[Record]) -> set[int]:
 
 class GroupsDelta(NamedTuple):
     """The changes to consumer groups between two images.
+
+    An offsets partition is a partition of the internal topic that stores committed offsets. Its log is an offsets log.
 
     Attributes:
         coordinators: The offsets partitions whose coordinator or leader epoch changed.

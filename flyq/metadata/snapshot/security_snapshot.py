@@ -1,12 +1,15 @@
 """The users, tokens, ACLs and quotas of a metadata snapshot. Arrays are sorted, so the encoding is deterministic.
 
 security = [enabled, secret, index, [user ...], [token ...], [acl ...], [quota ...]]
-user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]],
-           from snapshot version 6 followed by the SCRAM-SHA-512 credential, if any, and then by true if that
-           credential and the first one (SCRAM-SHA-256) have separate passwords
+user     = [name, created_ms, changed_index, null or [salt, iterations, stored_key, server_key]]
 token    = [id, principal, hash, [operation ...], expires_ms, created_ms, note]
 acl      = [principal, operation, resource kind, pattern, prefix, allow]
 quota    = [subject, {limit: number}]
+
+In `security`, `secret` is the cluster's random secret for SCRAM, and `index` is the Raft index of the last change.
+
+The fourth element of `user` is the SCRAM-SHA-256 credential. From snapshot version 6, a SCRAM-SHA-512 credential may
+follow it, and then `true` if the two credentials have separate passwords.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from flyq.model.messages.core import Id, Message
 class DescribeHistoryRequest(Message):
     """Requests the receiving broker's samples and events since `since_ms`.
 
-    With `groups`, it also reports consumer lag in the partitions that it leads, which costs it some log reads.
+    With `groups`, the broker also reports consumer lag in the partitions that it leads, which requires some log reads.
     """
 
     since_ms: Id = 0
@@ -22,9 +22,10 @@ class DescribeHistoryRequest(Message):
 
 
 class SampleInfo(Message):
-    """Metrics for the `took_ms` before `at_ms`.
+    """Metrics for the interval of `took_ms` milliseconds that ends at `at_ms`.
 
-    A 99th percentile is -1 if nothing was measured. `leader_changes` counts partitions of the whole cluster.
+    A 99th percentile is -1 if nothing was measured. `leader_changes` counts the partition leader changes in the whole
+    cluster, not only on this broker.
     """
 
     at_ms: int
@@ -47,8 +48,8 @@ class EventInfo(Message):
         kind: `admin` (an administrative change), `leaders`, `replicas` (ISR changes), `topics`, `deletions` (of
             records), `brokers` or `slow` (a slow request).
         who: The principal and address of the client, if a request caused the event.
-        index: The Raft index of the metadata command that caused the event, which is the same on every broker. 0 for
-            an event that only this broker knows.
+        index: The Raft index of the metadata command that caused the event, which is the same on every broker. It is
+            0 for an event that is local to this broker.
     """
 
     at_ms: int
@@ -65,7 +66,7 @@ class GroupTrend(Message):
     Attributes:
         partitions: The number of those partitions.
         lag: The current lag in records.
-        lag_ms: The age of the oldest of those records, or -1 if unknown.
+        lag_ms: The age of the oldest unconsumed record, or -1 if unknown.
         trend: Earlier values of `lag`, oldest first.
     """
 
@@ -77,7 +78,10 @@ class GroupTrend(Message):
 
 
 class DescribeHistoryResponse(Message):
-    """Samples and events, oldest first. `sample_ms` and `trend_ms` are the intervals of samples and trend values."""
+    """Samples and events, oldest first.
+
+    `sample_ms` is the time between two samples, and `trend_ms` the time between two values of `GroupTrend.trend`.
+    """
 
     broker_id: int
     sample_ms: int = 0

@@ -1,6 +1,7 @@
 """Map client certificates to users with rules such as `CN=*` or `DNS=shop.example.com -> shop`.
 
-The first matching rule applies. The user is the name after `->`, else the text matched by `*`, else the whole value.
+The first matching rule applies. The user is the name after `->`, else the text matched by `*`, else the whole value of
+the certificate field.
 """
 
 from __future__ import annotations
@@ -18,7 +19,11 @@ _RULE = re.compile(r"([A-Z]+)=([^*]*)(\*?)([^*]*)")
 
 
 class PrincipalRule(NamedTuple):
-    """A parsed rule. If `star` is set, any non-empty text matches between `before` and `after`."""
+    """A parsed rule.
+
+    If `star` is set, a value matches if it consists of `before`, any non-empty text and `after`. Otherwise it must
+    equal `before`. `user` is the name after `->`, or empty.
+    """
 
     field: str
     before: str

@@ -37,7 +37,7 @@ def choose_names(identities: Iterable[PartitionIdentity], existing: Iterable[str
     for identity in identities:
         name, qualified = identity.directory_name, qualified_name(identity)
         collides = name not in exact and name.lower() in folded
-        # Reuse the name of an interrupted attempt, so that a partition never has two directories.
+        # If an interrupted creation left the qualified name, reuse it, so that a partition never has two directories.
         if qualified in exact or collides or len(name + NEW_SUFFIX) > NAME_MAX:
             name = qualified
         folded.add(name.lower())

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class Token:
-    """The cache key of one file or map. Once it is `forgotten`, a file opened with it is no longer cached."""
+    """The cache key of one file or map. After `FileCache.forget`, nothing is cached under this key again."""
 
     __slots__ = ("forgotten",)
 
@@ -42,8 +42,8 @@ class ActiveFile(Protocol):
 class FileCache:
     """A thread-safe LRU cache of at most `capacity` files and maps.
 
-    Files open for appending have a separate limit, the larger of `capacity` and `appending`. Above it, flushed files
-    are closed, least recently used first. If that is not enough, other files are flushed and closed.
+    Files open for appending have a separate limit, the larger of `capacity` and `appending`. Above that limit, those
+    with no unflushed bytes are closed, least recently used first. If that is not enough, others are flushed and closed.
     """
 
     def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES, appending: int = 0) -> None:
@@ -67,7 +67,7 @@ class FileCache:
         with self._lock:
             if token.forgotten:  # caching it would keep a deleted file's disk space allocated
                 return opened
-            # If another thread cached the file first, keep its entry. Ours closes with its last reference.
+            # If another thread cached the file first, keep its entry. `opened` then closes when it is unreferenced.
             kept: T = self._entries.setdefault(token, opened)
             self._entries.move_to_end(token)
             while len(self._entries) > self._capacity:

@@ -6,9 +6,13 @@ The owner pauses appends during `prepare_append`, `begin_epoch`, `truncate_to`, 
 `delete`. `sync` may run during appends. Reads and compaction passes may run at any time, so an append updates the log
 end offset last.
 
-A truncation or reset is recorded in the state file first, and recovery completes it after a crash, so a power failure
-between unlinks cannot leave a gap. If the disk is too full to record it, nothing changes. If the disk fills later, the
-truncation takes effect and its remaining writes are completed before the next append.
+A truncation or reset (which discards all records) is first recorded in the log's state file, and recovery completes it
+after a crash, so a power failure between unlinks cannot leave a gap. If the disk is too full to record the operation,
+nothing changes. If the disk fills later, the operation takes effect and its remaining writes are completed before the
+next append.
+
+A swap replaces sealed segments with a rewritten one, after compaction or trimming. The state file's `generation` is
+incremented by every truncation and reset, which invalidates checkpoints and compaction passes from before then.
 """
 
 from __future__ import annotations
@@ -116,7 +120,7 @@ COMPACTION_FREE_BYTES = 64 * MIB
 _TRUNCATIONS = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
 _MIN_JOURNAL_ENTRIES = 512
-"""`sync` writes new index entries to the index files only once there are this many, about a page."""
+"""`sync` writes new index entries to the index files only once there are this many (about one memory page)."""
 _MAX_OFFSETS = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
 
@@ -145,8 +149,8 @@ class Log:
         self._clock = clock
         self._cache = cache
         self._trimmed_to = self._trim_declined_at = 0
-        """The log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted records (S7),
-        and when it last found too few deleted records to do so."""
+        """`_trimmed_to` is the log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted
+        records (S7). `_trim_declined_at` is the log start offset when it last found too few deleted records."""
         self._snapshots_from = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
@@ -335,12 +339,12 @@ class Log:
 
     @property
     def tombstone_horizon(self) -> int:
-        """Highest offset below which tombstones have been removed (S8)."""
+        """The offset below which compaction may have removed tombstones (S8)."""
         return self._state.tombstone_horizon
 
     @property
     def restarted_for(self) -> tuple[int, int]:
-        """The leader's (epoch, compaction generation) when it last made this replica reset its log (F6), or (-1, 0)."""
+        """The leader's (epoch, compaction generation) at this log's last reset (F6), or (-1, 0). See `reset_to`."""
         return self._state.restart_epoch, self._state.restart_generation
 
     @property
@@ -534,7 +538,7 @@ class Log:
         try:
             self._save(self._current_state())
         except OSError as error:
-            if not is_full(error):  # the next checkpoint saves the state; until then recovery only scans more
+            if not is_full(error):  # the next checkpoint saves the state; until then recovery is just slower
                 raise
         first = self._segments.all[0].base_offset
         if first != self._snapshots_from:  # avoid listing the directory at every roll
@@ -551,7 +555,10 @@ class Log:
         )
 
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
-        """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`."""
+        """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`.
+
+        With `may_evict`, a new producer may be accepted into a full producer table, which evicts another producer.
+        """
         return check_sequences(self.producers, batches, self._now_ms(), may_evict)
 
     def producer_limit_problem(self, may_evict: bool) -> str:
@@ -847,6 +854,7 @@ class Log:
             pending=TRUNCATE,
             pending_offset=offset,
             compacted_to=min(self._state.compacted_to, offset),
+            # Each mark is an (end offset, time) pair that records when a range was first compacted.
             marks=tuple(mark for mark in self._state.marks if mark[0] <= offset),
         )
         self._commit_truncation(state, offset, "truncating the log")
@@ -884,7 +892,8 @@ class Log:
             previous_epoch: The leader epoch of the record at `offset - 1`, if known.
             learned_in: The epoch of the leader that requests the reset.
             horizon: The leader's tombstone horizon: the offset below which tombstones may have been removed.
-            restarted_for: The leader's (epoch, compaction generation), saved so that this reset is not repeated.
+            restarted_for: The leader's (epoch, compaction generation), saved so that this reset is not repeated. The
+                compaction generation is a counter that the leader keeps, and is unrelated to this log's `generation`.
             producers: The leader's `producer_rows(offset)`.
 
         Raises:
@@ -1011,17 +1020,17 @@ class Log:
             )
         )
         self._range.start = offset
-        if offset > self._high_watermark:  # `watermark` may be stale: the event loop can advance it meanwhile (I7)
+        if offset > self._high_watermark:  # not `watermark`: the event loop may have advanced past it meanwhile (I7)
             self._high_watermark = offset
         try:
             self.leader_epochs.truncate_from_start(offset)
         except OSError as error:
-            if not is_full(error):  # on a full disk the old entries stay, and are still correct
+            if not is_full(error):  # on a full disk the old leader epoch entries stay, and are still correct
                 raise
 
     @property
     def start_epoch(self) -> int:
-        """Epoch of the record before the log's start (L10), -1 if it is not known."""
+        """The leader epoch of the record just before the log start offset (L10), or -1 if unknown."""
         return self._state.start_epoch
 
     def deletable_segments(self) -> int:
@@ -1132,7 +1141,7 @@ class Log:
         return self._state.compacted_to
 
     def compaction_view(self, now_ms: int) -> CompactionView:
-        """Return the input for a compaction strategy.
+        """Return what a compaction strategy needs to decide whether to compact: the eligible segments and progress.
 
         Runs in a worker. Raises `LogClosed`, `CorruptLog`, `StorageFailed`.
         """
@@ -1187,8 +1196,8 @@ class Log:
     ) -> CompactionPass:
         """Create a compaction pass over the oldest `count` segments of a `compaction_view`. Runs in a worker.
 
-        `budget` is the key map's size limit in bytes, and `salt` must be random. `pace` is a throttling callback.
-        `keep_free` is the disk space, in bytes, that the pass must leave free.
+        `budget` is the key map's size limit in bytes, and `salt` is a random salt for its key hashes. `pace` is a
+        throttling callback. `keep_free` is the disk space, in bytes, that the pass must leave free.
 
         Raises `LogClosed`, `CorruptLog`, `StorageFull`, `StorageFailed`, or `CompactionAborted` if fewer than `count`
         segments can still be compacted, for example because retention deleted some.
@@ -1231,7 +1240,7 @@ class Log:
     def _clear_pending_operation(self) -> None:
         """Clear a finished swap or truncation that a full disk left pending in the state file.
 
-        Otherwise recovery would repeat it, and could swap in the incomplete files of a new pass.
+        Otherwise recovery would repeat the operation, and could swap in the incomplete files of a new compaction pass.
         """
         with self._lock:
             self._status.check_usable()
@@ -1258,7 +1267,7 @@ class Log:
         return window_base_offsets(self.producers.rows_as_of(table, now_ms))
 
     def swap(self, prepared: PreparedSwap) -> bool:
-        """Durably replace the source segments with the compacted one. Runs in a worker with appends paused.
+        """Durably replace `prepared.sources` with the compacted segment. Runs in a worker with appends paused.
 
         Reads in flight complete on the old segments. Returns False and leaves the log unchanged if it was truncated or
         reset, or a source segment was removed, since the pass began. Raises `StorageFull` (the log is unchanged),
@@ -1338,7 +1347,7 @@ class Log:
                 raise
 
     def compacted(self, compaction: CompactionPass, now_ms: int) -> None:
-        """Save the progress of a pass once all its segments are swapped in.
+        """Save the progress of a compaction pass once all its segments are swapped in.
 
         Runs in a worker. Raises `StorageFull`, `StorageFailed`.
         """
@@ -1475,7 +1484,7 @@ class Log:
 
 @contextlib.contextmanager
 def _ignore_disk_full() -> Iterator[None]:
-    """Suppress a disk-full error in a step that is repeated before the next append."""
+    """Suppress a disk-full error. Only for writes that are retried before the next append."""
     try:
         yield
     except OSError as error:

@@ -1,7 +1,8 @@
 """Recovers a log when it is opened (S4).
 
-Sealed segments below the recovery point are trusted based on their index footer. The last segment is scanned from the
-recovery point, and an invalid batch there is truncated as a torn tail. Other inconsistencies raise `CorruptLog`.
+The recovery point is the offset below which the log is known to be flushed. Sealed segments below it are trusted based
+on their index footer. The last segment is scanned from the recovery point, and an invalid batch there is truncated as a
+torn tail (a write that a crash interrupted). Other inconsistencies raise `CorruptLog`.
 Missing or invalid indexes are rebuilt, and interrupted truncations, resets and deletions are completed.
 """
 
@@ -44,7 +45,7 @@ class Recovered(msgspec.Struct):
 
 
 class Recovery:
-    """Recovers one log directory, once."""
+    """Recovers one log directory. `point` is the recovery point that the broker last checkpointed for this log."""
 
     def __init__(
         self,
@@ -78,7 +79,7 @@ class Recovery:
         state = self._load_state()
         if state.pending == RESET:
             return self._finish_reset(state)
-        if state.pending == SWAP:
+        if state.pending == SWAP:  # compaction was interrupted while it replaced segments with a compacted one
             complete_swap(self._fs, self._directory, state.swap_base, state.pending_offset)
             self._names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
@@ -129,7 +130,10 @@ class Recovery:
             )
 
     def _bases(self, state: LogState) -> list[int]:
-        """Return the base offsets of the log's segments, marking those entirely below its start as deleted."""
+        """Return the base offsets of the log's segments.
+
+        Segments entirely below the log start offset are marked as deleted and left out.
+        """
         bases = segment_bases(self._names)
         start = state.log_start_offset
         if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING:
@@ -199,7 +203,7 @@ class Recovery:
         segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
-        journal = segment.journal.read()
+        journal = segment.journal.read()  # the index entries that were saved in the segment's index files
         if not segment.index.load(*journal, below=recovery_offset - base - 1):
             self._report.rebuilt.append(f"index of segment {base}")
         used_index = segment.index.entries > 0
@@ -278,7 +282,8 @@ class Recovery:
     def _restore_producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
         """Restore the producer state (P2).
 
-        Snapshots beyond `end` are removed durably, or they would appear valid once new records reach their offsets.
+        Snapshots beyond `end`, the log end offset, are removed durably. Otherwise they would appear valid once new
+        records reach their offsets.
         """
         first, found = segments[0].base_offset, snapshot_offsets(self._names)
         if found and (found[0] < first or found[-1] > end):
@@ -304,7 +309,7 @@ class Recovery:
     def _recovered_state(self, state: LogState, active: Segment) -> LogState:
         """Return the recovered state.
 
-        It is also saved if the state file was lost, had a pending operation, or had a high watermark above the log end.
+        Also save it if the state file was lost, had a pending operation, or had a high watermark above the log end.
         """
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
         if self._checkpointed.generation == state.generation and self._checkpointed.high_watermark > watermark:

@@ -25,7 +25,7 @@ class ReassignmentHandlers:
         self._proposer = Proposer(context)
 
     async def alter(self, request: ServiceRequest[r.AlterReassignmentsRequest]) -> Reply[r.AlterReassignmentsResponse]:
-        """Apply all entries, or raise the first error."""
+        """Start, change or cancel all the requested reassignments. If any is invalid, raise and change nothing."""
         message = request.message
         deadline = await self._refresh(message.timeout_ms)
         image = self._context.image()
@@ -33,7 +33,8 @@ class ReassignmentHandlers:
             raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is on every broker and cannot be reassigned")
         targets = [PartitionTarget(p.topic_id, p.partition, p.replicas, p.expected) for p in message.partitions]
         command = ReassignPartitions(targets, message.throttle, self._context.wall_ms())
-        # Raising the feature level prevents a downgrade, so it is raised only if the request changes something.
+        # Reassignments need the cluster's feature level to be at least REASSIGNMENT_LEVEL. Raising the level prevents a
+        # downgrade, so first validate as if it were raised, and raise it only if the request changes something.
         result = self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
         _check_disks(image, targets)
         if any(result["changed"]) and not message.validate_only:
@@ -42,7 +43,7 @@ class ReassignmentHandlers:
         return Reply(r.AlterReassignmentsResponse(result["changed"]))
 
     async def describe(self, request: ServiceRequest[r.ListReassignmentsRequest]) -> Reply[r.ListReassignmentsResponse]:
-        """Return one page, ordered by topic name and partition."""
+        """Return one page of partition assignments, ordered by topic name and partition."""
         message = request.message
         await self._refresh(message.timeout_ms)
         response = r.ListReassignmentsResponse([])
@@ -63,19 +64,20 @@ class ReassignmentHandlers:
         return Reply(response)
 
     async def _refresh(self, timeout_ms: int) -> float:
+        """Catch up with the controller's metadata, and return the request's deadline in event loop time."""
         deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
         await self._proposer.refresh(deadline)
         return deadline
 
 
 def _kafka_throttle(image: MetadataImage, state: PartitionState) -> int:
-    """Return the lowest Kafka-style replication throttle that applies to the new replicas, or 0 if there is none."""
+    """Return the lowest rate that Kafka's `*.replication.throttled.*` settings give the new replicas, or 0 if none."""
     rates = (rate for broker in state.adding for rate in replica_rates(image, state, broker) if rate is not None)
     return min((max(rate, 1) for rate in rates), default=0)
 
 
 def _check_disks(image: MetadataImage, targets: list[PartitionTarget]) -> None:
-    """Refuse new replicas on full disks. The targets must be otherwise valid."""
+    """Refuse new replicas on full disks. The caller must already have validated `targets`."""
     for target in targets:
         topic = image.topics_by_id[target.topic_id]
         for broker in target.replicas or ():
