@@ -57,7 +57,11 @@ _RESTORE_COLUMNS = (
 
 _directory_argument = click.argument("path", metavar="DIR")
 _manifest_option = click.option(
-    "--manifest", "name", default=MANIFEST, metavar="NAME", help="Use an earlier backup that was kept in DIR."
+    "--manifest",
+    "name",
+    default=MANIFEST,
+    metavar="NAME",
+    help="Use the earlier backup in DIR that has this manifest file. `backup verify` lists the names.",
 )
 
 
@@ -134,13 +138,13 @@ def verify(path: str, name: str, no_progress: bool, form: str) -> int:
     "--replication-factor",
     type=click.IntRange(1, MAX_BROKERS),
     metavar="N",
-    help="Replicas of every restored partition.",
+    help="Number of replicas of every restored partition.",
 )
 @click.option("-c", "configs", multiple=True, metavar="KEY=VALUE", help="Override a setting of every restored topic.")
 @click.option(
     "--access/--no-access",
     default=None,
-    help="Restore users, tokens, ACLs and quotas.  [default: unless topics are named]",
+    help="Restore users, tokens, ACLs and quotas.  [default: on, unless topics are named]",
 )
 @_manifest_option
 @dry_run_option

@@ -36,7 +36,9 @@ directory_option = click.option(
     help="Directory with authority.pem and authority.key.  [default: .]",
 )
 out_option = click.option("--out", required=True, metavar="DIR", help="Directory for the new certificate and key.")
-name_option = click.option("--name", "names", multiple=True, metavar="HOST", help="Add this host name or address.")
+name_option = click.option(
+    "--name", "names", multiple=True, metavar="HOST", help="Add this host name or address to the certificate."
+)
 
 
 @click.group(epilog=EXIT_CODES)
@@ -58,7 +60,10 @@ def certificates() -> None:
 def issue_client(user: str, directory: str, out: str, days: int, dry_run: bool, form: str) -> None:
     """Issue USER.pem and USER.key for a client."""
     _write_key_pair(out, user, pki.issue_client(_load_authority(directory), user, utc_now(), days), dry_run, form)
-    note(f"to log in with it, user {user} must exist and the brokers' listen.client_authority must name this CA")
+    note(
+        f"to log in with this certificate, user {user} must exist and the brokers' listen.client_authority must name "
+        "the CA that issued it"
+    )
 
 
 @certificates.command("issue-broker", epilog=EXIT_CODES)

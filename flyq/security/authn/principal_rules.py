@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from flyq.model.errors import ConfigError, InvalidName
 from flyq.model.security import check_user_name
 
-SUBJECT = {"CN": "commonName", "O": "organizationName", "OU": "organizationalUnitName"}
-NAMES = {"DNS": "DNS", "EMAIL": "email", "URI": "URI"}
+SUBJECT_FIELDS = {"CN": "commonName", "O": "organizationName", "OU": "organizationalUnitName"}
+ALT_NAME_FIELDS = {"DNS": "DNS", "EMAIL": "email", "URI": "URI"}
 _RULE = re.compile(r"([A-Z]+)=([^*]*)(\*?)([^*]*)")
 
 
@@ -46,10 +46,10 @@ def parse_rule(text: str) -> PrincipalRule:
     """Parse one rule. Raises `ConfigError`."""
     pattern, arrow, user = (part.strip() for part in text.partition("->"))
     found = _RULE.fullmatch(pattern)
-    if found is None or found[1] not in (*SUBJECT, *NAMES) or not (found[2] or found[3]):
+    if found is None or found[1] not in (*SUBJECT_FIELDS, *ALT_NAME_FIELDS) or not (found[2] or found[3]):
         raise ConfigError(
             f"{text[:100]!r} is not a certificate rule; write for example CN=* or DNS=shop.example.com -> shop, with "
-            f"one of {', '.join((*SUBJECT, *NAMES))} and at most one *"
+            f"one of {', '.join((*SUBJECT_FIELDS, *ALT_NAME_FIELDS))} and at most one *"
         )
     if arrow:
         try:
@@ -73,6 +73,6 @@ def certificate_user(certificate: Mapping[str, Any], rules: Iterable[PrincipalRu
 
 
 def _values(certificate: Mapping[str, Any], field: str) -> list[str]:
-    if field in NAMES:
-        return [value for kind, value in certificate.get("subjectAltName", ()) if kind == NAMES[field]]
-    return [value for part in certificate.get("subject", ()) for kind, value in part if kind == SUBJECT[field]]
+    if field in ALT_NAME_FIELDS:
+        return [value for kind, value in certificate.get("subjectAltName", ()) if kind == ALT_NAME_FIELDS[field]]
+    return [value for part in certificate.get("subject", ()) for kind, value in part if kind == SUBJECT_FIELDS[field]]

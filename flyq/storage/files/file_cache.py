@@ -47,7 +47,7 @@ class FileCache:
     """
 
     def __init__(self, capacity: int = MAX_OPEN_SEGMENT_FILES, appending: int = 0) -> None:
-        self._appending = max(capacity, appending)
+        self._max_appending = max(capacity, appending)
         self._capacity = capacity
         self._lock = threading.Lock()
         self._entries: OrderedDict[Token, Any] = OrderedDict()
@@ -93,11 +93,11 @@ class FileCache:
         """Track a file opened for appending, and close the least recently used ones above the limit."""
         with self._lock:
             self._active[token] = file
-            excess = len(self._active) - self._appending
+            excess = len(self._active) - self._max_appending
             idle = sorted(self._active.items(), key=lambda item: item[1].last_used) if excess > 0 else []
         for flush in (False, True):
             for other, active in idle:
-                if len(self._active) <= self._appending:
+                if len(self._active) <= self._max_appending:
                     return
                 if other is token:
                     continue

@@ -63,7 +63,7 @@ class Recovery:
         self._directory = directory
         self._clock = clock
         self._cache = cache
-        self._checkpointed = point
+        self._checkpointed_point = point
         self._strategy = index_strategy_or_default(config, partition)
         self._report = RecoveryReport()
         self._state_lost = False
@@ -84,7 +84,7 @@ class Recovery:
             self._names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
-        recovery_offset = state.flushed_to(self._checkpointed)
+        recovery_offset = state.flushed_to(self._checkpointed_point)
         truncate_at = state.pending_offset if state.pending == TRUNCATE else NO_END
         if state.pending == TRUNCATE:
             bases = self._drop_above(bases, truncate_at)
@@ -117,7 +117,7 @@ class Recovery:
             if not bases:
                 raise self._corrupt(0, f"no segments and no valid state file: {error}") from None
             self._report.rebuilt.append(f"state file: {error}")
-            point = self._checkpointed
+            point = self._checkpointed_point
             compacted = compacted_end(self._fs, self._directory, bases[:-1])
             return LogState(
                 log_start_offset=bases[0],
@@ -312,8 +312,11 @@ class Recovery:
         Also save it if the state file was lost, had a pending operation, or had a high watermark above the log end.
         """
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
-        if self._checkpointed.generation == state.generation and self._checkpointed.high_watermark > watermark:
-            watermark, epoch = self._checkpointed.high_watermark, self._checkpointed.high_watermark_epoch
+        if (
+            self._checkpointed_point.generation == state.generation
+            and self._checkpointed_point.high_watermark > watermark
+        ):
+            watermark, epoch = self._checkpointed_point.high_watermark, self._checkpointed_point.high_watermark_epoch
         recovered = msgspec.structs.replace(
             state,
             recovery_offset=end,
