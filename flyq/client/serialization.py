@@ -1,4 +1,7 @@
-"""Applies an application's serializers and deserializers. None bypasses them, so a tombstone stays a tombstone."""
+"""Applies an application's serializers and deserializers.
+
+A key or value of None is never passed to them, so a tombstone stays a tombstone.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,7 @@ class RecordSerializer:
         self._has_typed_values = value is not None
 
     def serialize_many(self, records: Iterable[Any]) -> list[Any]:
-        """Serialize the argument of `send_many`. A record that fails is replaced by its error."""
+        """Serialize the records of `Producer.send_many`. A record that fails is replaced by its error."""
         if isinstance(records, Mapping):  # iterating would send its keys and drop its values
             raise wrong_type("records", "a list of values or of (key, value) pairs", records)
         check_records(records)
@@ -97,11 +100,11 @@ class RecordDeserializer:
 
     @classmethod
     def of(cls, key: Deserializer[Any] | None, value: Deserializer[Any] | None) -> RecordDeserializer | None:
-        """Return None if both keys and values stay bytes."""
+        """Return a `RecordDeserializer`, or None if there is neither a key nor a value deserializer."""
         return None if key is None and value is None else cls(key, value)
 
     def deserialize(self, raw: ConsumerRecord) -> AnyRecord:
-        """Return the typed record. Raises `UndecodableRecord`."""
+        """Return a copy of the record with its key and value deserialized. Raises `UndecodableRecord`."""
         field, key, value = "key", raw.key, raw.value
         try:
             if key is not None and self._key is not None:
@@ -122,7 +125,7 @@ class RecordDeserializer:
         )
 
     def until_error(self, records: Iterable[ConsumerRecord]) -> tuple[list[AnyRecord], UndecodableRecord | None]:
-        """Return the typed records before the first failure, and that failure."""
+        """Deserialize records until one fails. Return the deserialized records, and the error or None."""
         typed: list[AnyRecord] = []
         try:
             for record in records:
@@ -132,5 +135,5 @@ class RecordDeserializer:
         return typed, None
 
     def call(self, handler: Callable[[AnyRecord], T], raw: ConsumerRecord) -> T:
-        """Call a handler with a new typed record, so that a retry does not see an earlier attempt's changes."""
+        """Deserialize `raw` for each call of `handler`, so that a retry does not see an earlier attempt's changes."""
         return handler(self.deserialize(raw))

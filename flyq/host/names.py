@@ -1,7 +1,8 @@
 """Resolves host names without letting a slow lookup block others.
 
 A lookup cannot be interrupted and can take over ten seconds. In the event loop's shared executor, retries for one name
-would occupy every thread and delay shutdown. Here each name has at most one thread, which is never joined.
+would occupy every thread and delay shutdown. This module runs at most one thread for each host and port, and never
+joins it.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
         future = _in_flight.get(key)
         if future is None:
             future = Future()
-            future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel it for the others
+            future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel the shared future
             threading.Thread(target=_run_lookup, args=(key, future), name="flyq-names", daemon=True).start()
             _in_flight[key] = future  # safe after the start: the thread needs the lock to remove the entry
         return future

@@ -1,4 +1,4 @@
-"""FlyQ's settings under Kafka's names, sources and types."""
+"""Translates FlyQ's settings to Kafka's config names, config sources and config types."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import FOREVER, MAX_DURATION_MS, MAX_FLUSH_MESSAGES, TOPIC_CONFIG_KEYS
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
-"""Resource types."""
+"""Kafka's codes for the types of config resources."""
 
 _BROKER_NAMES = {
     "cleanup.policy": "log.cleanup.policy",
@@ -35,6 +35,7 @@ _BROKER_NAMES = {
     "segment.bytes": "log.segment.bytes",
     "segment.ms": "log.roll.ms",
 }
+"""For each topic setting, Kafka's name for its broker-wide default."""
 KAFKA_NAMES = {
     TOPIC: {key: key for key in (*_BROKER_NAMES, *KAFKA_ONLY_KEYS)},
     BROKER: _BROKER_NAMES,
@@ -52,7 +53,9 @@ _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
 _UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
+"""FlyQ's values for "no limit", which Kafka writes as `LONG_MAX`."""
 _KAFKA_DEFAULTS = {key: ConfigValue(kafka_key.default, "default") for key, kafka_key in KAFKA_ONLY_KEYS.items()}
+"""The defaults of Kafka's topic settings that FlyQ accepts but that have no effect."""
 
 
 def config_entries(

@@ -1,8 +1,8 @@
 """Strict decoding of untrusted CBOR.
 
 By default, cbor2 accepts tags that compile regular expressions or build cycles. This module limits depth and rejects
-tags, indefinite lengths, duplicate or non-string map keys, and trailing bytes. Cost depends only on the input's length,
-which callers limit, and never on declared lengths.
+tags, indefinite lengths, duplicate or non-string map keys, and trailing bytes. The cost of decoding depends only on the
+input's size, which callers limit, and never on the lengths that the input declares.
 """
 
 from __future__ import annotations
@@ -47,16 +47,15 @@ def _refuse_tag(*_: Any) -> NoReturn:
     raise MalformedCbor("CBOR tags are not allowed here")
 
 
-_REFUSING_DECODERS = dict.fromkeys(
-    KNOWN_TAGS, _refuse_tag
-)  # a plain dict: other mappings make each decoder a third slower
+# This must be a plain dict: any other mapping type makes each `CBORDecoder` a third slower.
+_REFUSING_DECODERS = dict.fromkeys(KNOWN_TAGS, _refuse_tag)
 
 _READ_SIZE = 64 * KIB
 """How much the decoder reads from the stream at once; it seeks back over the unused part. With cbor2's default of
-4 KiB, a batch of 1,000 values of 1 KiB takes a sixth longer."""
+4 KiB, decoding a batch of 1,000 values of 1 KiB takes a sixth longer."""
 
 encode = dumps
-"""Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) in definite form."""
+"""Encode plain values (maps, arrays, strings, bytes, ints, floats, booleans, null) with definite lengths."""
 
 
 def decode(data: bytes | bytearray | memoryview, *, max_depth: int = MAX_CBOR_DEPTH, immutable: bool = False) -> Any:
@@ -72,7 +71,7 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
     """Decode the CBOR item at the stream's position, and advance past it. Raises `MalformedCbor`.
 
     `RecursionError` and `MemoryError` propagate unchanged. Depth is limited and allocations are bounded by the input's
-    size, so they indicate a problem of this process, not malformed data.
+    size, so these errors indicate a problem in this process, not malformed data.
     """
     decoder = CBORDecoder(
         stream,
@@ -93,7 +92,7 @@ def decode_next(stream: io.BytesIO, *, max_depth: int, immutable: bool = False) 
 
 
 def array_length(data: bytes | bytearray | memoryview, position: int) -> int | None:
-    """Return the declared length of the definite array at `position`, or None if no such array starts there.
+    """Return the declared length of the array at `position`, or None if no definite-length array starts there.
 
     This lets a caller reject a length before any entries are decoded.
     """

@@ -56,7 +56,7 @@ def error_from_code(code: int, message: str, details: dict[str, Any] | None = No
 def may_be_written(error: FlyqError) -> bool:
     """Return whether the records of a produce request that failed with `error` may be in the log (P5).
 
-    A plain `FlyqError` is an internal error, or one that this version does not know.
+    A plain `FlyqError` counts too, because it is an internal error or has a code that this version does not know.
     """
     return (
         isinstance(error, (ConnectionLost, RequestTimedOut, OutcomeUnknown, LogClosed))
@@ -365,6 +365,8 @@ class NotOwner(MetadataError, code=114):
 
 class OffsetConflict(MetadataError, code=115):
     """The committed offset differs from the expected one; fetch it again (details: index)."""
+
+    # The `index` detail is the Raft index at which the current offset was committed.
 
 
 class GroupHasMembers(MetadataError, code=116):

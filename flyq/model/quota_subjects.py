@@ -13,7 +13,7 @@ CLIENT = "client:"
 DEFAULT = "default"
 """The subject whose limits apply to each principal separately, for each rate that has no more specific quota.
 
-Unlike `User:*`, it also applies to `anonymous`, and to a user whose own quota sets only other rates.
+Unlike `User:*`, it also applies to `anonymous`, and to the rates that a user's own quota leaves unset.
 """
 EVERY_CLIENT = "*"
 MAX_SUBJECT = 512
@@ -46,7 +46,7 @@ def unescape_client_id(client: str) -> str:
 
 
 def is_client_subject(subject: str) -> bool:
-    """Whether the subject has a client id or is `default`. Such a subject can only limit rates."""
+    """Whether the subject has a client id or is `default`. The quota of such a subject can only limit rates."""
     return subject == DEFAULT or split_subject(subject)[1] is not None
 
 

@@ -1,6 +1,7 @@
-"""Users, tokens, sessions, ACLs and quotas, and the view of them that metadata provides to `flyq.security`.
+"""Users, tokens, sessions, ACLs and quotas, and `SecurityView`, through which `flyq.security` reads them.
 
-All text is ASCII because it is replicated state. A principal is `User:NAME`, or `anonymous` if not authenticated.
+All text is ASCII because it is part of the replicated cluster metadata. A principal is `User:NAME`, or `anonymous` for
+a client that is not authenticated.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ USER_PREFIX = "User:"
 EVERY_USER = "User:*"
 """In ACLs and quotas, every authenticated principal. It does not include `anonymous`."""
 CLUSTER = "cluster"
-"""The one resource of kind `cluster`."""
+"""The name of the only resource of kind `cluster`."""
 SCRAM_ITERATIONS = 16_384
 """PBKDF2 iterations for new credentials: four times RFC 7677's minimum, and about 6 ms of client time per login."""
 MIN_SCRAM_ITERATIONS = 4_096
 MAX_SCRAM_ITERATIONS = 1_000_000
-"""Clients refuse more, because a malicious server could otherwise keep them busy indefinitely."""
+"""Clients refuse a higher count, because a malicious server could otherwise keep them busy indefinitely."""
 
 _USER = re.compile(r"[A-Za-z0-9._@+-]+\Z")
 _ESCAPED = re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z")
@@ -118,7 +119,7 @@ class Token(msgspec.Struct, frozen=True):
 
     Attributes:
         hash: The SHA-256 of the token's random secret.
-        scopes: The operations that the token is limited to. Empty means all that its principal may perform.
+        scopes: The operations that the token is limited to. If empty, the token has all rights of its principal.
         expires_ms: The wall clock time of expiry, or 0 for never.
     """
 
@@ -143,7 +144,7 @@ class Acl(msgspec.Struct, frozen=True, order=True):
 
     @property
     def is_extended(self) -> bool:
-        """Whether it has an operation or a resource kind that clients before feature level 5 cannot decode."""
+        """Whether the ACL uses an operation or resource kind of feature level 5, which older clients cannot decode."""
         return self.operation is Operation.IDEMPOTENT_WRITE or self.resource_kind is ResourceKind.TRANSACTIONAL_ID
 
     def __str__(self) -> str:
@@ -180,8 +181,8 @@ MIN_QUOTAS: Mapping[str, int] = MappingProxyType(
 class SecurityView(msgspec.Struct, frozen=True, dict=True):
     """The immutable security state of a cluster.
 
-    `index` is the Raft index of its last change, so anything derived from a view is valid while that stays the same.
-    `secret` is the cluster's random secret; see `flyq.security.authn.scram`.
+    `index` is the Raft index of the last change, so anything derived from a view stays valid until `index` changes.
+    `secret` is a random key that all brokers share, for signatures and for SCRAM (see `flyq.security.authn.scram`).
     """
 
     enabled: bool = False
@@ -282,7 +283,7 @@ class Session(msgspec.Struct, frozen=True):
     Attributes:
         name: The user name, or the token id.
         proof: Identifies the credential as it was at login: a token's hash, or the user's `changed_index` (password)
-            or `created_ms` (certificate). The session ends when this changes or the credential is deleted.
+            or `created_ms` (certificate). The session ends when that value changes or the credential is deleted.
         scopes: The token's scopes.
         ends_ms: The wall clock time of expiry, or 0 if the session lasts as long as the credential.
     """

@@ -1,7 +1,7 @@
-"""The body of `magic = 2`: Kafka's records, one after another.
+"""The body of a batch in Kafka's format (`magic = 2`): records, one after another.
 
-A record is its length, an unused attributes byte, timestamp delta, offset delta, key, value, header count and the
-headers' names and values. Numbers are zigzag varints. A byte string follows its length, which is -1 for null.
+A record consists of its length, an unused attributes byte, timestamp delta, offset delta, key, value, header count
+and the headers' names and values. Numbers are zigzag varints. A byte string is prefixed by its length (-1 for null).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Scan(NamedTuple):
 
     largest_timestamp_delta: int
     keyless: Sequence[int] = ()
-    """Positions of the records without a key. Filled only with `keyed`, which means that records must have keys."""
+    """The indexes of the records without a key. Filled only if the scan was told that records must have keys."""
     sequential: bool = True
     """Whether the offset deltas are 0, 1, 2 and so on."""
 
@@ -70,7 +70,7 @@ def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
 
 
 def renumber_records(body: Buffer, count: int) -> Iterator[Buffer]:
-    """Yield the pieces of an uncompressed body, with offset deltas 0, 1, 2 and so on. It must pass `scan_body`."""
+    """Yield the pieces of a valid uncompressed body, with its offset deltas rewritten to 0, 1, 2 and so on."""
     view, position = memoryview(body), 0
     for number in range(count):
         length, start = _read_int(body, position)
@@ -151,7 +151,7 @@ def encode_body(columns: Columns) -> bytearray:
 
 
 def select_records(body: Buffer, kept: Sequence[int]) -> bytearray:
-    """Copy the records at the increasing positions `kept` out of a valid uncompressed body, byte for byte."""
+    """Copy the records with the increasing indexes `kept` out of a valid uncompressed body, byte for byte."""
     selected, wanted, position = bytearray(), set(kept), 0
     for number in range(kept[-1] + 1):
         length, start = _read_varint(body, position)
@@ -213,7 +213,7 @@ def _read_int(data: Buffer, position: int) -> tuple[int, int]:
 
 
 def _skip_bytes(data: Buffer, position: int) -> int:
-    """Return the position after the byte string at `position`, which may be beyond the end of `data`."""
+    """Return the position after the byte string at `position`. The result may be beyond the end of `data`."""
     first = data[position]
     if first == 1:  # null
         return position + 1

@@ -1,4 +1,8 @@
-"""Locates the records of an uncompressed body without decoding them, so that a large body can be processed in parts."""
+"""Locates the records in an uncompressed batch body without decoding them, so a large body can be processed in parts.
+
+A body in Kafka's format (magic 2) is a series of records. A body in FlyQ's native format (magic 3) is a CBOR array of
+five columns: timestamps, keys, values, headers and offsets.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +20,8 @@ from flyq.records.body import ARRAY, item_head
 from flyq.records.compression import blocks
 from flyq.records.kafka_body import _read_varint, _varint
 
-_BYTES, _TEXT = 2, 3
-_NULL, _PAIR, _BODY_HEAD = b"\xf6", b"\x82", b"\x85"
+_BYTES, _TEXT = 2, 3  # CBOR major types
+_NULL, _PAIR, _BODY_HEAD = b"\xf6", b"\x82", b"\x85"  # CBOR: null, and the heads of arrays of 2 and of 5 items
 _TIMESTAMP, _OFFSET = struct.Struct("<q"), struct.Struct("<i")
 
 RawHeaders: TypeAlias = Iterator[tuple[memoryview, memoryview | None]]
@@ -35,7 +39,7 @@ class RawRecord(NamedTuple):
 
 
 class KafkaLayout:
-    """A magic 2 body. Methods raise `CorruptBatch`."""
+    """The positions of the records in a magic 2 body. Methods raise `CorruptBatch`."""
 
     def __init__(self, body: memoryview, count: int) -> None:
         self._body = body
@@ -86,7 +90,7 @@ class KafkaLayout:
 
 
 class NativeLayout:
-    """A magic 3 body. Methods raise `CorruptBatch`."""
+    """The positions of the records in a magic 3 body. Methods raise `CorruptBatch`."""
 
     def __init__(self, body: memoryview, count: int) -> None:
         if body[:1] != _BODY_HEAD:
@@ -106,11 +110,11 @@ class NativeLayout:
 
     @property
     def has_offsets(self) -> bool:
-        """Whether the offsets are stored, as opposed to consecutive."""
+        """Whether the body has an offsets column. Without one, the offsets are consecutive."""
         return self._offsets is not None
 
     def position(self, number: int) -> int:
-        """Return a running byte count at record `number`. Only differences between two such counts are meaningful."""
+        """Return a byte count such that `position(b) - position(a)` is the size of the records from `a` up to `b`."""
         return sum([starts[number] for starts in self._columns if starts is not None])
 
     def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
@@ -252,7 +256,7 @@ def _kafka_field(data: memoryview, position: int) -> tuple[memoryview | None, in
 
 
 def _head(body: memoryview, position: int, major: int) -> tuple[int | None, int]:
-    """Return the length of a CBOR item (None for null) and the position after its head."""
+    """Return the length of a CBOR item (None for null) and the position after its head (type and length bytes)."""
     first = body[position] if position < len(body) else 0
     if first == _NULL[0]:
         return None, position + 1

@@ -49,7 +49,7 @@ class ReplicaContext:
         """Set to start the next housekeeping round immediately."""
         self._on_fatal = on_fatal
         self.failed = False
-        """After a fatal error, nothing more is acknowledged or sent (S3)."""
+        """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=workers, thread_name_prefix="flyq-log")
 
@@ -58,7 +58,10 @@ class ReplicaContext:
         return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
 
     async def run_decoding(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like `run`, for a job that decodes records. The job must be safe to repeat: see `budget.run`."""
+        """Like `run`, for a job that decodes records.
+
+        The job must be safe to repeat: `budget.run` restarts it if it has to wait for decoding memory.
+        """
         return await budget.run(self._pool, lambda: job(*args, **kwargs))
 
     @property
@@ -88,13 +91,16 @@ class ReplicaContext:
             self.disk_reserve.full = True
 
     async def run_freeing(self, job: Callable[[], T], run: Callable[[Callable[[], T]], Awaitable[T]]) -> T:
-        """Use `run` to execute a job that frees space. On a full disk, release the disk reserve and retry once (S7)."""
+        """Execute a job that frees disk space, by passing it to the given `run` function.
+
+        If the job finds the disk full, release the disk reserve and retry once (S7).
+        """
         try:
             return await run(job)
         except StorageFull:
             if self.disk_reserve is None:
                 raise
-            self.disk_reserve.active_users += 1
+            self.disk_reserve.active_users += 1  # keeps the reserve from being allocated again during the job
             try:
                 if not await self.run(self.disk_reserve.make_room):
                     raise
@@ -110,13 +116,13 @@ class ReplicaContext:
             _log.debug("the event loop is closed; dropping %s", function)
 
     def on_fatal(self, error: FlyqError) -> None:
-        """Stop the broker with this error, unless an earlier one already has (S3)."""
+        """Stop the broker with this error, unless an earlier error has already stopped it (S3)."""
         if not self.failed:
             self.failed = True
             self._on_fatal(error)
 
     def segments_deleted(self, count: int) -> None:
-        """Count segments deleted by retention, for metrics."""
+        """Count segments deleted by retention or by request, for metrics."""
         self.deleted_segments += count
 
     def close(self) -> None:

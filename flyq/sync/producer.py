@@ -1,4 +1,7 @@
-"""The synchronous producer, which passes records through an `Inbox` to an asyncio producer."""
+"""The synchronous producer.
+
+It passes records through a thread-safe queue, the `Inbox`, to an asyncio producer that runs in a background thread.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ from flyq.sync.wrappers import same_doc
 _wall_ms = SystemClock().wall_ms
 _INBOX_THROTTLE_BYTES = MIB
 """Above this many bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the
-loop thread would wait 5 ms for the GIL after each system call."""
+event loop's thread would wait 5 ms for the GIL after each system call."""
 _PAUSE_SECONDS = 0.00005
 
 
@@ -56,7 +59,7 @@ class Producer(Generic[K, V]):
     """
 
     def __init__(self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer]) -> None:
-        self._client = client  # keeps the client alive: it closes when it is garbage collected
+        self._client = client  # keeps the client alive, because a garbage-collected client is closed
         self._factory = factory
         self._inner, self._inbox = client._open_producer(factory)
         self._background = self._inbox.background
@@ -121,8 +124,8 @@ class Producer(Generic[K, V]):
         """
         if self._background.forked:
             self._reopen()
-        # `handoff` is the compiled fast path. It accepts records only during the millisecond `now_ms`, and returns
-        # None for a record that the Python code below must handle.
+        # `handoff` is the compiled fast path. Its `put` works only while the clock still reads `handoff.now_ms`, and
+        # returns None for a record that the Python code below must handle.
         handoff = self._inbox.handoff
         if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
@@ -164,8 +167,8 @@ class Producer(Generic[K, V]):
         Raises:
             InvalidRecord: A field has an invalid type or value.
             ClientClosed: The producer is closed.
-            TimeoutError: The `flyq.sync.timeout` expired. The record was not sent, unless the message says that it may
-                still be delivered.
+            TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent,
+                unless the error message says that it may still be delivered.
         """
         if self._background.forked:
             self._reopen()
@@ -211,7 +214,7 @@ class Producer(Generic[K, V]):
 
         Raises:
             FlyqError: The record is invalid or its delivery failed.
-            TimeoutError: The `flyq.sync.timeout` expired.
+            TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired.
         """
         if self._background.forked:
             self._reopen()

@@ -1,6 +1,6 @@
 """Watch a cluster member's disk and report its state to the controller (B6).
 
-If the controller's own disk is full or stalled, it transfers Raft leadership to another broker.
+If the controller's own disk is full or stalled, the controller transfers Raft leadership to another broker.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class Replicas(Protocol):
 
 
 class DiskMonitor:
-    """Runs on the event loop, from the broker's registration until `stop`."""
+    """Checks the disk periodically on the event loop, from the broker's registration until `stop`."""
 
     def __init__(
         self, node: ClusterNode, clock: Clock, image: Callable[[], MetadataImage], propose: Callable[[Command], None]
@@ -59,7 +59,7 @@ class DiskMonitor:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         if self._probe_result is not None:
-            # Heartbeats and Raft stop after this, so waiting for a hung disk would delay failover to other brokers.
+            # Heartbeats and Raft stop only after this method returns, so a long wait would delay failover.
             await asyncio.wait((self._probe_result,), timeout=SUSPECT_SECONDS)
         self._thread.shutdown(wait=False)
 
@@ -68,7 +68,7 @@ class DiskMonitor:
             before = self._clock.monotonic()
             await asyncio.sleep(TICK_SECONDS)
             now = self._clock.monotonic()
-            # Skip the check after a pause of the process, when writes that have completed still look pending.
+            # Skip the check if the sleep ended late: after a process pause, completed writes still look pending.
             if now - before < TICK_SECONDS + SUSPECT_SECONDS:
                 self._check_disk(replicas, now)
             self._report(replicas, incarnation, now)

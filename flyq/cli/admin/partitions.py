@@ -112,7 +112,7 @@ LIST_COLUMNS = (
     Column("EPOCH", "leader_epoch", number=True),
     Column("REPLICAS", "replicas", number_list),
     Column("IN SYNC", "isr", number_list),
-    Column("ELIGIBLE", "elr", number_list),
+    Column("ELIGIBLE", "elr", number_list),  # eligible leader replicas: outside the ISR, but safe to elect
     Column("LAG", "lag_records", number=True),
     Column("UNHEALTHY", "problems", show_problems),
 )
@@ -128,7 +128,8 @@ async def partition_states(
 ) -> list[PartitionDescription]:
     """Describe the partitions of the selected topics, or of all non-internal topics if `names` is empty.
 
-    Raises `UnknownTopic`, `UnknownPartition`, or `InternalTopic` if `for_update` is set and an internal topic is named.
+    Raises `UnknownTopic` or `UnknownPartition`. With `for_update`, which means that the caller will change the
+    partitions, naming an internal topic raises `InternalTopic`.
     """
     wanted = await select_topics(client, names, regex=regex, for_update=for_update) if names else None
     if for_update:

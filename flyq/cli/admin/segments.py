@@ -40,8 +40,8 @@ async def describe(
 ) -> int:
     """Describe a topic's log segments.
 
-    Shows offsets, size, record count, timestamps, compaction and index state, and open or mapped files on each
-    partition's leader.
+    Shows the segments on each partition's leader: offsets, size, record count, timestamps, compaction and index
+    state, and whether their files are open or memory-mapped.
     """
     states = await partition_states(client, [topic], partition_numbers)
     logs = await client.admin.describe_logs([topic], details=True, raise_errors=False)
@@ -133,7 +133,7 @@ def _row(topic: str, partition: int, broker_id: int | None, log: LogInfo, segmen
         "index_strategy": segment.index_strategy,
         "index_entries": segment.index_entries,
         "index_bytes": segment.index_bytes,
-        "stale": segment.stale,  # the index must be rebuilt
+        "stale": segment.stale,  # whether the segment's index must be rebuilt
         "open": segment.is_open,
         "mapped": segment.is_mapped,
     }

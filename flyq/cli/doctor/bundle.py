@@ -1,6 +1,6 @@
 """`flyq doctor --bundle`: a size-limited zip of diagnostics.
 
-It contains no records, keys, passwords or committed offsets.
+The zip contains no records, keys, passwords or committed offsets.
 """
 
 from __future__ import annotations
@@ -44,12 +44,14 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "indexes.json": _json([{"broker": broker, **info} for broker, info in document["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        "not_told.json": _json(document["failed_checks"]),  # the failed checks; scripts may depend on this name
+        # The checks that could not be run. The file name is kept because scripts may depend on it.
+        "not_told.json": _json(document["failed_checks"]),
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}
 
 
 def _health(facts: Facts) -> dict[str, Any]:
+    # `broker.about` is the broker's DescribeBroker response, or None if the request failed.
     return {
         str(number): (
             {"error": broker.error}

@@ -78,6 +78,7 @@ SEGMENT_COLUMNS = (
     Column("SIZE", "size", format_size, number=True),
     Column("CODECS", "codecs", lambda codecs: ",".join(f"{name}:{n}" for name, n in codecs.items()) or "-"),
     Column("NEWEST", "max_timestamp", format_time_ms),
+    # `state` is sealed, active, missing or damaged. `tag` identifies the index strategy.
     Column("INDEX", "index", lambda index: f"{index['state']} {index['tag']}".strip()),
     Column("ENTRIES", "index", lambda index: f"{index['entries']:,}", number=True),
     Column("PER MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
@@ -99,6 +100,7 @@ SECONDARY_COLUMNS = (
     Column("NEXT", "next_offset", number=True),
     Column("RECORDS", "records", "{:,}".format, number=True),
     Column("VALUES", "entries", "{:,}".format, number=True),
+    # Records that could not be indexed, for example because they are not valid JSON or CBOR.
     Column("UNREADABLE", "failures", "{:,}".format, number=True),
     Column("SIZE", "size", format_size, number=True),
     Column("BUILT", "built_ms", format_time_ms),

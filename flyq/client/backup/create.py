@@ -1,4 +1,7 @@
-"""Creates or updates a backup. Metadata is read before records, so group offsets never get ahead of the data."""
+"""Creates or updates a backup.
+
+The metadata, which includes committed offsets, is read before the records, so no offset is ahead of the copied records.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,8 @@ from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 class BackupRun:
     """Writes one backup to a directory that is open for writing.
 
-    `on_progress` receives the size of each copied chunk. With `full`, no file of the previous backup is reused.
+    `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
+    previous backup is reused.
     """
 
     def __init__(

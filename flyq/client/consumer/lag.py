@@ -1,6 +1,6 @@
 """Consumer lag in records and seconds.
 
-An unavailable partition has an error as its result. It delays the other partitions by at most one request.
+An unavailable partition has an error as its result. Such a partition delays the others by at most one request.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LAG_TIMEOUT = 30.0
 
 _MAX_RESPONSE_BYTES = 4 * MIB
 _MAX_TOTAL_BYTES = 64 * MIB
-"""A call stops after fetching this many bytes. Timestamps that have not been found by then stay unknown."""
+"""`measure_lag` stops after fetching this many bytes. Timestamps that have not been found by then stay unknown."""
 _MAX_DECOMPRESSED_BYTES = 32 * MIB
 _MAX_ROUNDS = 100
 
@@ -48,7 +48,7 @@ class Lag(msgspec.Struct, frozen=True):
 
 
 async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, Lag]:
-    """Return the lag at each position, or raise the first partition's error.
+    """Return the lag at each position, or raise the error of the first partition that failed.
 
     A position below the log start offset counts as the log start offset.
     """
@@ -152,7 +152,7 @@ class _LagQuery:
             return  # the response was full; a later round fetches this partition
         self.progress = True
         timestamp, next_offset = _first_timestamp(tp, data, offset)
-        if timestamp is None and next_offset >= result.high_watermark:  # compaction has removed all the rest
+        if timestamp is None and next_offset >= result.high_watermark:  # compaction removed all later records
             self._resolve(tp, msgspec.structs.replace(measured, lag=0))
         elif timestamp is not None or next_offset <= offset:
             self._resolve(tp, msgspec.structs.replace(measured, next_timestamp_ms=timestamp))
@@ -181,7 +181,8 @@ class _LagQuery:
 def _first_timestamp(tp: TopicPartition, data: memoryview, offset: int) -> tuple[int | None, int]:
     """Return the timestamp of the first record at or after `offset`, and the offset from which to keep searching.
 
-    The timestamp is None if these batches have no such record. The offset is unchanged if they cannot be decoded.
+    The timestamp is None if these batches have no such record. If the batches cannot be decoded, the result is
+    `(None, offset)`.
     """
     next_offset = offset
     try:

@@ -33,13 +33,14 @@ class PositionResolver:
         self, cluster: Cluster, state: FetchState, policy: Reset | None, on_change: Callable[[], None]
     ) -> None:
         self.topics: tuple[str, ...] = ()
+        """The topics whose partitions are all consumed, including partitions that are added later."""
         self.managed_by_group = False
         """Whether to ignore the deletion and recreation of topics. Set for group members, because the group revokes
         the partitions of a deleted topic and treats a recreated topic as a new one."""
         self.unassigns_deleted_topics = False
         """Whether the partitions of a deleted topic are unassigned, instead of raising an error."""
         self.resumes_at_log_start = False
-        """Whether a position below the log start offset is reset to that offset, even if the policy is `latest`."""
+        """Whether a position below the log start offset is reset to the log start, even with the `latest` policy."""
         self.on_recreated: Callable[[PartitionState], None] = lambda state: None
         self.state = state
         self._cluster = cluster
@@ -116,7 +117,7 @@ class PositionResolver:
     def flag_missing_positions(self) -> bool:
         """With `auto_offset_reset="none"`, set an error on unpaused partitions that have no position.
 
-        Reading them would otherwise wait forever. Returns whether any error was set.
+        Reading such a partition would otherwise wait forever. Returns whether any error was set.
         """
         found = False
         for state in self.state.partitions.values() if self._reset_policy is None else ():
@@ -192,7 +193,7 @@ class PositionResolver:
         return view.topic_id == state.topic_id
 
     def _assign_new_partitions(self) -> None:
-        """Assign the new partitions of subscribed topics. They start at the beginning, so no record is missed."""
+        """Assign the new partitions of subscribed topics. They start at the earliest offset, to miss no record."""
         topic_ids: dict[TopicPartition, int] = {tp: state.topic_id for tp, state in self.state.partitions.items()}
         new: list[TopicPartition] = []
         for topic in self.topics:
@@ -208,10 +209,11 @@ class PositionResolver:
             self._cluster.events.emit("partitions_added", f"new partitions: {names}", partitions=list(map(str, new)))
 
     async def _look_up(self) -> bool:
-        """Look up the offsets of pending resets. Return whether any need another attempt."""
+        """Look up the offsets of pending resets. Return whether any lookup needs another attempt."""
         pending = [
             FetchEntry(state, state.generation) for state in self.state.partitions.values() if state.reset is not None
         ]
+        # `reset.at` is a timestamp, `AT_EARLIEST` or `AT_LATEST`.
         targets = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
         if not pending:
             return False
@@ -228,8 +230,8 @@ class PositionResolver:
         needs_retry = False
         for state, generation in pending:
             tp, result = state.tp, results[state.tp]
-            if state.generation != generation:
-                needs_retry |= state.reset is not None  # a seek or reset has superseded this lookup
+            if state.generation != generation:  # a seek or reset has superseded this lookup
+                needs_retry |= state.reset is not None
             elif not isinstance(result, FlyqError):
                 self.state.move(state, result.offset)
                 state.position_epoch = result.leader_epoch

@@ -1,7 +1,7 @@
 """Tracks the returned, processed and committed offsets of a group consumer's partitions. No I/O.
 
-A record counts as processed at the next poll, or when its handler finishes. Handlers can finish out of order, so
-`CommitTracker` keeps commits from passing an unfinished record.
+A record counts as processed at the next poll, or, with `consumer.run`, when its handler finishes. Handlers can finish
+out of order, so `CommitTracker` keeps commits from passing an unfinished record.
 """
 
 from __future__ import annotations
@@ -63,13 +63,14 @@ class AssignedPartition:
     """One assignment of a partition, until it is released or lost.
 
     Attributes:
-        index: The Raft index of the stored offset. With manual assignment, a commit is a compare-and-set on it (O1).
+        index: The Raft index at which the committed offset was stored. With manual assignment, a commit succeeds only
+            if this index is still current (O1).
         serial: The number that distinguishes this assignment from earlier ones of the same partition.
         state: The fetch state, or None until the committed offset has been fetched.
-        running_count: The number of records that the handlers of `run` are processing.
+        running_count: The number of records that the handlers of `consumer.run` are processing.
         highest_started: The highest offset for which a handler has started.
         ready: Whether records may be delivered.
-        reset_offset: The target of an offset reset. It becomes `done` once the earlier records are processed.
+        reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
         is_removed: Whether the partition has been released or lost.
     """
 
@@ -129,7 +130,7 @@ class AssignedPartition:
 
     @property
     def done(self) -> OffsetAndMetadata | None:
-        """The offset after the processed records."""
+        """The offset after the processed records, which is the offset to commit."""
         self.close_cursor()
         return self._done
 
@@ -156,9 +157,9 @@ class AssignedPartition:
     def sync_with_position(self) -> None:
         """Set `done` from the starting position or an offset reset, and advance it past compacted offsets.
 
-        Without this update, the next owner would resolve the start or the reset again, possibly to a different offset.
-        It uses `moved_to`, the last seek target, since `position` also counts records that a poll has collected but
-        not returned.
+        Otherwise the partition's next owner would resolve the start or the reset again, possibly to a different offset.
+        The offset is taken from `state.moved_to`, the target of the last seek or reset, because `state.position` also
+        counts records that a poll has collected but not returned.
         """
         if self.state is not None:
             self._record_reset(self.state)
@@ -197,7 +198,7 @@ class AssignedPartition:
         self._apply_reset_if_idle()
 
     def record_seek(self, offset: int) -> None:
-        """Make a seek's target the offset to commit. Records still being processed no longer affect it."""
+        """Make a seek's target the offset to commit. Records still being processed no longer affect `done`."""
         self.delivered = self.tracker = self.reset_offset = None
         if self.state is not None:
             self.state.was_reset = False
@@ -205,7 +206,7 @@ class AssignedPartition:
         self.done = OffsetAndMetadata(offset)
 
     def sync_with_tracker(self) -> None:
-        """Advance `done` to the progress of the handlers of `run`."""
+        """Advance `done` to the progress of the handlers of `consumer.run`."""
         if self.tracker is not None and self.tracker.committable is not None:
             self.done = OffsetAndMetadata(self.tracker.committable, "", self.tracker.leader_epoch)
 
@@ -219,12 +220,16 @@ class AssignedPartition:
 
 
 class AssignmentState:
-    """A consumer's partitions, by (topic ID, number) and by name. Revoked partitions stay until they are released."""
+    """A consumer's partitions, by (topic ID, partition) and by `TopicPartition`.
+
+    A revoked partition stays here until the consumer releases it.
+    """
 
     def __init__(self) -> None:
         self.by_key: dict[PartitionKey, AssignedPartition] = {}
         self.by_tp: dict[TopicPartition, AssignedPartition] = {}
         self.processing: dict[AssignedPartition, None] = {}
+        """An ordered set of the partitions whose delivered records the application is still processing."""
         self.lost_uncommitted: dict[TopicPartition, None] = {}
         """Partitions that were lost while they had records being processed, or processed but uncommitted."""
         self.topics_read: set[str] = set()
@@ -234,7 +239,7 @@ class AssignmentState:
         self.by_key[owned.key] = owned
 
     def attach(self, owned: AssignedPartition, tp: TopicPartition, state: PartitionState) -> None:
-        """Attach the partition's name and fetch state, once fetching begins."""
+        """Attach the partition's `TopicPartition` and fetch state, once fetching begins."""
         owned.tp, owned.state = tp, state
         self.by_tp[tp] = owned
         self.topics_read.add(tp.topic)
@@ -283,8 +288,8 @@ class AssignmentState:
     def offsets_to_commit(self) -> dict[AssignedPartition, OffsetAndMetadata]:
         """Return the offsets that are processed but not committed.
 
-        This includes the starting position of a partition without a committed offset. Its next owner could otherwise
-        start later and skip the records in between.
+        This includes the starting position of a partition without a committed offset. Otherwise the partition's next
+        owner could start at a later offset and skip the records in between.
         """
         offsets_to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         for owned in self.by_key.values():

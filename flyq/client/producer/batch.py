@@ -27,19 +27,20 @@ EMPTY_SIZE = HEADER_SIZE + BODY_OVERHEAD
 
 
 class Batch:
-    """Records for one partition: stored as columns until sealed, and sharing one delivery result.
+    """Records for one partition that share one delivery result. They are stored as columns until `seal` encodes them.
 
-    `size` is an upper bound of the uncompressed size in bytes. `ready_at` and `deadline` are monotonic seconds.
+    `size` is an upper bound of the uncompressed size in bytes. `ready_at` (when the linger time ends) and `deadline`
+    (when the delivery times out) are in monotonic seconds. `sealed` is the encoded batch.
     `unknown` counts the attempts with an unknown outcome, each of which may have written the batch (P5). With
-    `send_alone`, the batch is sent without others of its partition, to find out which of them caused a rejection.
-    `identity` (producer ID and epoch) and `sequence` make it idempotent (P1); `sequence` is -1 until assigned.
+    `send_alone`, the batch is sent without other batches of its partition, to find the batch that caused a rejection.
+    `identity` (producer ID and epoch) and `sequence` make retries idempotent (P1); `sequence` is -1 until assigned.
 
     Only `values` has an entry for each record. `keys` ends with the last record that has a key. Timestamps are
     run-length encoded; a *run* is a series of records with the same timestamp, and `timestamp` is that of the last run.
 
     `headers` has each record's encoded headers, or is empty if no record has any. `explicit` has the index ranges of
     the records whose partition the caller chose, as [start, stop, start, stop, ...]. If the batch was replaced by
-    others, `moved` has the new delivery of each record. `_records.pyx` also writes the columns.
+    other batches, `moved` has each record's new `Delivery`. The Cython module `_records.pyx` also writes the columns.
     """
 
     __slots__ = (
@@ -172,7 +173,7 @@ class Batch:
         return self.sealed
 
     def set_compressed(self, data: bytearray) -> None:
-        """Replace the sealed batch with its compressed form, unless that exceeds `size` or the batch has been freed."""
+        """Replace `sealed` with the compressed `data`, unless `data` exceeds `size` or the batch has been freed."""
         self.compressing, self.compressed = False, True
         if self.sealed is not None and len(data) <= self.size:
             self.sealed = data
@@ -185,7 +186,7 @@ class Batch:
         return zip(keys, columns.values, headers, self.timestamps(0, self.count), strict=False)
 
     def replace_with(self, parts: Sequence[Batch], deliveries: Sequence[Delivery]) -> None:
-        """Note that the records moved to `parts`. This batch is done when all of them are."""
+        """Record that the records moved to the batches `parts`. This batch is done when every part is done."""
         self.moved = deliveries
         self.sealed = None
         remaining = len(parts)
@@ -298,7 +299,7 @@ class Delivery(msgspec.Struct, gc=False):
 
     def _invoke_callback(self, callback: Callable[[Delivery], None]) -> None:
         if not self._batch.done:
-            # The record was waiting for topic metadata and has only now moved to a real batch. Wait for that batch.
+            # The record was waiting for topic metadata and has only now joined a partition's batch. Wait for that one.
             self.add_done_callback(callback)
             return
         try:
@@ -324,7 +325,7 @@ def _copy_without_traceback(error: FlyqError) -> FlyqError:
 
 
 async def wait_for(batch: Batch) -> None:
-    """Wait until the batch notifies its waiters. Each caller has its own future, so a cancellation affects no other."""
+    """Wait until the batch notifies its waiters. Each caller has its own future, so it can be cancelled on its own."""
     if batch.loop is not None:
         check_loop(batch.loop)
     future: asyncio.Future[None] = asyncio.get_running_loop().create_future()

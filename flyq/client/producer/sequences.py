@@ -3,9 +3,9 @@
 A batch is numbered when first sent and keeps its sequence on retries, so that the broker can deduplicate it. A
 partition has at most `MAX_NUMBERED` numbered, unacknowledged batches.
 
-Abandoning a numbered batch would leave a gap. If neither it nor a later batch can be in the log, the numbers are
-reused. Otherwise the partition is stale and restarts at 0 under a newer epoch. Batches that may be in the log are never
-renumbered: they fail with `DeliveryUnknown` (P5).
+Abandoning a numbered batch would leave a gap in the sequence. If neither that batch nor a later one can be in the log,
+the numbers are reused. Otherwise the partition's queue is marked `stale`, and its sequence restarts at 0 under a newer
+epoch. Batches that may be in the log are never renumbered: they fail with `DeliveryUnknown` (P5).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Identity(NamedTuple):
 class Sequencer:
     """Assigns sequence numbers to batches.
 
-    `identity` is the newest producer ID and epoch; a partition keeps the identity it started with until it is stale.
+    `identity` is the newest producer ID and epoch; a partition keeps its own identity until its queue is `stale`.
     While `needs_identity` is set, the `Sender` must fetch a new identity and pass it to `set_identity`.
     While `_closed_to_new_partitions` is set, only partitions that already use the current identity may keep using it.
     """
@@ -55,7 +55,9 @@ class Sequencer:
         self._closed_to_new_partitions = False
 
     def release(self) -> Identity | None:
-        """Release a closed producer's identity. Return it with the next epoch for another producer to use, or None.
+        """Release a closed producer's identity, and return it with the next epoch for another producer to use.
+
+        Returns None if there is no producer ID that can be reused.
 
         The next epoch restarts every partition at sequence 0, replaces the brokers' state for this ID, and fences
         requests still in flight. Brokers accept a higher epoch without having issued it.
@@ -79,7 +81,7 @@ class Sequencer:
         return queue.stale and queue.identity is self.identity
 
     def number(self, queue: PartitionQueue, batches: Sequence[Batch]) -> None:
-        """Assign sequence numbers to the sealed `batches` that have none yet. The queue must not be `blocked`."""
+        """Assign sequence numbers to the encoded `batches` that have none yet. The queue must not be `blocked`."""
         for batch in batches:
             if batch.sequence >= 0:
                 continue

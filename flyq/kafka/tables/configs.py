@@ -1,4 +1,7 @@
-"""DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources."""
+"""Kafka's messages for DescribeConfigs, AlterConfigs, IncrementalAlterConfigs and ListConfigResources.
+
+`V(3)` marks a field that exists from version 3 of its API.
+"""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ class PersistentMap(Generic[K, V]):
         return f"PersistentMap({dict(self.items())!r})"
 
     def changed(self, changes: Mapping[K, V | None]) -> PersistentMap[K, V]:
-        """Return a map with `changes` applied; None deletes a key. Unaffected dictionaries are shared."""
+        """Return a map with `changes` applied; None deletes a key. The two maps share the unchanged slots."""
         if not changes:
             return self
         if len(self._slots) == 1:
@@ -98,7 +98,7 @@ class PersistentMap(Generic[K, V]):
         return self._copy_affected_slots(changes)
 
     def changed_keys(self, other: PersistentMap[K, V]) -> set[K]:
-        """Return the keys whose value is not the same object in both maps. Shared dictionaries are skipped."""
+        """Return the keys whose value is not the same object in both maps. Shared slots are skipped."""
         if len(self._slots) != len(other._slots):
             return {key for key in (*self, *other) if self.get(key) is not other.get(key)}
         pairs = compress(zip(self._slots, other._slots, strict=True), map(is_not, self._slots, other._slots))
@@ -128,9 +128,9 @@ class PersistentMap(Generic[K, V]):
 
 
 def _slot_count(count: int, width: int) -> int:
-    """Return the number of dictionaries for `count` keys, given their current number, `width`.
+    """Return the number of slots for `count` keys. `width` is the current number of slots.
 
-    The map shrinks at a much lower count than it grows at, so that it is not resized back and forth.
+    The threshold for shrinking is well below the threshold for growing, so that the map is not resized back and forth.
     """
     while count > MAX_KEYS_PER_SLOT * width:
         width *= GROWTH_FACTOR

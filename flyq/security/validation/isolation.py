@@ -1,4 +1,7 @@
-"""Run third-party validators in worker processes. A timeout, memory overrun or crash rejects only the batch."""
+"""Run third-party validators in worker processes.
+
+If a validator times out, runs out of memory or crashes, the batch is rejected and the broker is unaffected.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +19,16 @@ from flyq.security.validation.fair_threads import FairThreads
 from flyq.security.validation.worker import ValidationRequest, ValidationResponse
 
 THREADS = 3
-"""One topic can occupy at most two of these threads."""
+"""The number of threads that call `Isolation.check`. One topic can occupy at most two of them."""
 START_SECONDS = 10.0
 """Extra time for a new process's first request, to start Python and load the validators."""
 
 
 class ValidationSettings(msgspec.Struct, frozen=True):
-    """`directory` is the directory of schemas and Python validators. The limits apply to each call of `check`."""
+    """`directory` holds the schemas and Python validators.
+
+    `timeout_ms` and `memory` (in bytes) limit each call of `Isolation.check`.
+    """
 
     directory: str = ""
     timeout_ms: int = 1_000
@@ -33,7 +39,7 @@ DEFAULT_VALIDATION_SETTINGS = ValidationSettings()
 
 
 class Isolation:
-    """A pool of validator processes, started on demand: one for each concurrent call of `check`."""
+    """A pool of validator processes, started on demand: one `Helper` for each concurrent call of `check`."""
 
     def __init__(self, settings: ValidationSettings = DEFAULT_VALIDATION_SETTINGS) -> None:
         self._threads = FairThreads(THREADS, "flyq-validate")
@@ -47,7 +53,7 @@ class Isolation:
         return self._threads.executor_for(topic)
 
     def check(self, topic: str, rules: Sequence[str], data: Buffer) -> None:
-        """Validate batches in a worker process. Blocks. Raises `RejectedByValidator`."""
+        """Apply the validators in `rules` to batches, in a worker process. Blocks. Raises `RejectedByValidator`."""
         request = msgspec.msgpack.encode(ValidationRequest(topic, list(rules), bytes(data)))
         seconds = self._settings.timeout_ms / 1000
         helper: Helper | None = None

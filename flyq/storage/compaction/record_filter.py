@@ -1,9 +1,10 @@
-"""Decides which records and batches below the offset `below` survive compaction (S8). No I/O.
+"""Decides which records and batches survive compaction (S8). No I/O.
 
 - A record is removed if its key has a newer record, or if it is an expired tombstone.
 - A batch keeps its offsets, leader epoch and producer fields. An emptied batch becomes a hole: a batch with no records
   and no producer. Adjacent holes of one epoch are merged. Every offset therefore stays covered by a batch.
-- The headers of each unexpired producer's last batches are kept even if no record remains (P2).
+- The last batches of each unexpired producer keep their batch headers even if no record remains, so that retries can
+  still be deduplicated (P2).
 - Records without a key and batches that cannot be decoded are unchanged.
 """
 
@@ -42,7 +43,7 @@ class CompactionFilter:
 
     Args:
         key_map: The latest offset of each key in the range not yet compacted, up to `below`.
-        below: Batches from this offset on are left unchanged.
+        below: Only batches that start below this offset are compacted.
         expired: Tombstones below this offset are removed.
         protected: The base offsets of batches that must not become holes.
         log_start: Holes are not merged across this offset.
@@ -71,7 +72,7 @@ class CompactionFilter:
         self._evicted = evicted
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
-        """The first offset, next offset and leader epoch of the pending hole."""
+        """The first offset, next offset and leader epoch of the pending hole, which later batches may still extend."""
         self._original_hole: Buffer | None = None
         """The original bytes of the pending hole, if it is unchanged from the source."""
 
@@ -98,6 +99,7 @@ class CompactionFilter:
             except (CorruptBatch, UnsupportedCodec):  # the producer sent an undecodable body; keep it
                 self.records_after += header.record_count
                 return self._emit(header, batch, unchanged=True)
+            # A slice is a run of consecutive records. A large batch is decoded one slice at a time.
             kept, first = array("i"), 0
             for batch_slice in slices:
                 kept.extend([first + number for number in self._kept_records(batch_slice)])
@@ -107,6 +109,7 @@ class CompactionFilter:
                 return self._emit(header, batch, unchanged=True)
             if kept:
                 filtered = filter_slices(batch, header, slices, kept)
+                # Bytes 35 to 42 of the batch header hold the maximum timestamp.
                 return self._emit(header, filtered, max_timestamp=int.from_bytes(filtered[35:43], "big"))
         if self._keeps_header(header):
             return self._emit(header, emptied_batch(header))

@@ -1,9 +1,11 @@
 """Tracks broker incarnations, clean shutdowns and possible data loss (B1, B3, B4).
 
-The `incarnation` file holds the current number and boot id; `clean-shutdown` repeats them after a clean shutdown.
+An incarnation is one run of a broker. The `incarnation` file holds the current incarnation number and the machine's
+boot id. A clean shutdown writes the same values to the `clean-shutdown` file.
+
 Startup first stores which partitions may have lost data (`lossy`), so that a second crash cannot erase that fact. It
-then stores the new incarnation, which invalidates `clean-shutdown`. That file is removed last, so a start that is
-retried after a full disk still sees the clean shutdown.
+then stores the new incarnation, which invalidates `clean-shutdown`. It removes `clean-shutdown` last, so that if the
+start fails on a full disk, the next start still sees the clean shutdown.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ _KIND = b"FQLF"
 
 
 MAX_TRIED_INCARNATIONS = 1000
-"""The most incarnations kept in `tried`. Dropping the oldest can make registration distrust a valid data directory,
-but never trust an outdated one."""
+"""The most incarnations kept in `Incarnation.tried`. If older ones are dropped, the controller may treat a valid data
+directory as replaced, but it never treats an outdated directory as valid."""
 
 
 class Incarnation(msgspec.Struct, frozen=True):
@@ -59,6 +61,7 @@ class IncarnationTracker:
         self._data_dir = data_dir
         self._boot = fs.boot_identity(data_dir)
         self.notes: list[str] = []
+        """Warnings about damaged files."""
         previous, last_clean = self._read(INCARNATION_FILE), self._read(CLEAN_FILE)
         self.previous = previous.incarnation
         self.was_clean = previous.incarnation > 0 and last_clean == previous
@@ -89,7 +92,7 @@ class IncarnationTracker:
 
     @property
     def tried(self) -> tuple[tuple[int, bytes], ...]:
-        """The incarnations to list in the registration (B1)."""
+        """The incarnations that the broker lists when it registers with the controller (B1)."""
         return self._current.tried
 
     def raise_incarnation(self, above: int) -> int:
@@ -122,7 +125,7 @@ class IncarnationTracker:
         )
 
     def _read(self, name: str) -> Incarnation:
-        """Read an incarnation file. A damaged one counts as missing, which implies an unclean shutdown."""
+        """Read an incarnation file. A damaged file counts as missing, which implies an unclean shutdown."""
         path = f"{self._data_dir}/{name}"
         try:
             return msgspec.convert(read_checked(self._fs, path, _KIND), Incarnation, builtin_types=(bytes,))
