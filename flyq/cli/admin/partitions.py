@@ -215,7 +215,7 @@ REPLICA_COLUMNS = (
     Column("BROKER", "broker", number=True),
     Column("ROLE", "role"),
     Column("IN SYNC", "in_sync"),
-    Column("HAS", "matched", lambda offset: "-" if offset < 0 else str(offset), number=True),
+    Column("REPLICATED TO", "matched", lambda offset: "-" if offset < 0 else str(offset), number=True),
     Column("LAG", "lag_records", number=True),
     Column("CAUGHT UP", "caught_up_ms", lambda ms: f"{ms / 1000:.1f} s ago" if ms else "now", number=True),
 )
@@ -227,8 +227,8 @@ LOG_COLUMNS = (
     Column("SIZE", "size", format_size, number=True),
     Column("SEGMENTS", "segment_count", number=True),
     Column("INDEX", "index_strategy"),
-    Column("PER MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
-    Column("STALE", "index_stale_bytes", format_size, number=True),
+    Column("ENTRIES/MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
+    Column("TO REINDEX", "index_stale_bytes", format_size, number=True),
     Column("HEALTH", "health"),
 )
 SEGMENT_COLUMNS = (

@@ -77,11 +77,11 @@ SEGMENT_COLUMNS = (
     Column("BATCHES", "batches", "{:,}".format, number=True),
     Column("SIZE", "size", format_size, number=True),
     Column("CODECS", "codecs", lambda codecs: ",".join(f"{name}:{n}" for name, n in codecs.items()) or "-"),
-    Column("NEWEST", "max_timestamp", format_time_ms),
+    Column("MAX TIMESTAMP", "max_timestamp", format_time_ms),
     # `state` is sealed, active, missing or damaged. `tag` identifies the index strategy.
     Column("INDEX", "index", lambda index: f"{index['state']} {index['tag']}".strip()),
     Column("ENTRIES", "index", lambda index: f"{index['entries']:,}", number=True),
-    Column("PER MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
+    Column("ENTRIES/MIB", "index_entries_per_mib", "{:.1f}".format, number=True),
 )
 
 
