@@ -31,7 +31,10 @@ WARN_DAYS = 30
 
 
 class PeerSetup(NamedTuple):
-    """Inter-broker addresses and TLS. `peers` and `raft_peers` are the other voters; `tls` is None for plaintext."""
+    """Inter-broker addresses and TLS. `tls` is None for plaintext.
+
+    `peers` and `raft_peers` hold the addresses of the other Raft voters' peer ports and Raft ports, by broker id.
+    """
 
     identity: Identity
     listen: Address
@@ -45,7 +48,7 @@ class PeerSetup(NamedTuple):
 def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup | None:
     """Build the peer setup, or return None for a standalone broker. Blocks to read the certificates.
 
-    Raises `ConfigError` if they are unusable, have expired or belong to another broker.
+    Raises `ConfigError` if the certificates are unusable, have expired or belong to another broker.
     """
     voters_by_id = config.cluster.members()
     if not voters_by_id:
@@ -91,7 +94,10 @@ class PeerCertificateCheck:
         ]
 
     def check(self) -> None:
-        """Reload changed files. Raises `ConfigError` if the broker could not start, or peers would reject it."""
+        """Reload changed files.
+
+        Raises `ConfigError` if the broker could not start with these files, or if peers would reject the certificate.
+        """
         with self._lock:
             content = read_tls_files(self._fs, self.paths)
             if content == self._verified_content:
@@ -146,7 +152,8 @@ def read_tls_files(fs: FileSystem, paths: Iterable[str]) -> tuple[bytes, ...]:
 def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts:
     """Create the transports for the peer port and the Raft port.
 
-    With `announce`, this broker also connects to peers that would normally connect to it, in case its address changed.
+    `announce=True` makes this broker also connect to the peers that would normally connect to it, because they may not
+    know its current address.
     """
     broker_id, insecure = setup.identity.node_id, config.peer.insecure
     own_member = config.cluster.entry(broker_id)

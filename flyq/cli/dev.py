@@ -41,7 +41,7 @@ LOCK = ".lock"
 _WRITTEN_BEFORE_META_FILE = {LOCK, "raft"}
 """Entries that an interrupted first start may leave before `META_FILE` is written."""
 # The files and directories, other than partitions, that a broker creates in its data directory.
-# "ballast" is the disk reserve.
+# "ballast" is the file that reserves disk space, for use when the disk is full.
 _FILES = {LOCK, META_FILE, "ballast", "checkpoint", "clean-shutdown", "damaged", "incarnation", "lossy", "manifest"}
 _FILES |= {"manifest.rebuild", "scrubbed", "standalone", "unflushed", ACCEPT_OLDER_FILE, METADATA_INDEX_FILE}
 _DIRECTORIES = frozenset(("audit", "raft", "set-aside", QUARANTINE))
@@ -125,7 +125,7 @@ async def _run(config: BrokerConfig, topics: Sequence[tuple[str, int]], *, tempo
 
 
 def _print_welcome(address: str, kafka: str, directory: str, topic: str, *, temporary: bool) -> None:
-    """Print the address (on its own line, for scripts), three example commands and the dashboard URL."""
+    """Print the address (on the first line, for scripts), three example commands and the dashboard URL."""
     server = "" if address == f"{HOST}:{DEFAULT_PORT}" else f" -b {address}"
     print(f"FlyQ is ready at {address}")
     if kafka:
@@ -200,7 +200,7 @@ def empty_data_directory(fs: FileSystem, directory: str) -> None:
             for name in entries_to_remove(fs, directory):  # list again under the lock
                 if name != META_FILE:
                     _remove(fs, f"{directory}/{name}")
-            fs.unlink(f"{directory}/{META_FILE}")  # last, so that an interrupted reset can be repeated
+            fs.unlink(f"{directory}/{META_FILE}")  # removed last, so that an interrupted reset can be repeated
         finally:
             lock.release()
     except OSError as error:

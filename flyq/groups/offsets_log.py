@@ -1,8 +1,8 @@
 """Derive the log of a `__consumer_offsets` partition from the metadata, one batch per command (O5).
 
-The log is not replicated. Each broker appends a batch for each metadata command that it applies. If it has missed
-some, it rebuilds the log from the metadata image. Log offsets are assigned in the metadata, so they are the same on
-every broker.
+The log is not replicated. Each broker appends a batch for each metadata command that it applies. A broker that has
+missed commands rebuilds the log from the metadata image. Log offsets are assigned in the metadata, so they are the same
+on every broker.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ class Step(Enum):
 def next_step(record: GroupsChanged, log_end: int) -> Step:
     """Decide how to apply a command's batch to a log that ends at `log_end` (O5).
 
-    The log must be rebuilt if it ends before the batch begins, or inside the batch.
+    `record.written` holds the batch's records. The log must be rebuilt if it ends before the batch begins, or inside
+    the batch.
     """
     if record.base_offset == log_end:
         return Step.APPEND
@@ -63,7 +64,8 @@ Row = tuple[int, int, bytes, bytes | None]
 def rebuilt_batches(partition: OffsetsPartition) -> Iterator[bytearray]:
     """Yield the contiguous batches of the whole log, from offset 0 to `next_offset`.
 
-    Live entries and tombstones keep their offsets and leader epochs. Hole batches, which have no records, fill gaps.
+    The records of current commits and of tombstones keep their log offsets and leader epochs. Hole batches, which have
+    no records, fill the gaps.
     """
     rows = _rows(partition)
     index = 0

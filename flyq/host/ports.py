@@ -9,7 +9,8 @@ import socket
 from collections.abc import Iterator
 
 LOWEST, HIGHEST = 20_000, 32_000
-"""Below the ephemeral range, so that an outgoing connection cannot take a broker's port while the broker is down."""
+"""The range of ports to choose from. It is below the ephemeral range, so that an outgoing connection cannot take a
+broker's port while the broker is down."""
 _TRIES = 50
 _random = random.SystemRandom()  # parallel test workers often seed the global generator identically
 
@@ -22,9 +23,10 @@ def free_ports(count: int) -> list[int]:
 
 @contextlib.contextmanager
 def reserved_ports(count: int) -> Iterator[list[int]]:
-    """Like `free_ports`, but neither function returns these ports in any process until the block ends.
+    """Yield `count` free TCP ports, and reserve them until the block ends.
 
-    The reservation is a UDP socket on the same port, which leaves the TCP port available.
+    No other call of this function or of `free_ports`, in any process, returns a reserved port. The reservation is a UDP
+    socket on the same port, which leaves the TCP port available.
     """
     found: list[int] = []
     with contextlib.ExitStack() as reservations:

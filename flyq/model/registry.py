@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def entry_points(*, group: str) -> Any:
-    """Return a group's entry points. The import is deferred because it takes 40 ms and is rarely needed."""
+    """Return the entry points in `group`. The import is deferred because it takes 40 ms and is rarely needed."""
     from importlib.metadata import entry_points as find
 
     return find(group=group)

@@ -66,8 +66,8 @@ async def open_port(host: str, port: int, connection: Callable[[], asyncio.BaseP
 async def close_port(server: asyncio.Server) -> None:
     """Stop accepting connections. On return, every accepted socket is connected to its protocol. Idempotent.
 
-    asyncio creates the transport of an accepted socket one loop iteration later. If the server has closed by then, that
-    fails and leaks the socket.
+    asyncio creates the transport of an accepted socket one loop iteration later. If the server has closed by then,
+    creating the transport fails and the socket leaks.
     """
     loop = asyncio.get_running_loop()
     for listening in server.sockets:

@@ -37,14 +37,14 @@ CRC_FROM = 21
 """The CRC covers everything from the attributes on."""
 
 MAGIC = 3
-"""FlyQ's columnar CBOR body."""
+"""The magic byte of a batch whose body is in FlyQ's columnar CBOR format."""
 MAGIC_KAFKA = 2
-"""Kafka's body, as written by Kafka clients."""
+"""The magic byte of a batch whose body is in Kafka's format, as written by Kafka clients."""
 ALL_FORMATS = (MAGIC_KAFKA, MAGIC)
 
 CODEC_MASK = 0x07
 KAFKA_CODECS = (0, 1, 4, 3, 2, 5, 6, 7)
-"""Maps codec numbers between the formats, in either direction: zstd and snappy are swapped."""
+"""Maps codec numbers between FlyQ's and Kafka's numbering, in either direction: zstd and snappy are swapped."""
 TIMESTAMP_LOG_APPEND = 1 << 3
 TRANSACTIONAL = 1 << 4
 CONTROL = 1 << 5
@@ -136,7 +136,7 @@ def seal(batch: bytearray | memoryview, header: BatchHeader, codec: int) -> None
 
 
 def computed_crc(data: Buffer, position: int, size: int) -> int:
-    """CRC-32C of the `size` byte batch at `position`."""
+    """Compute the CRC-32C of the batch that starts at `position` and has `size` bytes."""
     return crc32c(memoryview(data)[position + CRC_FROM : position + size])
 
 

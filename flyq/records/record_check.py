@@ -1,4 +1,4 @@
-"""Validates the records of produced batches, whose headers `validation` has checked.
+"""Validates the records of produced batches, whose headers `flyq.records.validation` has checked.
 
 A malformed batch is refused. As in Kafka, a wrong maximum timestamp and wrong offset deltas are corrected instead,
 because some clients send them. A correction keeps the sequence numbers, so a retried batch is still deduplicated.
@@ -52,7 +52,8 @@ class InlineCheck:
     def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
         """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
 
-        False means that they are invalid or too expensive to check here. The caller must then use `RecordCheck`.
+        False means that the records are invalid or too expensive to check here. The caller must then use `RecordCheck`.
+        `keyed` is whether every record needs a key.
         """
         for number, (position, header) in enumerate(batches):
             end = position + header.batch_length + PREFIX_SIZE
@@ -95,9 +96,10 @@ class RecordCheck:
 
     Args:
         data: The batches, whose maximum timestamps may be corrected in place.
-        batches: The result of `check_produced`.
+        batches: The position in `data` and the header of each batch, as returned by `check_produced`.
         keyed: Whether every record needs a key (S8).
-        now_ms: The maximum timestamp for a batch without timestamps, which retention would otherwise delete at once.
+        now_ms: The current time. It becomes the maximum timestamp of a batch without timestamps, which retention would
+            otherwise delete at once.
         max_batch_bytes: The size limit of a rewritten batch.
     """
 
@@ -109,7 +111,7 @@ class RecordCheck:
         self._parts: list[memoryview | bytearray] = []
 
     async def run(self, executor: Executor | None) -> tuple[memoryview, Batches]:
-        """Run every `step` in `executor`, within the decompression budget."""
+        """Call `step` in `executor` until all batches are checked, within the memory budget for decompression."""
         while (checked := await budget.run(executor, self.step)) is None:
             pass
         return checked
@@ -123,7 +125,8 @@ class RecordCheck:
         Raises:
             CorruptBatch: A body is malformed.
             InvalidBatch: A timestamp is too large.
-            KeyRequired: `details["records"]` has the positions of one batch's keyless records, counted over `data`.
+            KeyRequired: A batch has records without a key. `details["records"]` lists their positions, where 0 is the
+                first record of the first batch in `data`.
             RecordTooLarge: A rewritten batch exceeds the limit.
         """
         parts, remaining_bytes = self._parts, SMALL_BODY_BYTES
@@ -221,7 +224,7 @@ def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -
 
 def _key_required(keyless: Sequence[int], header: BatchHeader, first: int) -> KeyRequired:
     others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
-    # Limit the number of reported positions by the batch size, so that a small batch cannot cause a large response.
+    # Report fewer positions for a smaller batch, so that a small batch cannot cause a large response.
     positions = [first + number for number in keyless[: min(MAX_REPORTED_RECORDS, header.size // 8)]]
     return KeyRequired(
         f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": positions}

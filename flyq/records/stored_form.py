@@ -35,12 +35,15 @@ def limits_timestamps(config: TopicConfig) -> bool:
 
 
 def check_timestamps(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int) -> None:
-    """Raise `InvalidBatch` for records outside the topic's limits. `details["timestamps"]` has their positions."""
+    """Raise `InvalidBatch` if a record's timestamp is further from `now_ms` than the topic allows.
+
+    The error's `details["timestamps"]` lists the positions of such records in the batch.
+    """
     low, high = now_ms - config.message_timestamp_before_max_ms, now_ms + config.message_timestamp_after_max_ms
     with open_body(batch, header) as body:
         times = (header.base_timestamp + delta for delta in _deltas(body, header))
         outside = ((n, time) for n, time in enumerate(times) if time != _NO_TIMESTAMP and not low <= time <= high)
-        # Limit the reported positions by the batch size, so that a small batch cannot cause a large response.
+        # Report fewer positions for a smaller batch, so that a small batch cannot cause a large response.
         violations = list(islice(outside, min(MAX_REPORTED_RECORDS, header.size // 8)))
     if violations:
         number, time = violations[0]
@@ -53,7 +56,9 @@ def check_timestamps(batch: Buffer, header: BatchHeader, config: TopicConfig, no
 
 
 def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int) -> bytearray:
-    """Return a copy of the batch with the topic's codec and timestamp type. Call it through `budget.run`.
+    """Return a copy of the batch with the topic's codec and timestamp type.
+
+    Call this function through `flyq.records.budget.run`, which limits the memory used for decompression.
 
     Raises:
         RecordTooLarge: The result exceeds `max.message.bytes`.
@@ -72,7 +77,8 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
             return copy
         result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], codec, limit)
         if result is None and header.magic == MAGIC and header.codec == NONE != codec:
-            # Native and HTTP producers fill batches to the limit, and compression can enlarge one. Keep it as sent.
+            # Native and HTTP producers fill batches to the limit, and compression can enlarge a batch.
+            # Store such a batch uncompressed, as it was sent.
             result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], NONE, limit)
     if result is None:
         raise RecordTooLarge(

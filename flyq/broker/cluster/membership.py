@@ -3,7 +3,8 @@
 If the controller's own timer fires late, it first processes queued heartbeats and extends every session by the delay.
 The controller responds only while it is certain that it leads Raft, because a response renews the sender's lease (L9).
 
-HEARTBEAT: body `[1, number, incarnation, applied index]`; response `[number]`.
+A HEARTBEAT request has the body `[VERSION, heartbeat number, incarnation, applied Raft index]`, and its response is
+`[heartbeat number]`. An incarnation identifies one run of a broker.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ class Membership:
     """Sends this broker's heartbeats, and tracks every broker's session while this node is the controller.
 
     `start` starts the timer, but not the heartbeats. `propose` must submit a command to the local Raft node,
-    without forwarding it or waiting for the result.
+    without forwarding it or waiting for the result. `preferred_seconds` is how long a preferred replica must have been
+    eligible before it is elected.
     """
 
     def __init__(
@@ -204,7 +206,7 @@ class Membership:
 
 
 def decode_heartbeat(body: bytes) -> BrokerHeartbeat:
-    """Raises `MalformedCbor`, `InvalidRequest`."""
+    """Decode the body of a HEARTBEAT request. Raises `MalformedCbor` or `InvalidRequest`."""
     fields: Any = cbor.decode(body)
     if type(fields) is not list or len(fields) != 4 or fields[0] != VERSION:
         raise InvalidRequest("a heartbeat must be an array of version 1, number, incarnation and applied index")

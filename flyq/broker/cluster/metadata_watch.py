@@ -20,7 +20,10 @@ from flyq.version import __version__
 
 
 class Follower(Protocol):
-    """Receives each metadata change as a delta. Implemented by `flyq.replica.manager.PartitionManager`."""
+    """Receives each metadata change as a delta. This is not a follower in the sense of replication or Raft.
+
+    Implemented by `flyq.replica.manager.PartitionManager`.
+    """
 
     def apply(self, image: MetadataImage, delta: Delta) -> None: ...
 
@@ -30,9 +33,10 @@ MetadataListener: TypeAlias = Callable[[MetadataImage, MetadataImage, tuple[Reco
 
 
 class MetadataWatch:
-    """Distributes metadata changes. It subscribes to `consensus`, so create it before that starts.
+    """Distributes metadata changes. It subscribes to `consensus`, so create it before `consensus` starts.
 
-    `on_incarnation` is called for every known broker when `started` runs, and whenever an incarnation increases.
+    An incarnation is a number that identifies one run of a broker. `on_incarnation` is called with a broker's id and
+    incarnation: for every known broker when `started` runs, and later whenever a broker's incarnation increases.
     `on_fatal` is called with the reason why this broker must stop.
     """
 
@@ -68,7 +72,7 @@ class MetadataWatch:
         self._follower = follower
 
     def add_listener(self, listener: MetadataListener) -> None:
-        """Add a listener for every later change. Listeners are called after the follower."""
+        """Add a listener for every later change. Listeners are called after the `Follower`."""
         self._listeners.append(listener)
 
     def registered(self, tracker: IncarnationTracker) -> None:

@@ -1,4 +1,7 @@
-"""Background proposals (R6). Callers observe the outcome in metadata and propose again if needed."""
+"""Proposes metadata commands to Raft in the background (R6).
+
+Callers get no result. They watch the metadata, and propose a command again if it has not taken effect.
+"""
 
 from __future__ import annotations
 

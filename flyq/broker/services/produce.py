@@ -1,8 +1,8 @@
 """Appends batches to partitions and acknowledges them as `acks` requires (L2, L6).
 
 On the hot path, batches are validated on the event loop and the append happens before the handler returns, which
-preserves a connection's order. Batches that take longer are prepared in a worker, and each request then waits for its
-predecessor on the same partition.
+preserves a connection's order. Batches that take longer to validate are prepared in a worker thread, and each append
+then waits for the previous append to the same partition.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class ProduceHandler:
 
     Returns the reply (None for acks=0) if all outcomes are known immediately, and otherwise a future of it.
 
-    The request's payload is in use until the last append has finished. With acks=0, the future completes only then. A
-    timeout can send the reply earlier; its `Reply.settled` future then completes when the payload is free.
+    The request's payload is in use until the last append has finished. With acks=0, the future completes only then.
+    After a timeout, the reply is sent while the payload may be in use, and `Reply.settled` completes when it is free.
     """
 
     def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
@@ -67,7 +67,10 @@ class ProduceHandler:
     def produce(
         self, request: ServiceRequest[ProduceRequest]
     ) -> Reply[ProduceResponse] | asyncio.Future[Reply[ProduceResponse] | None] | None:
-        """Append the batches. Partition errors are in the reply; wrong sizes raise `InvalidRequest`."""
+        """Append the batches. Partition errors are in the reply.
+
+        Raises `InvalidRequest` if the partitions' sizes do not add up to the length of the payload.
+        """
         message = request.message
         partitions, payload, acks = message.partitions, request.payload, message.acks
         principal, magic, inline = request.peer.principal, message.format, InlineCheck()
@@ -277,7 +280,10 @@ class ProduceHandler:
         timeout_ms: int,
         ack_stages: AckStages | None = None,
     ) -> asyncio.Future[Reply[ProduceResponse] | None]:
-        """Return a future of the reply, set after the last outcome or at the timeout (outcome unknown, L6)."""
+        """Return a future of the reply, which is set when all of `pending` are done or at the timeout.
+
+        A partition that is still pending at the timeout gets `RequestTimedOut`, because its outcome is unknown (L6).
+        """
         loop = asyncio.get_running_loop()
         reply: EagerFuture[Reply[ProduceResponse] | None] = EagerFuture(loop=loop)
         settled: asyncio.Future[None] | None = None
@@ -362,7 +368,7 @@ class ProduceHandler:
 def _all_done(
     pending: list[asyncio.Future[Any]], check: Callable[[], None]
 ) -> asyncio.Future[Reply[ProduceResponse] | None]:
-    """Return a future that completes after all of `pending`, with None or the exception of `check` (acks=0)."""
+    """Return a future that completes after all of `pending`, with None or with what `check` raises. Used for acks=0."""
     done: asyncio.Future[Reply[ProduceResponse] | None] = asyncio.get_running_loop().create_future()
     remaining = len(pending)
 
@@ -397,7 +403,7 @@ def _rewrites(config: TopicConfig, batches: Batches) -> bool:
 
 
 def _reads_records(config: TopicConfig, batches: Batches) -> bool:
-    """Return whether a step after validation reads the records."""
+    """Return whether the topic's validators, batch rewriting or timestamp limits need to read the records."""
     return bool(config.validators) or _rewrites(config, batches) or limits_timestamps(config)
 
 
@@ -408,7 +414,7 @@ def _checks_records(config: TopicConfig, batches: Batches) -> bool:
 
 
 def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inline: InlineCheck) -> bool:
-    """Return whether the batches need `_prepare`. If not, they have passed every check."""
+    """Return whether the batches need `ProduceHandler._prepare`. If not, they have passed every check."""
     if _reads_records(config, batches):
         return True
     return _checks_records(config, batches) and not inline.accepts(data, batches, config.compacts)

@@ -1,4 +1,7 @@
-"""Render the `flyq top` tables, live or once."""
+"""Render the `flyq top` tables, live or once.
+
+A `document` holds the result of one poll of the cluster: totals, the rows of each table, and errors.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ Row = Mapping[str, Any]
 
 
 def number(value: float) -> str:
-    """Format as `12,345`, with one decimal place for rates below ten."""
+    """Format as `12,345`, or with one decimal place if `value` is a float between zero and ten."""
     return f"{value:,.1f}" if isinstance(value, float) and 0 < value < 10 else f"{value:,.0f}"
 
 
@@ -99,7 +102,11 @@ def header_lines(document: Row) -> list[str]:
 
 
 def sections(document: Row) -> list[tuple[str, list[dict[str, Any]], Sequence[Column]]]:
-    """Return the footer, rows and columns of each non-empty table."""
+    """Return the footer, rows and columns of each non-empty table.
+
+    `in_sync_of` is a broker's in-sync replicas out of all its replicas, or a topic's fully in-sync partitions out of
+    all its partitions.
+    """
     brokers = [{**row, "in_sync_of": f"{row['in_sync']}/{row['replicas']}"} for row in document["brokers"]]
     topics = [{**row, "in_sync_of": f"{row['in_sync']}/{row['partitions']}"} for row in document["topics"]]
     found: list[tuple[str, list[dict[str, Any]], Sequence[Column]]] = [

@@ -86,7 +86,7 @@ class BackupDirectory(PrivateDirectory):
         return decode_manifest(bytes(self.read(name, size)), path)
 
     def preserve_backup(self, manifest: Manifest) -> str:
-        """Preserve a backup that is about to be replaced, and return the name of its manifest."""
+        """Keep a backup that is about to be replaced, by copying its manifest to a new name. Return that name."""
         name = f"{MANIFEST}-{manifest.backup_id}"
         self.replace(name, encode_manifest(manifest))
         return name
@@ -127,7 +127,7 @@ class BackupDirectory(PrivateDirectory):
             yield chunk
 
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
-        """Verify the size, offsets and checksum of each file. Return an error message by name for each bad file."""
+        """Verify the size, offsets and checksum of each file. Return the error messages, keyed by file name."""
         found = {}
         for file in files:
             try:

@@ -19,7 +19,7 @@ from flyq.protocol import apis
 from flyq.records.header import BatchHeader, iter_headers
 
 _FIRST_FETCH_BYTES = 64 * KIB
-"""The size of the first fetch, small because most callers want few records. Each further fetch doubles it."""
+"""The size of the first fetch, small because most callers want few records. The size doubles with each fetch."""
 
 
 class _BackwardReader:
@@ -35,7 +35,7 @@ class _BackwardReader:
         self._fetch_bytes = min(_FIRST_FETCH_BYTES, settings.max_partition_fetch_bytes)
 
     async def fill(self) -> bool:
-        """Fetch until a record is buffered. Return False at the start of the log."""
+        """Fetch until a record is buffered. Return False if no records remain down to `start`."""
         settings = self._settings
         while not self.records and self._end > self._start:
             payload = await self._fetch()

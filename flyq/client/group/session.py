@@ -29,10 +29,10 @@ from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
 _ID_BYTES = 16
 _TOO_MANY_TOPICS = f"a group member can subscribe to at most {MAX_SUBSCRIBED_TOPICS} topics"
 _LISTENER_DELAY = 0.3
-"""Seconds from the end of `start` to the first listener call, unless records are requested earlier. The delay lets
-`with ... as consumer` bind its variable before a listener, possibly in another thread, uses it."""
+"""Seconds from the end of `join` to the first call of the rebalance listener, unless records are requested earlier. The
+delay lets `with ... as consumer` bind its variable before the listener, possibly in another thread, uses it."""
 _COMMIT_FRACTION = 0.7
-"""The fraction of the close timeout for the listener and the final commit. The rest is for leaving the group."""
+"""The fraction of the close timeout for the rebalance listener and the final commit. The rest is for leaving."""
 
 
 class GroupSession:
@@ -57,7 +57,8 @@ class GroupSession:
         # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
         fetcher.resolver.resumes_at_log_start = not group.explicit_reset
         # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
-        # None are stored if the application chose "latest" and disabled auto-commit: it wants the end on every start.
+        # They are not stored if the application explicitly chose "latest" and disabled auto-commit, because such an
+        # application wants to begin at the log end on every start.
         self.should_store_start_offsets = settings.auto_offset_reset == "latest" and (
             group.enable_auto_commit or not group.explicit_reset
         )
@@ -118,7 +119,10 @@ class GroupSession:
         self._loop.call_later(_LISTENER_DELAY, self.rebalance.listener_enabled.set)
 
     async def refresh(self, topics: Iterable[str]) -> None:
-        """Refresh cached topics, which may have grown or been recreated. During an outage the cache is used."""
+        """Refresh the cached metadata of `topics`, which may have gained partitions or been recreated.
+
+        If the refresh fails, the cached metadata stays in use.
+        """
         if cached := {name for name in topics if name in self._cluster.cache.topics}:
             with suppress(FlyqError):
                 await self._cluster.refresh(cached)
@@ -163,7 +167,10 @@ class GroupSession:
         self._start_heartbeats()
 
     def discovered(self, topics: Mapping[str, TopicView]) -> None:
-        """Subscribe to these topics. Added topics are read from the beginning, unless the group has an offset."""
+        """Replace the subscription with `topics`, which are the topics that now match the consumer's pattern.
+
+        Added topics are read from the beginning, unless the group has an offset.
+        """
         assert self.rebalance is not None and self.membership is not None
         previous = self.rebalance.topics
         names = sorted(topics, key=lambda name: name not in previous)
@@ -291,7 +298,7 @@ class GroupSession:
             if isinstance(error, OffsetConflict):
                 self.conflict = error
                 for owned in list(self.assignments.processing):
-                    owned.close_cursor()  # an open cursor would keep returning records without raising the conflict
+                    owned.close_cursor()  # otherwise iteration would return more records before raising the conflict
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)

@@ -1,4 +1,7 @@
-"""`/v1/groups` and `/v1/groups/{id}`, with lag from the partition leaders. Ids are percent-encoded in paths."""
+"""`/v1/groups` and `/v1/groups/{id}`, which report consumer groups with their lag as the partition leaders see it.
+
+Group ids are percent-encoded in paths.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,7 @@ class RestGroups:
         ]
 
     async def groups(self, request: web.Request) -> web.Response:
-        """List a page of groups, ordered by id. `?lag=1` adds their lag and its trend."""
+        """List a page of groups, ordered by id. `?lag=1` adds their lag and its recent values (`trend`)."""
         message = o.ListGroupsRequest(_after(request))
         found, _ = await self._dispatch(request, apis.LIST_GROUPS, message)
         groups = [_summary(listing) for listing in found.groups]
@@ -55,7 +58,7 @@ class RestGroups:
         return json_response({"groups": groups, "next_page": quote(found.groups[-1].group, "") if found.more else ""})
 
     async def lagging(self, request: web.Request) -> list[dict[str, Any]]:
-        """Return all visible groups that have lag, the furthest behind in time first."""
+        """Return the groups that have lag and that the caller may see, the furthest behind in time first."""
         lags = {group: trend for group, trend in (await self._group_lags(request))[0].items() if trend.lag}
         listings: list[o.GroupListing] = []
         message = o.ListGroupsRequest()
@@ -122,6 +125,8 @@ class RestGroups:
 
     async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
         """Return each group's lag, summed over the leaders that respond, and the ms between the samples of a trend.
+
+        A trend is the list of a group's earlier lag values.
 
         If a group has committed offsets in more partitions than its `GroupTrend.partitions` counts, its total lag
         is unknown.

@@ -1,6 +1,6 @@
-"""Tombstones of deleted committed offsets, retained for readers of the offsets log (O5).
+"""Tombstones of deleted committed offsets, retained for readers of `__consumer_offsets` (O5).
 
-They are kept in log order, in chunks that successive images share.
+The tombstones are kept in log order, in chunks that successive metadata images share instead of copying.
 """
 
 from __future__ import annotations

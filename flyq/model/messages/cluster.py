@@ -23,7 +23,7 @@ from flyq.model.messages.core import (
 )
 
 Position = Annotated[list[str | int], Meta(min_length=2, max_length=2)]
-"""Topic name and partition number, where a page ends."""
+"""The topic name and partition number at which a page of results ends."""
 Reason = Annotated[str, Meta(max_length=1000)]
 
 # -- describe_cluster (12) --------------------------------------------------------------------------------
@@ -44,8 +44,9 @@ class BrokerDescription(Message):
     """A registered broker. `host` and `port` are the address that this client should use.
 
     A `fenced` broker has missed its heartbeats for a session timeout, and leads nothing (M2). `leads`, `replicas` and
-    `in_sync` count partitions. `incarnation` identifies the broker's current run, and `level` is the highest feature
-    level that it supports. A `draining` broker gets no new replicas.
+    `in_sync` count the partitions that the broker leads, holds a replica of, and is in sync for. `incarnation`
+    identifies the broker's current run, and `level` is the highest feature level that it supports. A `voter` votes in
+    Raft. A `draining` broker gets no new replicas.
     """
 
     broker_id: int
@@ -66,7 +67,7 @@ class BrokerDescription(Message):
 
 
 class DescribeClusterResponse(Message):
-    """The cluster as the responding broker sees it, at the metadata's Raft index `index`.
+    """The cluster as the responding broker sees it. `index` is the Raft index of that broker's metadata.
 
     `controller` is the Raft leader. `partitions` and the fields after it count partitions.
     """
@@ -154,12 +155,12 @@ class PartitionDescription(Message):
 
     @property
     def under_replicated(self) -> bool:
-        """Whether fewer replicas are in sync than the replication factor, which excludes new replicas."""
+        """Whether fewer replicas are in sync than the replication factor, which does not count `adding`."""
         return len(self.isr) < len(self.replicas) - len(self.adding)
 
 
 class DescribePartitionsResponse(Message):
-    """One page of partitions. An empty page need not be the last."""
+    """One page of partitions. An empty page need not be the last. `index` is the metadata's Raft index."""
 
     index: int
     partitions: list[PartitionDescription]
@@ -203,7 +204,8 @@ class ElectLeadersResponse(Message):
 class RecoverPartitionRequest(PartitionRef):
     """Elects `broker_id` for a leaderless partition, and accepts the loss of any records that it lacks (M5).
 
-    The epochs and the broker's incarnation are those that the operator saw. The request fails if any has changed.
+    The epochs and `incarnation`, which identifies the broker's current run, are the values that the operator saw. The
+    request fails if any of them has changed.
     """
 
     leader_epoch: Id = 0
@@ -255,7 +257,7 @@ class DescribeConfigsResponse(Message):
 class AlterConfigsRequest(Message):
     """Sets and removes cluster-wide topic defaults.
 
-    `expected`, if given, holds the required current cluster-wide values, with None for unset.
+    `expected`, if given, holds the values that settings must have now for the change to apply. None means unset.
     """
 
     set_configs: Configs = field(default_factory=dict)
@@ -290,12 +292,14 @@ class DescribeRaftResponse(Message):
 
     Attributes:
         role: Such as `leader`, `candidate` or `follower`.
+        commit: The index of the last committed entry.
         applied: The index of the last applied command.
         full: Whether the broker is a full member. False while it rejoins the cluster and does not vote.
         base: The index at which the log starts. Earlier entries are only in the snapshot.
         durable: The index of the last entry on disk.
         last: The index of the last entry in the log.
-        differs_from: The brokers whose metadata had another checksum at the same index.
+        writer_stalled: Whether writing the Raft state to disk has stalled.
+        differs_from: The brokers whose metadata checksum differed from this broker's at the same index.
     """
 
     node_id: int
@@ -335,7 +339,10 @@ class TransferRaftResponse(Message):
 
 
 class AlterBrokerRequest(Message):
-    """Adds an observer (a non-voting broker), starts (`drain`) or stops (`resume`) draining it, or removes it (M10)."""
+    """Adds or removes an observer, which is a broker that does not vote in Raft (M10).
+
+    The action `drain` starts draining the observer, so that it gets no new replicas, and `resume` stops draining it.
+    """
 
     broker_id: Number
     action: Literal["add", "drain", "resume", "remove"]

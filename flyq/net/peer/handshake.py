@@ -17,13 +17,14 @@ from flyq.security.tls.identity import Identity
 _log = logging.getLogger("flyq.raft.transport")
 
 LOG_PERIOD = 1.0
-"""Each kind of refusal is logged at most once in this period, so that a port scan cannot fill the disk."""
+"""Each kind of refusal is logged at most once in this many seconds, so that a port scan cannot fill the disk."""
 
 
 class RefusedError(Exception):
     """A connection was refused and must not become a link.
 
-    `transient` means that the peer may just have exited or restarted, so the dialer retries with the normal backoff.
+    `transient` means that the peer may just have exited or restarted, so the connecting side retries with the normal
+    backoff.
     """
 
     def __init__(self, refusal: Refusal, reason: str, *, transient: bool = False) -> None:
@@ -56,7 +57,8 @@ async def verify_certificate(link: Link, local: Identity, members: Collection[in
 async def verify_hello(link: Link, local: Identity, members: Collection[int], peer: int | None) -> Hello:
     """Wait for the peer's hello, validate it and return it. Raises `RefusedError`.
 
-    The hello must name this cluster and `peer`. If `peer` is None (no TLS), any other member is accepted.
+    The hello is the first frame that each side sends. It must name this cluster and the node id `peer`. If `peer` is
+    None (no TLS), any member other than this node is accepted.
     """
     try:
         hello = await link.receive_hello()

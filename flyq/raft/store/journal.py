@@ -3,6 +3,8 @@
 Invariant: all entries up to `end_index` are on disk. A group of entries is written with one append and one fdatasync. A
 rewrite replaces the file (RF3c, RF5). After a failed write the contents are unknown, so all further writes are refused
 (RF2). A full disk is recoverable: the partial group is durably truncated before the error is raised.
+
+A record is an entry as stored in the file. Each group starts with the index of the last entry that was already durable.
 """
 
 from __future__ import annotations
@@ -99,7 +101,8 @@ class Journal:
     def open(cls, fs: FileSystem, path: str, check: HeaderCheck) -> tuple[Journal, list[Entry]]:
         """Open a journal, make it durable (RF3a) and return it with its entries.
 
-        `check` receives the header and the last index. If it raises, or on `CorruptState`, nothing has been changed.
+        `check` receives the header and the last index. If `check` raises, or if this method raises `CorruptState`, the
+        file is unchanged.
 
         The valid part is copied to a new file and sealed. Syncing the old file is not enough: after a failed fsync,
         reads can return cached pages that no later fsync would write. If the disk is too full for the copy, the old
@@ -143,7 +146,7 @@ class Journal:
         return self._end_term
 
     def term_at(self, index: int) -> int | None:
-        """Term of a record, or of the base; None for an index outside the journal."""
+        """Return the term at `index`, or None if `index` is outside `header.base_index` to `end_index`."""
         if index == self._header.base_index:
             return self._header.base_term
         if not self._header.base_index < index <= self.end_index:
@@ -183,8 +186,8 @@ class Journal:
     def seal(self) -> None:
         """Append an empty group, so that corruption of any record can be distinguished from a torn write.
 
-        Skipped on a full disk, and after a failed write: that write may have left complete records, which the group's
-        position and durable index would not match.
+        Skipped on a full disk, and after a failed write: that write may have left complete records in the file, so the
+        byte position and the durable index that the empty group is encoded with could be wrong.
         """
         if self._sealed or self._failed:
             return

@@ -22,7 +22,8 @@ class Pass(NamedTuple):
 class LogHistory(msgspec.Struct):
     """The statistics of one log.
 
-    `attempts` counts all attempts, whatever their outcome. `failed` is the latest error; a successful pass clears it.
+    `attempts` counts all compaction attempts, whatever their outcome, and `passes` counts the completed ones. `failed`
+    is the latest error message, which a successful pass clears. `failed_ms` is the wall-clock time of that error.
     """
 
     attempts: int = 0
@@ -48,7 +49,7 @@ class CompactionHistory:
         return self._logs.get(partition_id) or LogHistory()
 
     def finished(self, partition_id: PartitionId, completed: Pass) -> None:
-        """Record a pass whose segments have all been swapped in."""
+        """Record a pass whose compacted segments have all replaced the original ones."""
         history, report = self._count_attempt(partition_id), completed.report
         for stats in (history, self.total):
             stats.passes += 1

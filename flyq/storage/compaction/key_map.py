@@ -4,7 +4,8 @@ An open-addressing hash table with a 12-byte digest and a 4-byte relative offset
 maximum load, a tenth of what a dict would need.
 
 Keys of up to 11 bytes are stored directly, longer ones as a salted 96-bit digest. A collision would lose a record; with
-10 million keys its probability is below 1e-15 per pass. A new salt per pass stops clients from crafting collisions.
+10 million keys its probability is below 1e-15 per compaction pass. Each pass uses a new salt, so that clients cannot
+craft collisions.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class KeyMap:
     __slots__ = ("_base", "_digests", "_hasher", "_offsets", "_slots", "_used", "capacity")
 
     def __init__(self, base_offset: int, slots: int, salt: bytes) -> None:
-        self._base = base_offset - 1  # 0 stands for an empty slot
+        self._base = base_offset - 1  # relative offsets start at 1, because 0 marks an empty slot
         self._slots = slots
         self._used = 0
         self._digests = bytearray(slots * DIGEST_SIZE)

@@ -26,7 +26,11 @@ _REBUILD_REQUESTED = "a rebuild was requested"
 
 
 class IndexManager:
-    """Owns the index strategy and the pending rebuilds. `lock` is the log's lock."""
+    """Owns the index strategy and the pending rebuilds. `lock` is the log's lock.
+
+    A strategy is a pair: the tag that identifies it in an index, and a predicate that decides which batches get an
+    index entry. An index is stale if it needs to be rebuilt; see `stale_reason`.
+    """
 
     def __init__(
         self, segments: LogSegments, status: LogStatus, lock: threading.RLock, clock: Clock, strategy: tuple[str, Wants]
@@ -41,7 +45,7 @@ class IndexManager:
         self._index_built_ms = -1
 
     def set_strategy(self, strategy: tuple[str, Wants]) -> None:
-        """Switch to `strategy`, an index tag and the predicate that selects batches. The caller holds the lock."""
+        """Switch to `strategy`, which makes the indexes with another tag stale. The caller holds the lock."""
         if strategy[0] != self.strategy[0]:
             self._stale_since_ms = self._clock.wall_ms()
         self.strategy = strategy
@@ -82,7 +86,7 @@ class IndexManager:
         return ""
 
     def index_state(self) -> IndexState:
-        """Report which ranges lack the configured index, and since when. Does no I/O."""
+        """Report which segments have a stale index, and since when. Does no I/O."""
         gaps = tuple(self._gaps())
         to_build = sum([gap.base_offset < self._segments.active.base_offset for gap in gaps])
         since_ms = self._stale_since_ms if gaps else -1
@@ -135,11 +139,11 @@ class IndexManager:
                 self._index_built_ms = self._clock.wall_ms()
 
     def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
-        """Check indexes against their segments, and schedule faulty sealed ones for `reindex_step`. Runs in a worker.
+        """Check indexes against their segments, and schedule rebuilds for faulty indexes of sealed segments.
 
-        Starts at the segment that contains `offset` and covers up to `max_bytes` of log, but at least one segment.
-        Returns the faults and the offset to resume at, or -1 at the end of the log. Raises `CorruptLog` if the log
-        itself is damaged, `StorageFailed` or `LogClosed`.
+        Runs in a worker. Starts at the segment that contains `offset` and covers up to `max_bytes` of log, but at least
+        one segment. Returns the faults and the offset to resume at, which is -1 at the end of the log. Raises
+        `StorageFailed`, `LogClosed`, or `CorruptLog` if the log itself is damaged.
         """
         with self._lock:
             self._status.check_usable()

@@ -145,7 +145,7 @@ class ClusterController:
     async def acknowledge_loss(self, request: AcknowledgeLossRequest) -> bool:
         """Clear `data_loss_possible` (M5) and return whether it was set.
 
-        Raises `MetadataConflict` if there has been a newer recovery.
+        Raises `MetadataConflict` if the partition was recovered again after `request.recovery_epoch`.
         """
         deadline = asyncio.get_running_loop().time() + request.timeout_ms / 1000
         await self._proposer.refresh(deadline)
@@ -165,7 +165,8 @@ class ClusterController:
     async def alter_configs(self, request: AlterConfigsRequest, deadline: float) -> dict[str, str]:
         """Change the cluster-wide topic defaults, and return all that are now set.
 
-        If `min.insync.replicas` changes, the same command re-evaluates every affected partition (M5).
+        If `min.insync.replicas` changes, the same metadata command also updates the state of each affected
+        partition (M5).
         """
         configs = normalize_config(request.set_configs)
         check_strategies(configs)
@@ -190,7 +191,9 @@ class ClusterController:
 
 
 def check_election(image: MetadataImage, election: Election) -> PartitionState:
-    """Return the partition's state if its preferred replica leads, or is unfenced, in sync and not impaired (M8).
+    """Return the partition's state if its preferred replica already leads or can be elected (M8).
+
+    To be elected, the replica must be unfenced, in sync and not impaired by a full or stalled disk.
 
     Raises `UnknownTopicId`, `UnknownPartition`, `InternalTopic`, `FencedLeaderEpoch` or `NotEnoughReplicas`.
     """
