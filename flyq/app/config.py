@@ -421,7 +421,7 @@ def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
 
 
 def _lookalike_hint(content: str, error: str) -> str:
-    """Name the character at a TOML error if it only looks like valid syntax, as text pasted from a web page can."""
+    """Return a hint if a TOML error is at a character that only looks valid, such as a pasted curly quote."""
     location = re.search(r"\(at line (\d+), column (\d+)\)\Z", error)
     if location is None:
         return ""

@@ -134,7 +134,7 @@ class PasswordResets:
             self._check_user(name)
             if request.validate_only:
                 return ResetResult(signature_of(data))
-            # Recorded first, because the change can take effect even if this broker stops while proposing it.
+            # Audit before proposing, because the change can take effect even if this broker stops while proposing it.
             self._audit(msgspec.structs.replace(event, outcome="requested"))
             scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)
             command, image = AlterUser(name, scram), self._control_plane.machine.image

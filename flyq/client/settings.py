@@ -144,7 +144,7 @@ class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):
     enable_auto_commit: bool = True
     auto_commit_interval_ms: int = 1_000
     explicit_reset: bool = False
-    """Whether the application chose `auto_offset_reset`."""
+    """Whether the application passed `auto_offset_reset` explicitly, instead of relying on the default."""
 
     def __post_init__(self) -> None:
         for name, value, max_length in (("group_id", self.group_id, MAX_GROUP_ID),

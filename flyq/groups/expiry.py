@@ -21,10 +21,10 @@ def expired(
     partition: OffsetsPartition,
     wall_ms: int,
     *,
-    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],  # the default of this setting
+    retention_ms: int = NUMERIC_CONFIGS[RETENTION_MS][0],  # [0] is the setting's default value
     tombstone_ms: int = TOMBSTONE_MS,
 ) -> Iterator[ExpireOffsets]:
-    """Yield the expiry commands for the coordinator of `partition` to propose.
+    """Yield the expiry commands for one partition of the offsets topic. Its coordinator proposes them.
 
     A retention time in a group's configuration overrides `retention_ms`.
     This scans every group, so call it only about once a minute.
@@ -69,7 +69,8 @@ def _unused_groups(partition: OffsetsPartition, wall_ms: int, retention_ms: int)
 
 def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iterator[tuple[bytes, int, int]]:
     for topic_id in group.expired_topics(before_ms):
-        # This entry expires the group's record of a deleted topic, so the partition number is only a placeholder.
+        # A group remembers the deleted topics that it consumed. This entry makes it forget one of them, so the
+        # partition number is only a placeholder.
         yield group_id, topic_id, 0
     if len(group.members) or group.emptied_ms >= before_ms:
         return

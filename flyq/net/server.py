@@ -6,6 +6,7 @@ unavailable. A large frame that has already reserved memory is read to its end.
 Closing must neither duplicate nor lose writes. Writes in flight get their responses first, or the client would resend
 them. Writes with acks=0 are never resent, so they are still read and appended ("drained") if the connection closes
 because of a shutdown, a quota or an expired session. They are dropped after an error or a revoked login.
+In this module, an "unacknowledged" write is one with acks=0.
 """
 
 from __future__ import annotations
@@ -111,7 +112,7 @@ class BaseServerConnection(FrameConnection):
         self._waiting_for_budget = False  # reading is paused until memory use is within the budget
         self._early_data = memoryview(b"")
         self._deadlines = Deadlines(self.last_received)
-        self._unsent = 0
+        self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._serving = False
         self._closing = False  # the connection is closing
         self._failure: FlyqError | None = None  # why it is closing; once set, only writes get responses
@@ -120,7 +121,7 @@ class BaseServerConnection(FrameConnection):
         self._eof = False
         self._produce_key = policy.produce
         self._writes_in_flight = 0
-        self._has_written = False
+        self._has_written = False  # a produce request has finished on this connection
         self._has_unacknowledged = False  # the client has sent a write with acks=0 on this connection
         self._outbox = Outbox(loop, self._write)
         self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
@@ -246,7 +247,7 @@ class BaseServerConnection(FrameConnection):
         """Send the client the reason for closing, if the protocol supports that."""
 
     def _is_held_by_quota(self, frame: Frame) -> bool:
-        """Return whether a quota keeps the next frame from starting. Call it only if `registry.meter` is set."""
+        """Return whether a quota keeps the next frame from starting. Call it only if quotas are configured."""
         if self._closing:
             return False
         if (
@@ -269,7 +270,10 @@ class BaseServerConnection(FrameConnection):
         return bool(poller.poll(0))
 
     def _release(self, cost: int, settled: asyncio.Future[Any] | None) -> None:
-        """Release a finished request's memory once `settled`, if given, is done. Then serve the next request."""
+        """Release the `cost` bytes of a finished request's memory, and serve the next request.
+
+        If the request's buffer is still in use, `settled` is a future, and the release waits until it is done.
+        """
         budget = self._registry.budget
         if settled is None or settled.done():
             budget.release(cost)
@@ -304,7 +308,7 @@ class BaseServerConnection(FrameConnection):
         self._close_when_done()
 
     def shut_down(self) -> None:
-        """Close after responding to the requests in flight. If the client is not reading, drop the waiting ones."""
+        """Close after responding to the requests in flight. Drop unstarted ones if the client reads no responses."""
         if not self._closing:
             self._stop_receiving(self._registry.is_closing)
         if self._writing_paused:
@@ -394,7 +398,7 @@ class BaseServerConnection(FrameConnection):
         if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
-            self._session_expired()  # postponed during a backlog, which may contain the client's new login
+            self._session_expired()  # postponed while requests are backlogged: one may be the client's new login
 
     def _session_expired(self) -> None:
         self._fail(AuthenticationFailed("the session has expired: log in again"), drain=True)

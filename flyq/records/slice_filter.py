@@ -16,7 +16,10 @@ from flyq.records.slices import Slices, offsets_and_timestamps
 
 
 def filter_slices(batch: Buffer, header: BatchHeader, slices: Slices, kept: Sequence[int]) -> bytearray:
-    """Return the batch with only the records at the indexes `kept`. `slices` is its body, from `open_slices`."""
+    """Return the batch with only the records at the indexes `kept`.
+
+    `slices`, from `open_slices`, gives access to the batch's records in parts that are small enough to decode.
+    """
     if slices.layout is None:  # the body was small enough to be decoded whole
         return filter_batch(batch, header, slices[0].columns, list(kept))
     new_header = header._replace(record_count=len(kept), max_timestamp=_max_timestamp(header, slices, kept))

@@ -1,6 +1,7 @@
-"""Counters, gauges and histograms that cost about 100 ns per update, because each request updates several.
+"""Counters, gauges and histograms that take about 100 ns to update. They must be fast: each request updates several.
 
-A family holds one `Cell` per label set. Scrapes run on the event loop in short slices, so requests are not delayed.
+A `Family` is one metric, with one `Cell` per label set. A scrape runs on the event loop and yields often, so that it
+does not delay requests.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ MAX_LABEL_SETS = 20_000
 """The most label sets per family. Further ones count as "other", so client-chosen labels cannot exhaust memory."""
 
 PREPARE_SECONDS = 2.0
-"""The longest that a scrape waits for preparations (`Metrics.preparation`)."""
+"""The longest that a scrape waits for the callbacks that were registered with `Metrics.preparation`."""
 
 SLICE_SECONDS = 0.001
 """A scrape yields to the event loop after about this long."""
@@ -144,7 +145,7 @@ class Metrics:
         self._preparations.append(prepare)
 
     async def prepare(self) -> None:
-        """Run the preparations before a `snapshot`. A timeout (`PREPARE_SECONDS`) leaves the older values."""
+        """Await the `preparation` callbacks. After `PREPARE_SECONDS`, give up and keep the previous values."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PREPARE_SECONDS):
                 for prepare in self._preparations:
@@ -203,12 +204,12 @@ class Metrics:
 def gauge_snapshot(
     name: str, text: str, samples: Iterable[tuple[tuple[str, ...], float]], labels: Sequence[str] = ()
 ) -> Snapshot:
-    """Build a gauge snapshot from existing values, for a source."""
+    """Build a gauge snapshot from (label values, number) pairs, for a `Source` to yield."""
     return Snapshot(name, text, GAUGE, tuple(labels), list(samples))
 
 
 def metric_snapshot(name: str, samples: Iterable[tuple[tuple[str, ...], float]]) -> Snapshot:
-    """Build a snapshot of a catalogue metric from existing values, for a source."""
+    """Build a snapshot of the metric `METRICS[name]` from (label values, number) pairs, for a `Source` to yield."""
     metric = METRICS[name]
     return Snapshot(name, metric.meaning, metric.kind, metric.labels, list(samples))
 

@@ -2,7 +2,7 @@
 
 A batch sent under another user's id would make that user's next batch look like a duplicate: acknowledged, but not
 stored. With authentication enabled, an id therefore combines a unique number (P1) with a tag derived from the number,
-the owner and the cluster secret. Any leader can verify it without stored state.
+the owner and the cluster secret. Any leader can verify the tag without storing who owns each id.
 """
 
 from __future__ import annotations

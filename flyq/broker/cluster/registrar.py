@@ -1,4 +1,8 @@
-"""Propose this incarnation's Register command until it is applied locally (B1), as directed by `Registration`."""
+"""Register this broker: propose its Register command until the local metadata shows that it was applied (B1).
+
+The command carries the incarnation, a number that distinguishes this run of the broker from earlier ones.
+`Registration` decides what to do next, and this module does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -96,7 +100,7 @@ class BrokerRegistrar:
     async def _write(self, write: Callable[[], None]) -> None:
         """Run `write`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
 
-        If no reserve is left, a cluster member waits for space, and a standalone broker raises `StorageFull`.
+        If no reserve is left, wait for space with `retry_errors` (a cluster member), or else raise `StorageFull`.
         """
         while True:
             try:

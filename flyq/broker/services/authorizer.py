@@ -1,7 +1,7 @@
 """Enforces the permission that an operation declares.
 
-Unauthorized items never reach a handler: the request is either refused, or continues without them and gets their errors
-merged into its reply.
+An item is one entry of a request, such as a partition, topic or group. Unauthorized items never reach a handler: the
+request is either refused, or continues without them and gets their errors merged into its reply.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class RequestAuthorizer:
         return not self._image().security.enabled or self._allows(peer, Operation.DESCRIBE, kind, name)
 
     def require(self, operation: str, request: ServiceRequest, needs: Iterable[Need]) -> None:
-        """Raise `NotAuthorized` unless the client has the permissions `needs`, on resources outside the request."""
+        """Raise `NotAuthorized` unless the client has `needs`: permissions on resources not named in the request."""
         error = self._first_denial(request.peer, needs) if self._image().security.enabled else None
         if error is not None:
             self._denied(request.peer, operation, error)
@@ -192,6 +192,7 @@ class RequestAuthorizer:
         message: Any = request.message
         items = getattr(message, per_item.items)
         positions = [position for position in range(len(items)) if position not in refused]
+        # `per_item.refused` builds an item's error result. `per_item.results` names the response's list of results.
         results = {
             position: per_item.refused(items[position], error_fields(error)) for position, error in refused.items()
         }
@@ -229,7 +230,8 @@ class RequestAuthorizer:
         peer, permission = request.peer, operation.permission
         if message.topics is None and getattr(message, "partitions", None) is None:
             image = self._image()
-            # Only `topic_names` includes the offsets topic, which partition listings (no `refused`) omit.
+            # Listings of partitions, whose `listing.refused` is None, omit the internal offsets topic. Listings of
+            # topics include it, so they use `topic_names`.
             names = list(image.topics) if listing.refused is None else topic_names(image)
             visible = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
             if len(visible) < len(names):

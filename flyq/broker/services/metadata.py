@@ -28,14 +28,14 @@ from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.topic_config import describe_config, parse_topic_config
 
 PAGE_PARTITIONS = 10_000
-"""A page ends after the topic that reaches this many partitions.
+"""A page ends after the topic that brings its total to this many partitions.
 
-It can thus have up to twice as many, about 2 MiB, which is within a client's limit of 4 MiB.
+A page can thus have up to twice as many partitions. That is about 2 MiB, within a client's limit of 4 MiB.
 """
 PAGE_TOPICS = 1_000
 """Topics per page, which limits a request to about 10 ms on the event loop."""
 PAGE_DESCRIPTIONS = 200
-"""Topics per page of descriptions. Lower than `PAGE_TOPICS`, because each has about twenty configuration values."""
+"""Topics per page of `describe_topics`. Lower than `PAGE_TOPICS`, because each topic lists about twenty settings."""
 
 
 def describe_metadata(context: ClusterContext, request: ServiceRequest[MetadataRequest]) -> Reply[MetadataResponse]:

@@ -89,7 +89,8 @@ def line_parser(form: str, *, key: bytes | None, delimiter: bytes | None, empty_
 def _delimited_parser(raw_delimiter: bytes, null_if_empty: Callable[[bytes], bytes | None]) -> LineParser:
     """Return the parser for -K, which splits each line into key and value.
 
-    Escapes in the delimiter, such as `\\t`, are expanded, unless the first line contains only the unexpanded form.
+    Escapes in the delimiter, such as `\\t`, are expanded, unless the first line contains the delimiter as typed and
+    does not contain its expansion.
     """
     expanded = re.sub(rb"\\([tr0]|x[0-9A-Fa-f]{2})", lambda match: unescape(match[1].decode()), raw_delimiter)
     delimiter = b""
@@ -107,7 +108,10 @@ def _delimited_parser(raw_delimiter: bytes, null_if_empty: Callable[[bytes], byt
 
 
 def input_warning(start: bytes, *, text: bool) -> str | None:
-    """Return a warning if the first chunk of the input has line endings or an encoding that would end up in records."""
+    """Return a warning if `start`, the input's first chunk, would put carriage returns or a byte order mark in records.
+
+    `text` says whether --text was given.
+    """
     if b"\n" not in start and b"\r" in start.rstrip(b"\r\0"):
         return "the input has carriage returns but no newline; only a newline ends a record"
     if text:

@@ -22,7 +22,7 @@ from flyq.protocol.apis import METADATA, Api, Q, R
 T = TypeVar("T")
 
 GRACE_SECONDS = 2.0
-"""How much longer the client waits than the timeout that it gives the broker."""
+"""The client waits this much longer for a response than the timeout that it sends in the request."""
 _CONTROLLER_TIMEOUT_SECONDS = 2.0
 _IDLE_SECONDS = 1.0
 """How long the controller may send nothing before the client checks that it is still responsive."""

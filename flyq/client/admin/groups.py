@@ -252,7 +252,10 @@ class GroupAdmin:
     async def measure_lag(
         self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
     ) -> dict[TopicPartition, OffsetLag | FlyqError]:
-        """Return each partition's lag behind these offsets, or its error; see `consumer.lag.measure_lag`."""
+        """Return how far each offset is behind its partition's end, or the partition's error.
+
+        With `times`, also look up the timestamp of the next unread record.
+        """
         return await measure_lag(self._cluster, offsets, timeout=timeout, times=times)
 
     async def reset_offsets(

@@ -1,8 +1,9 @@
 """Applies assignment changes to a consumer, in the application's event loop.
 
-An assigned partition starts at its committed offset, fetched with a read barrier (O2). A revoked partition is released
-once its returned records are processed, the listener has returned and the offset is committed. A lost partition is
-dropped immediately, because its commits would be rejected.
+An assigned partition starts at its committed offset, fetched with a read barrier so that it is not stale (O2). A
+revoked partition is released once the application has processed the records that it received, the rebalance listener
+has returned and the offset is committed. A lost partition is dropped immediately, because its commits would be
+rejected. A start offset is stored for a partition that has no commit yet, and records where the group began reading.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class Rebalance:
         self.should_store_start_offsets = False
         """Whether to store where the group starts, so that a crash before the first commit skips no records."""
         self.fallback_starts: Mapping[PartitionKey, Reset] = {}
-        """The subscription time, as a fallback start for partitions whose end offset was unavailable at that time."""
+        """Partitions whose end offset was unavailable when the consumer subscribed start at that moment's timestamp."""
         self.listener_enabled = asyncio.Event()
         """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit
@@ -116,7 +117,7 @@ class Rebalance:
         }
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Remember the offsets at which to start partitions that are still to arrive (see `expected_partitions`)."""
+        """Remember where to start reading each of the `expected_partitions`, once it is assigned to this member."""
         self._seeks = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
 
     def _not_yet_fetching(self) -> set[PartitionKey]:
@@ -266,6 +267,7 @@ class Rebalance:
         """Store the start offsets that could not be stored when the consumer subscribed."""
         while waiting:
             offsets = {
+                # `moved_to` is the offset of the latest seek or reset. `reset` is None once no lookup is pending.
                 owned: owned.state.moved_to
                 for owned in waiting
                 if owned.state is not None and owned.state.reset is None

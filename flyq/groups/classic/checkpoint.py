@@ -1,4 +1,4 @@
-"""Turn the state of a classic group into metadata commands, and read it back (O6)."""
+"""Store a classic group (one that uses Kafka's JoinGroup and SyncGroup) in the metadata, and restore it (O6)."""
 
 from __future__ import annotations
 

@@ -1,8 +1,11 @@
 """A checksum of the metadata image that brokers compare (M13).
 
-It is the sum of the hashes of the image's parts, as the snapshot stores them, so neither their order nor a restart
-changes it. Offset tombstones are left out, because once they reach their limit, the number retained depends on when the
-broker last loaded a snapshot. The image's Raft index is left out too, because it advances when tombstones expire.
+Each part of the image, such as a topic or a group, is hashed in the form that a snapshot stores. The checksum is the
+sum of those hashes, so neither the order of the parts nor a restart changes it.
+
+The tombstones of deleted consumer offsets are left out: their number is limited, and at that limit, how many a broker
+retains depends on when it last loaded a snapshot. The image's Raft index is left out too, because it advances when
+tombstones expire.
 """
 
 from __future__ import annotations

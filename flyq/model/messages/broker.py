@@ -27,9 +27,9 @@ class LatencyInfo(Message):
 class CertificateInfo(Message):
     """A certificate that the broker uses.
 
-    `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients). The first two
-    are described as loaded at startup, and the last as it is now presented. If the certificate files that are now on
-    disk cannot be used, `problem` says why.
+    `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients). For `peer` and
+    `authority`, this is the certificate that was loaded at startup. For `client`, it is the one that is presented now.
+    If the certificate files that are now on disk cannot be used, `problem` says why.
     """
 
     use: str
@@ -65,6 +65,10 @@ class DescribeBrokerResponse(Message):
         feature_level: The cluster's active feature level.
         encrypted: Whether its connections to other brokers are encrypted.
         exposed: Whether clients on other machines can connect without encryption.
+        loop_lag: How late the event loop runs scheduled callbacks.
+        reasons: Why the broker needs attention; empty if it is healthy.
+        accelerator: Whether the optional compiled extension is in use.
+        expired: Per topic, the records that were already older than `retention.ms` when they arrived.
     """
 
     broker_id: int

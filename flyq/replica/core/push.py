@@ -1,7 +1,8 @@
 """Push batches to followers and process their acknowledgements (L3, L4, F3). An idle partition sends nothing.
 
 The quorum is the ISR plus any replicas proposed for it. A probe is a push that tests where a follower's log matches the
-leader's. Each rewind to an earlier offset starts a new round of pushes.
+leader's. Each rewind to an earlier offset starts a new round of pushes. A follower's log equals the leader's below the
+offset `matched`, and is on disk below the offset `flushed`. A new replica is one that a reassignment is adding.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ _NEXT_OFFSET = attrgetter("next")
 class Pusher:
     """Pushes one partition to all its followers during one leader epoch.
 
-    `generation` counts the compaction swaps in this epoch that removed tombstones (S8).
+    `generation` counts how often compaction has removed tombstones from the leader's log in this epoch (S8).
     """
 
     def __init__(
@@ -92,9 +93,9 @@ class Pusher:
             throttle.take(size)
 
     def pause_new_replica(self, peer: int, error: CorruptLog, now: Now) -> bool:
-        """Pause pushes to `peer` after a read for it found corruption, if this is the partition's sole replica (A9).
+        """Pause pushes to `peer` after the leader found its own log corrupt, if the leader is the sole replica (A9).
 
-        Return False if it is not the sole replica. The caller must then mark it as damaged.
+        Return False if the leader is not the sole replica. The caller must then mark the leader's replica as damaged.
         """
         progress = self.followers.get(peer)
         if not self._state.is_sole_replica(self._shared.me):
@@ -133,7 +134,10 @@ class Pusher:
     # -- sending --------------------------------------------------------------------------------------------
 
     def push_pending(self, now: Now) -> None:
-        """Push pending records and offsets to each follower, as its window allows. Raises `CorruptLog` (S5)."""
+        """Push new records and changes of the high watermark or log start offset, as flow control allows.
+
+        Raises `CorruptLog` (S5).
+        """
         for peer, progress in self.followers.items():
             self.push_to_follower(peer, progress, now)
         if self.tail:
@@ -313,7 +317,7 @@ class Pusher:
             progress.rewind(min(max(ack.hint, log.log_start_offset), log.log_end_offset))
         elif ack.code == DIVERGED:
             epoch, end = log.leader_epochs.end_of(ack.epoch, log.log_end_offset)
-            # Logs that share an epoch have the same records up to the lower of its two end offsets.
+            # Two logs that contain the same epoch have the same records up to where that epoch first ends in either.
             offset = end if epoch == ack.epoch and end <= ack.rejected_offset else ack.hint
             progress.rewind(min(max(offset, log.log_start_offset), log.log_end_offset))
         elif ack.code == NOT_READY:
@@ -366,7 +370,10 @@ class Pusher:
             self.push_to_follower(peer, progress, now)
 
     def _is_ack_overdue(self, peer: int, progress: Progress, now: Now) -> bool:
-        """Return whether an ack is overdue. False until the peer has received the push: a retry would only add load."""
+        """Return whether an ack is overdue.
+
+        It is not overdue while the push is still on its way to the peer, because a retry would only add load.
+        """
         if now.seconds < max(progress.sent_at + RESEND_SECONDS, progress.recheck_at):
             return False
         link = self._shared.links.get(peer)

@@ -28,7 +28,7 @@ from flyq.storage.log.log import Log
 IDLE_SECONDS = 0.25
 """Interval for polling for new records."""
 SCAN_SECONDS = 1.0
-"""Interval for finding the partitions with indexed fields. A broker may have thousands, mostly without any."""
+"""Interval between scans for partitions with indexed fields. A broker may have thousands of unindexed partitions."""
 MAX_CLEANUPS_PER_SCAN = 50
 """The maximum number of partitions without indexed fields that one scan checks for leftover index files."""
 TIME_SLICE_SECONDS = 0.2
@@ -128,7 +128,7 @@ class Indexer:
     async def _index_partition(self, partition: Partition) -> bool:
         """Index one log for up to `TIME_SLICE_SECONDS`, and return whether work remains.
 
-        Errors affect only this index.
+        Errors are not raised, so that the other partitions are still indexed.
         """
         name, log = f"{partition.topic}-{partition.id.partition}", partition.log
         try:
@@ -152,7 +152,7 @@ class Indexer:
         return False
 
     def _index_in_worker(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
-        """Index in the worker thread. Return whether work remains, and the log state before the last step."""
+        """Index in the worker thread. Return whether work remains, and `_state_of(log)` from before the last `step`."""
         clock, pace = (
             self._context.clock,
             IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),

@@ -28,7 +28,7 @@ class SetAsideDirectory(NamedTuple):
 
 
 class Inventory(NamedTuple):
-    """The path and identity of each of this cluster's partition directories, and those moved to `set-aside/`."""
+    """The paths and identities of this cluster's partition directories, and the directories that were set aside."""
 
     directories: dict[PartitionId, str]
     identities: list[PartitionIdentity]
@@ -86,7 +86,8 @@ def open_manifest(
 ) -> Manifest:
     """Load the manifest, create an empty one in a new data directory, or rebuild it at an operator's request.
 
-    Raises `ForeignFolder`, `CorruptState`, `OSError`.
+    The manifest lists the partitions that the data directory should contain. A rebuild is reported through `note`.
+    Raises `ForeignFolder` if the directory belongs to another cluster or broker, `CorruptState` and `OSError`.
     """
     if not check_directory_meta(fs, data_dir, cluster_id, broker_id):
         manifest = Manifest.create(fs, data_dir, {})

@@ -43,7 +43,7 @@ def check_sequences(
     With `may_evict`, a new producer is accepted even if the table is full; the append then evicts another producer.
 
     Raises `FencedProducer`, `UnknownProducer`, `OutOfOrderSequence`, `TooManyProducers`, and `DuplicateSequence`,
-    whose `below` detail is an offset above the original batch.
+    whose `below` detail says that the original batch is somewhere below that offset.
     """
     if len(batches) == 1:
         header = batches[0][1]
@@ -83,8 +83,8 @@ def check_sequences(
 def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
     """Return whether the producer was evicted and may still be retrying a batch.
 
-    An evicted producer's idle time is not stored. The longest idle producer is evicted first, so it has been idle at
-    least as long as any producer in the table.
+    An evicted producer's idle time is not stored. The longest idle producer is evicted first, so an evicted producer
+    has been idle at least as long as any producer that is still in the table.
     """
     return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 
@@ -134,7 +134,7 @@ def _check_batch(
 
 
 def _duplicate_offset(header: BatchHeader, state: ProducerState | None, expected: int) -> int:
-    """Return the base offset of the original of an out-of-sequence batch, or raise if it is not in the window."""
+    """Return the base offset at which a resent batch was first stored. Raise if no batch in the window matches it."""
     first, last = header.base_sequence, _last_sequence(header)
     if state is not None and state.epoch == header.producer_epoch:
         result = state.offset_of(first, last)

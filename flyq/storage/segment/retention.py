@@ -15,14 +15,14 @@ from flyq.model.topic_config import FOREVER, TopicConfig
 from flyq.storage.files.log_types import SegmentInfo
 
 MAX_SEGMENTS_PER_STEP = 64
-"""Limits the segments deleted in one step, because appends are paused while their files are renamed."""
+"""Limits the segments deleted at once (one step), because appends are paused while their files are renamed."""
 EXPIRED_ROLL_MS = 5 * 60 * 1000
 """How long a segment stays active if its records were already expired on arrival. Without this delay, a backfill would
 be deleted before a running consumer has read it. This is the interval at which Kafka checks retention."""
 SEGMENTS_PER_RETENTION = 4
 """A segment is rolled at retention.bytes divided by this number, which bounds how far a log exceeds retention.bytes."""
 MIN_RECLAIM_BYTES = MIB
-"""The least space that is worth an early segment roll or a segment rewrite to free."""
+"""A segment smaller than this is never rolled early or rewritten just to free space."""
 
 
 class RetentionStrategy(Protocol):
@@ -44,8 +44,9 @@ class RetentionStrategy(Protocol):
 
 
 class TimeAndSize:
-    """Deletes a segment if its newest record is older than retention.ms or the rest of the log holds retention.bytes.
+    """Deletes a segment if its newest record is older than retention.ms or the log is too large.
 
+    The log is too large if it would still hold at least retention.bytes without the segment.
     Deletion stops at the first segment that must stay, so that the log has no gaps.
     """
 
@@ -135,7 +136,7 @@ class ExpiredSegments(NamedTuple):
 class RetentionLimits(NamedTuple):
     """In the segment at `base_offset`, bytes before `position` and records before `timestamp` may be deleted.
 
-    A rewrite changes positions, so the limits are valid only while the segment has `size` bytes.
+    Rewriting the segment changes its byte positions, so the limits are valid only while the segment has `size` bytes.
     """
 
     base_offset: int

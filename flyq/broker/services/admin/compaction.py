@@ -32,7 +32,7 @@ from flyq.storage.compaction.backlog import NOT_COMPACTED, CompactionBacklog, co
 from flyq.storage.compaction.cleaner import PassReport
 
 PAGE_PARTITIONS = 500
-"""Partitions per page. Each takes about 500 bytes, and a few microseconds in a worker."""
+"""Partitions per page. Each adds about 500 bytes to the response and takes a few microseconds to inspect."""
 RUNNING, QUEUED, FAILED = "running", "queued", "failed"
 _MAX_ERROR_CHARACTERS = 1_000
 
@@ -40,7 +40,7 @@ _MAX_ERROR_CHARACTERS = 1_000
 async def describe_compaction(
     context: LogContext, request: ServiceRequest[DescribeCompactionRequest]
 ) -> Reply[DescribeCompactionResponse]:
-    """Describe the compaction state of logs, which are inspected in a worker.
+    """Describe the compaction state of logs, which are inspected in a worker thread.
 
     Return the named partitions in request order, or else one page ordered by topic name and partition.
 
@@ -169,7 +169,7 @@ def _pass_info(report: PassReport, ended_ms: int, seconds: float) -> CompactionP
 def _state(
     partition: Partition, backlog: CompactionBacklog, compactor: Compactor, history: LogHistory
 ) -> tuple[str, str]:
-    """Return (state, reason). A running, queued or failed pass takes precedence over the log's backlog."""
+    """Return (state, reason). The state comes from the backlog only if no pass is running, queued or to be retried."""
     running, limit = compactor.running, compactor.settings.bytes_per_second
     limit_reason = f"bandwidth: compaction I/O is limited to {format_size(limit)} per second" if limit else ""
     throttle_reason = limit_reason if limit and compactor.bandwidth_is_used_up() else ""
@@ -186,7 +186,7 @@ def _state(
 async def run_compaction(
     context: LogContext, request: ServiceRequest[RunCompactionRequest]
 ) -> Reply[RunCompactionResponse]:
-    """Inspect logs in a worker and queue compaction passes, without waiting for them.
+    """Inspect logs in a worker thread and queue compaction passes, without waiting for the passes to finish.
 
     Return one result per partition, in order.
     """
@@ -230,4 +230,5 @@ def _queue_pass(
         backlog.segments,
     )
     if backlog.has_work:
+        # The client can tell that the pass has finished when the log's count of attempts reaches this number.
         result.attempt = compactor.history.of(partition.id).attempts + 1 if dry_run else compactor.run(partition)

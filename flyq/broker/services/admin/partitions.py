@@ -1,4 +1,4 @@
-"""Describes partitions, elects preferred leaders, performs unclean recovery and acknowledges losses."""
+"""Describes partitions, elects preferred leaders, performs unclean recovery and acknowledges possible data loss."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _describe(
         try:
             partition = context.partitions.get(state.id)
             watermark, end = partition.high_watermark, partition.log_end_offset
-        except FlyqError:  # only an offline log is a problem, not a leader that is still starting
+        except FlyqError:  # report this only if the log is offline, not if the leader is still starting
             reason = context.partitions.offline.get(state.id)
             offline = reason.message if reason is not None else ""
     min_insync = image.min_insync(state)
@@ -111,7 +111,7 @@ def _follower(image: MetadataImage, state: PartitionState, broker: int, lags: La
 def select_partitions(
     image: MetadataImage, topics: list[str] | None, after: Position | None
 ) -> Iterator[tuple[TopicState, PartitionState]]:
-    """Yield the partitions that follow `after`. The position is a name, so it stays valid if its topic is deleted."""
+    """Yield the partitions that follow `after`, a [topic name, partition number] whose topic need not still exist."""
     names = list(image.topics) if topics is None else sorted(set(topics))
     name, number = _position(after)
     for index in range(max(0, bisect_right(names, name) - 1), len(names)):

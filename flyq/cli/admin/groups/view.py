@@ -45,7 +45,7 @@ def positions(info: GroupInfo, names: Mapping[int, str]) -> dict[TopicPartition,
 async def measure_group_lags(
     client: Client, infos: Sequence[GroupInfo], names: Mapping[int, str]
 ) -> dict[tuple[bytes, TopicPartition], OffsetLag | FlyqError]:
-    """Measure the lag at every position of these groups. A position shared by several groups is measured once."""
+    """Measure each group's lag per partition. Groups at the same offset of a partition share one measurement."""
     group_admin, semaphore = client.admin._groups, asyncio.Semaphore(4)
     wanted = {info.group: positions(info, names) for info in infos}
 
@@ -68,7 +68,7 @@ async def measure_group_lags(
 
 
 def split_lag_requests(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPartition, int]]:
-    """Split the distinct positions into requests with at most one offset per partition. -1 is treated as 0."""
+    """Split the distinct offsets into requests, each with at most one per partition. -1 (no commit) counts as 0."""
     distinct: dict[TopicPartition, dict[int, None]] = {}
     for group_positions in wanted:
         for tp, offset in group_positions.items():
