@@ -231,7 +231,9 @@ KEYS: dict[str, Key] = {
         "the voters, as id@host:peer_port:raft_port; the same ids on every broker; empty = standalone",
     ),
     "cluster.observer": Key(text(), "this broker as id@host:peer_port:raft_port if it does not vote; empty = a voter"),
-    "cluster.grown": Key(boolean, "set by `flyq admin cluster grow`; identical on every broker"),
+    "cluster.grown": Key(
+        boolean, "reject brokers that list different voters; set on every broker by `flyq admin cluster grow`"
+    ),
     "peer.host": Key(bind_host, "address to listen on for inter-broker connections"),
     "peer.port": Key(_PORT, "port for replication and inter-broker requests"),
     "peer.raft_port": Key(_PORT, "port for the metadata quorum (Raft)"),
