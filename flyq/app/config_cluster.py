@@ -24,12 +24,16 @@ _MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@((?:\w+://)?(?:\[[0-9A-Fa-f:.%]+\]|[^
 
 
 class ClusterSection(msgspec.Struct, frozen=True):
-    """`brokers` lists the voters, and is empty for a standalone broker. `observer` is this broker, if a non-voter."""
+    """The cluster's members, each written as `id@host:peer_port:raft_port`.
+
+    `brokers` lists the Raft voters, and is empty for a standalone broker. `observer` is this broker's own entry if it
+    is not a voter, and is otherwise empty.
+    """
 
     brokers: tuple[str, ...] = ()
     observer: str = ""
     grown: bool = False
-    """Set by `flyq admin cluster grow`. Raft then rejects peers that have a different set of voters (RF21)."""
+    """Whether `flyq admin cluster grow` has added voters. If so, Raft rejects peers that list other voters (RF21)."""
 
     def entry(self, broker_id: int) -> Member:
         """Return this broker's own addresses."""
@@ -47,7 +51,10 @@ class ClusterSection(msgspec.Struct, frozen=True):
 
 
 class PeerSection(msgspec.Struct, frozen=True):
-    """The inter-broker listeners, their TLS files and the catch-up rate limit."""
+    """The inter-broker listeners, their TLS files and the rate limit for sending to out-of-sync replicas.
+
+    `authority` is the CA certificate file. `insecure` allows plaintext on a non-loopback address.
+    """
 
     host: str = "127.0.0.1"
     port: int = PEER_PORT

@@ -1,4 +1,4 @@
-"""Computes a group's target assignment (O4)."""
+"""Computes a group's target assignment: the partitions that each member should own after rebalancing (O4)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def partition_counts(image: MetadataImage, names: Iterable[str]) -> dict[int, in
 
 
 def assignor_of(configs: Mapping[str, str]) -> str:
-    """Return the group's assignor, or the default one if this broker lacks the plugin."""
+    """Return the name of the group's assignor, or of the default assignor if this broker lacks the configured one."""
     name = configs.get(ASSIGNOR, DEFAULT_ASSIGNOR)
     try:
         ASSIGNORS.get(name)

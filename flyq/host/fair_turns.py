@@ -2,7 +2,7 @@
 
 A read from the page cache releases the GIL too briefly for a waiting thread to take it, yet it restarts the timer after
 which that thread would demand the GIL. A busy reader can thus starve the event loop. Sleeping briefly every few
-milliseconds prevents that, and costs the reader about 2%.
+milliseconds prevents that, and slows the reader by about 2%.
 """
 
 from __future__ import annotations

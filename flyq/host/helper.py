@@ -75,7 +75,7 @@ def serve_requests(handle: Callable[[bytes], bytes], seconds: float, memory: int
     """Serve requests in the helper process until the parent closes the connection.
 
     The process terminates if a request takes much longer than `seconds`, even if the parent is gone. On Linux,
-    allocating more than `memory` additional bytes raises `MemoryError`.
+    growing by more than `memory` bytes after this call raises `MemoryError`.
     """
     with socket.socket(fileno=os.dup(0)) as connection:
         devnull = os.open(os.devnull, os.O_RDWR)

@@ -25,8 +25,8 @@ class BatchOrder:
     def received(self, stream: int, sequence: int) -> bool:
         """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
 
-        Clients retry in order, so a sequence no higher than the previous one is the first batch of a retry. This rule
-        also unblocks a client that gave up on the refused batch or delivered it to another leader.
+        Clients retry in order, so a batch whose sequence is no higher than the previous batch's starts a retry. This
+        rule also unblocks a client that gave up on a refused batch or delivered it to another leader.
         """
         previous = self._newest_sequence.pop(stream, None)
         self._newest_sequence[stream] = sequence

@@ -1,5 +1,6 @@
 """The metadata state machine that Raft replicates.
 
+An image is an immutable view of all cluster metadata, and a record is one change to it.
 `apply` does not raise, whatever the command contains (R6). A malformed, rejected or failed command changes nothing.
 """
 
@@ -39,7 +40,8 @@ class MetadataMachine:
     def take_deleted_topics(self) -> dict[int, TopicState]:
         """Return, by id, the topics whose deletion this machine has applied so far, and stop collecting them.
 
-        A starting broker calls this once to learn which directories it may delete. It is not replicated state.
+        A starting broker calls this once to learn which partition directories it may delete. The collected topics are
+        local to this broker; they are not replicated state.
         """
         deleted, self._deleted = self._deleted, None
         return deleted or {}

@@ -2,7 +2,7 @@
 
 Values are sent and stored as canonical strings (`604800000`, not `7d`), so that all broker versions agree. The parsers
 run in the replicated state machine, also on commands logged by older versions, so what they accept and return must not
-change. User input goes through `config_input` first.
+change. User input is first converted by the module `flyq.model.config_input`.
 """
 
 from __future__ import annotations
@@ -170,7 +170,7 @@ def _choice(*allowed: str) -> Callable[[str], str]:
 
 
 def _name(text: str) -> str:
-    """Check the syntax of a strategy name. The broker, which has the registries, checks that the strategy exists."""
+    """Check the syntax of a strategy name. Only the broker knows which strategies exist, so it checks that."""
     if not text or len(text) > 100 or not all(c.isalnum() or c in "-_." for c in text):
         raise ConfigError(f"{text[:100]!r} is not a valid strategy name")
     return text
@@ -272,9 +272,10 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
 
 
 def broker_defaults(configs: Mapping[str, str]) -> dict[str, str]:
-    """Return those of a broker's `log` settings that take effect.
+    """Return the topic defaults that a broker's `log` section sets, without `min.insync.replicas`.
 
-    The replicated state machine reads `min.insync.replicas` (M0), so one broker's configuration cannot set it.
+    The replicated state machine reads that key and must get the same value on every broker (M0), so one broker's
+    configuration cannot set it.
     """
     return {key: value for key, value in configs.items() if key != "min.insync.replicas"}
 

@@ -21,7 +21,7 @@ from flyq.protocol.request import Peer
 from flyq.security.quotas import RATES, REQUESTS
 
 MAX_HOLD_SECONDS = 10.0
-"""The longest that a request is held before it is refused. Well below the 30 s after which clients abandon it."""
+"""The longest that a request is held before it is refused. Clients time out much later, after 30 s."""
 BACKLOG_SECONDS = 2.0
 """A request this soon after a held or refused request was probably sent before the client learned of the throttling."""
 MAX_REQUEST_THROTTLE_SECONDS = 1.0
@@ -34,7 +34,10 @@ class ClientQuota(Protocol):
     """The quotas of one client, implemented by `flyq.security.quotas.ClientQuota`. Times are event loop seconds."""
 
     def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
-        """Return the seconds until the client is within `rates`, counting `sending` uncharged response bytes."""
+        """Return the seconds until the client is back within the rate quotas that `rates` names.
+
+        `sending` is a number of response bytes to count although they have not been charged yet.
+        """
         ...
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
@@ -54,7 +57,10 @@ class Meter(Protocol):
         ...
 
     def check_connections(self, peer: Peer, peers: Callable[[], Iterable[Peer]], now: float) -> None:
-        """Raise `QuotaExceeded` if the client has too many connections. `peers` lists all, including this one."""
+        """Raise `QuotaExceeded` if the client has too many connections.
+
+        `peers` returns the peers of all open connections, including `peer`.
+        """
         ...
 
 
@@ -62,7 +68,7 @@ class ThrottlePolicy(NamedTuple):
     """How a protocol applies rate quotas.
 
     Attributes:
-        produce: The API key of writes.
+        produce: The API key of produce requests, which this module calls writes.
         rates: For each API key, the rate quotas that mute the connection when exceeded. Other APIs are never held.
         refuses_held_requests: If True, a muted connection is still read, because it also carries exempt requests such
             as heartbeats. A held request that expects a response is refused after `MAX_HOLD_SECONDS`, before the client
@@ -75,16 +81,18 @@ class ThrottlePolicy(NamedTuple):
 
 
 def bounded_throttle_time(seconds: float, rates: Sequence[str]) -> float:
-    """Cap the throttle time if only the request rate applies, so that heartbeats queued behind are read in time."""
+    """Cap the throttle time if only the request rate applies, so that queued heartbeats are still read in time."""
     return min(seconds, MAX_REQUEST_THROTTLE_SECONDS) if rates == (REQUESTS,) else seconds
 
 
 class ConnectionThrottle:
-    """One connection's quota state. Call `must_wait`, `charge_request` and `charge_response` only if quotas are set.
+    """One connection's quota state.
+
+    Call `must_wait`, `charge_request` and `charge_response` only if quotas are set.
 
     Attributes:
         reads_paused: The socket must not be read now.
-        refused_writes: Writes refused since the last accepted one.
+        refused_writes: The number of writes refused since the last accepted one.
     """
 
     __slots__ = (
@@ -142,7 +150,10 @@ class ConnectionThrottle:
         return self._timer is not None or now - self._last_held_at < BACKLOG_SECONDS
 
     def must_wait(self, frame: Frame, is_unacknowledged: Callable[[Frame], bool]) -> bool:
-        """Return whether the next frame must wait. For a request that need not, call `charge_request` next."""
+        """Return whether `frame` must be held. If it is a request and the result is False, call `charge_request` next.
+
+        `is_unacknowledged` tells whether a request expects no response (acks=0). Such a request cannot be refused.
+        """
         key, policy, now = frame.header.api_key, self._policy, self._loop.time()
         rates, self._refuse_next_request = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
@@ -194,7 +205,10 @@ class ConnectionThrottle:
         self._mute_for_debt(header.api_key, now)
 
     def charge_response(self, key: int | None, metadata: bytes, payload: Sequence[Buffer]) -> int:
-        """Charge a response, and return the throttle time in milliseconds. `key` is None for an error."""
+        """Charge a response, and return the throttle time in milliseconds.
+
+        `key` is the API key, or None for an error response.
+        """
         now = self._loop.time()
         self._quota.sent(FRAME_SIZE + len(metadata) + sum(map(len, payload)), now)
         if key is not None:

@@ -1,8 +1,9 @@
 """Run the Raft machine on the event loop (RF1).
 
-A turn ticks the machine and executes its outputs. Messages, proposals, completed writes and a 20 ms timer trigger
-turns. Triggers in one loop iteration share a turn, which batches writing, sending and applying. An exception in a turn
-stops the node and is reported once (RF2).
+The machine is the Raft algorithm without I/O, and the engine wraps it. A turn ticks the machine and executes its
+outputs: disk writes (steps), messages to send and entries to apply. Messages, proposals, completed writes and a 20 ms
+timer trigger turns. Triggers in one loop iteration share a turn, which batches writing, sending and applying. An
+exception in a turn stops the node and is reported once (RF2).
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ LATE_SECONDS = 0.2
 class Driver:
     """Connects a running node's engine to its writer, transport and applier. Implements `transport.Receiver`.
 
-    `hello` is this node's handshake message; `own_hello` sets its `rejoin` field while the node must catch up before it
-    may vote (RF18). `fail` is called as soon as a fatal error occurs.
+    `hello` is this node's handshake message; `own_hello` returns a copy, with `rejoin` set while the node must catch up
+    before it may vote (RF18). `fail` is called as soon as a fatal error occurs.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class Driver:
         self.unwritten_bytes = 0
         """Bytes of entries that the writer has not made durable yet."""
         self.appended_bytes = 0
-        """Bytes of entries given to the writer since this node's last snapshot, including before a restart."""
+        """Bytes of entries given to the writer since this node's last snapshot. The count spans restarts."""
         self.waiting_for_space = False
         """Whether the writer is blocked by a full disk."""
         self._writer, self._transport = writer, transport
@@ -240,7 +241,7 @@ class Driver:
     def step_done(self, done: StepDone, *, hint: bool = False) -> None:
         """Report a completed write.
 
-        `hint` means that it only recorded the commit index. Nothing waits for such a write, so it triggers no turn.
+        `hint` means that the write only recorded the commit index. Nothing waits for that, so it triggers no turn.
         """
         self.waiting_for_space = False
         if hint:
@@ -297,7 +298,7 @@ class Driver:
 
     @property
     def proposals(self) -> int:
-        """The total number of commands and barriers proposed on this node."""
+        """The total number of commands and read barriers proposed on this node."""
         return self._tickets.total_issued
 
     # -- transport callbacks ------------------------------------------------------------------------------------

@@ -39,9 +39,10 @@ class TicketTable:
         self._max_bytes = max_bytes
         self._bytes = 0
         self._last = 0
-        self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> cost, result
-        self._committed: dict[int, int] = {}  # index -> ticket
-        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()  # last ticket waited for, waiter
+        self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> (cost in bytes, result)
+        self._committed: dict[int, int] = {}  # log index -> ticket
+        # For each caller of `drained`: the last ticket that it waits for, and the future that wakes it.
+        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     def __len__(self) -> int:
         return len(self._open)
@@ -82,7 +83,10 @@ class TicketTable:
             future.set_result(Applied(index, result))
 
     def restored(self, index: int) -> None:
-        """Fail the committed proposals up to `index`, whose results are unknown because a snapshot replaced them."""
+        """Fail the committed proposals up to `index`.
+
+        This node restored a snapshot instead of applying their entries, so their results are unknown.
+        """
         for committed in [entry_index for entry_index in self._committed if entry_index <= index]:
             self._fail_ticket(
                 self._committed.pop(committed),

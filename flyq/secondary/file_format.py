@@ -1,13 +1,14 @@
 """The secondary index file format: immutable, sorted by term and fully checksummed.
 
-    blocks       of at most 256 entries: their number (2), the length of each term (1 each), the offset count of
-                 each (1 each), the terms, the offsets relative to `base` (4 each), and the block's CRC-32C (4)
+    blocks       each has at most 256 entries: the entry count (2), each entry's term length (1 each), each entry's
+                 offset count (1 each), the terms, the offsets relative to the footer's `base` (4 each), and the
+                 block's CRC-32C (4)
     table        for each block: its position (8), the position of its first term in `names` (4), how many
                  entries are before it (4)
-    names        for each block: length (1) and its first term
+    names        for each block: the length of its first term (1), and that term
     marks        for each entry: the CRC-16/XMODEM of its term (2)
-    field        the field's text, UTF-8
-    footer       92 bytes, see `Footer`; includes a CRC-32C of the four sections above, and one of itself
+    field        the name of the indexed field, such as `header:trace-id`, in UTF-8
+    footer       92 bytes, see `Footer`; includes one CRC-32C of table, names, marks and field, and one of itself
 
 Sizes in parentheses are in bytes, and all integers are big-endian. A term is an indexed value of the record field that
 the index covers. An entry is a term with offsets; a term with many offsets has several entries. The marks (short hashes
@@ -45,7 +46,7 @@ ROW = struct.Struct(">QII")
 _MAX_BLOCK_BYTES = 2 + ENTRIES_PER_BLOCK * (2 + MAX_TERM) + 4 * (OFFSETS_PER_BLOCK + OFFSETS_PER_ENTRY) + 4
 
 Offsets: TypeAlias = "int | Sequence[int]"
-"""The candidate offsets of a term: a single one, or several in increasing order."""
+"""The offsets at which records with a term may be found: a single offset, or several in increasing order."""
 
 
 class Postings(NamedTuple):
@@ -63,8 +64,9 @@ class Footer(NamedTuple):
         built_ms: The wall-clock time of the build.
         build_ms: The duration of the build.
         records: The number of records read.
-        terms: The number of terms found in them.
+        terms: The number of terms found in those records.
         failures: The number of unreadable records.
+        table_crc: The CRC-32C of the table, names, marks and field sections.
     """
 
     base: int
@@ -118,7 +120,10 @@ def encode_footer(footer: Footer) -> bytes:
 
 
 def decode_footer(tail: memoryview, file_size: int) -> Footer | None:
-    """Decode a file's last `FOOTER_SIZE` bytes, or return None if they are invalid. `field` is left zero-filled."""
+    """Decode a file's last `FOOTER_SIZE` bytes, or return None if they are invalid.
+
+    These bytes hold only the length of `field`, so the result's `field` is that many zero bytes.
+    """
     if len(tail) != FOOTER_SIZE or crc32c(tail[: -_CRC.size]) != _CRC.unpack_from(tail, FOOTER_SIZE - _CRC.size)[0]:
         return None
     magic, version, field_size, base, next_offset, epoch, build_ms, built_ms, *counts = _FOOTER.unpack(tail)
@@ -140,7 +145,7 @@ def encode_marks(terms: Sequence[bytes]) -> bytes:
 
 
 def encode_block(terms: Sequence[bytes], counts: bytes, offsets: Sequence[int], base: int) -> bytes:
-    """Encode a block. `offsets` has the offsets of all entries in order, and `counts` the number for each entry."""
+    """Encode a block. `offsets` has the offsets of all entries in order, and `counts` says how many each has."""
     head = _COUNT.pack(len(terms)) + bytes(map(len, terms)) + counts
     data = head + b"".join(terms) + struct.pack(f">{len(offsets)}I", *map(sub, offsets, repeat(base)))
     return data + _CRC.pack(crc32c(data))

@@ -1,6 +1,7 @@
-"""Verifies that a field's index contains every value in the log.
+"""Verifies that the secondary index of a record field contains every value that the field has in the log.
 
-Extra entries only cost reads and are not errors. A part with missing entries is discarded and rebuilt.
+An index consists of parts, each of which covers a range of offsets. A term is an indexed value. Extra entries only cost
+reads and are not errors. A part with missing entries is discarded and rebuilt.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.storage.files.log_types import IndexGap
 
 MAX_PAIRS_IN_MEMORY = 200_000
-"""The (term, offset) pairs held in memory at once, about 35 MB. The part is read once for each such chunk."""
+"""The (term, offset) pairs verified as one chunk, about 35 MB. Each chunk requires reading its whole index part."""
 
 
 def check_field(
@@ -30,7 +31,7 @@ def check_field(
 ) -> tuple[list[IndexGap], int]:
     """Verify a field's index from `offset`, in a worker thread. Ranges that are not indexed yet are not errors.
 
-    Returns the faulty ranges, and the offset to resume from if `deadline_passed` stopped the check, or else -1.
+    Returns the faulty ranges and the offset to resume from. That offset is -1 unless `deadline_passed` ended the check.
     `pace` is a throttling callback: it is called with the bytes read, and may raise.
 
     Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
@@ -73,7 +74,8 @@ def _check_chunk(
             (found,) = extractor.extract_batch(data[position : position + header.size], header)
             bases.append(header.base_offset)
             missing.update((term[:MAX_TERM], header.base_offset) for term in found.terms)
-            # Do not require the placeholder term of an oversized batch: files written by older FlyQ versions lack it.
+            # `UNINDEXED` is a placeholder term for a batch that is too large to index. Do not require it, because files
+            # written by older FlyQ versions lack it.
             missing.discard((UNINDEXED, header.base_offset))
             next_to_check = header.next_offset
             pace(header.size)

@@ -26,8 +26,8 @@ def _short_switch_interval() -> Iterator[None]:
     """Lower the interpreter's switch interval while any broker runs.
 
     A thread requests the GIL only after waiting a whole interval, and every release restarts that wait. A busy event
-    loop releases the GIL to poll its sockets and takes it back before a thread on another core has woken up. If it
-    polls more often than the interval, as a send loop does, the broker's thread is starved.
+    loop releases the GIL to poll its sockets and takes it back before a thread on another core has woken up. If the
+    test's loop polls more often than the interval, as when it produces continuously, the broker's thread is starved.
     """
     with _interval_lock:
         _saved_intervals.append(sys.getswitchinterval())
@@ -40,7 +40,7 @@ def _short_switch_interval() -> Iterator[None]:
 
 
 class FlyqBroker(Helpers):
-    """An empty broker for native and Kafka clients, on free loopback ports and its own thread.
+    """An empty broker for native and Kafka clients, which listens on free loopback ports and runs in its own thread.
 
     Use it with `with` or `async with`. Leaving the block stops the broker and deletes its data.
 

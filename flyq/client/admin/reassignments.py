@@ -52,7 +52,7 @@ class Reassignment(msgspec.Struct, frozen=True):
         partition: The partition's number.
         original: The replicas before the change.
         target: The replicas after the change, with the preferred leader first.
-        throttle: Bytes per second, or 0 for no limit.
+        throttle: The limit on the copy rate in bytes per second, or 0 for no limit.
         started_ms: When the reassignment started, or 0 if it is only planned.
         size_bytes: The log's size times the number of new replicas; None if the leader did not respond.
         remaining_bytes: An estimate of how much of `size_bytes` is still to be copied.
@@ -79,7 +79,7 @@ Targets = Mapping[TopicPartition, Sequence[int]] | Iterable[Reassignment]
 
 
 class _PartitionStatus(NamedTuple):
-    """A partition with its state and its leader's log, if these are known."""
+    """A partition's replica assignment, with its state and a description of its leader's log if these are known."""
 
     assignment: r.Assignment
     state: PartitionDescription | None

@@ -28,7 +28,7 @@ _PAGE_SECONDS = 2.0
 _PAGE_BYTES = 8 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
 _TRUNCATED_FIELD_BYTES = MIB
-"""Fields are truncated to this size if a compressed record alone would exceed a page."""
+"""If a record from a compressed batch would alone exceed a page, its fields are truncated to this size."""
 _CONTROL = bytes(range(32))
 _MAX_CONCURRENT = 4
 
@@ -67,6 +67,7 @@ class RestLookup:
                 matches, bytes_left = await _format_matches(result.offsets, payload, bytes_left)
             records += [{"topic": topic.name, "partition": partition_ids[position], **record} for record in matches]
             if len(matches) < len(result.offsets):
+                # Continue at the first match that did not fit. In a newest-first search, `start` is exclusive.
                 start = result.offsets[len(matches)] + int(template.newest_first)
                 break
             if result.next == SEARCH_COMPLETE:
@@ -118,9 +119,13 @@ def _cursor(text: str, partition_ids: list[int]) -> tuple[int, int]:
 
 
 async def _format_matches(offsets: list[int], payload: Buffer, bytes_left: int) -> tuple[list[dict[str, Any]], int]:
-    """Return the matches that fit in `bytes_left`, and the new `bytes_left`. `payload` is in the order of `offsets`."""
+    """Format the records at `offsets` until `bytes_left` is used up, and return them with the new `bytes_left`.
+
+    `payload` holds the batches that contain these records, in the order of `offsets`.
+    """
     found: list[dict[str, Any]] = []
     while len(found) < len(offsets) and bytes_left > 0:
+        # Decode in a worker thread, within the memory budget for decompression.
         matches, bytes_left = await budget.run(
             None, partial(_decode_matches, offsets[len(found) :], payload, bytes_left)
         )

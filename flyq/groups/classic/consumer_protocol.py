@@ -1,7 +1,7 @@
 """Encode and decode the subscriptions and assignments that Kafka consumers embed in the classic protocol.
 
-Only admin requests need them. Every version starts with an int16 version and the topics.
-The fields after them are ignored.
+The broker needs these encodings only for admin requests. Every version of both starts with an int16 version number and
+the list of topics. Decoding ignores the fields after that list.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def decode_subscription(data: bytes) -> list[str] | None:
 
 
 def decode_assignment(data: bytes) -> dict[str, tuple[int, ...]]:
-    """Return the assigned partitions by topic; none if `data` is malformed."""
+    """Return the assigned partitions by topic, or an empty dict if `data` is malformed."""
     return _decode(data, with_partitions=True) or {}
 
 

@@ -37,7 +37,11 @@ def _unknown(topic: t.TopicQuery) -> t.TopicQuorum:
 
 
 def _replica(member: kc.QuorumMember, now_ms: int) -> t.ReplicaState:
-    """Raft counts entries from 1, so the last index equals Kafka's end offset."""
+    """Convert a quorum member to Kafka's replica state.
+
+    `matched` is the index of the member's last durable entry. Raft counts entries from 1, so that index equals Kafka's
+    log end offset. An age or timestamp of -1 means unknown.
+    """
     fetched, caught_up = (-1 if age < 0 else now_ms - age for age in (member.response_age_ms, member.caught_up_age_ms))
     return t.ReplicaState(
         member.node_id, log_end_offset=member.matched, last_fetch_timestamp=fetched, last_caught_up_timestamp=caught_up

@@ -50,7 +50,7 @@ async def describe_producers(call: Call, request: t.DescribeProducersRequest) ->
     for partition, result in zip(wanted, results, strict=True):
         producers = [t.ActiveProducer(*producer) for producer in result.producers]
         described = t.PartitionProducers(partition.partition, active_producers=producers)
-        report(described, result)
+        report(described, result)  # copies the error of `result`, if any, to `described`
         topics.setdefault(partition.topic, []).append(described)
         await asyncio.sleep(0)
     return t.DescribeProducersResponse(0, [t.TopicProducers(*item) for item in topics.items()])
@@ -63,6 +63,7 @@ APIS = (
     ),
     api(
         61, "DescribeProducers", (0, 0), 0,
-        t.DescribeProducersRequest, t.DescribeProducersResponse, describe_producers, large=True,
+        t.DescribeProducersRequest, t.DescribeProducersResponse, describe_producers,
+        large=True,  # the response can be large, so encode it in a worker thread
     ),
 )  # fmt: skip

@@ -1,4 +1,7 @@
-"""Fetch. For speed, the handler parses and encodes by hand. Tests compare it with these definitions."""
+"""The Fetch request and response. `V(first, last)` gives the API versions that have a field.
+
+For speed, the Fetch handler parses and encodes by hand. Tests compare its results with these definitions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Messages that commit, fetch and delete the offsets of a group."""
+"""Messages that commit, fetch and delete the offsets of a group.
+
+`V(first, last)` gives the API versions that have a field. `nullable` is the first version that allows null.
+"""
 
 from __future__ import annotations
 

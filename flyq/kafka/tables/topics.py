@@ -1,4 +1,7 @@
-"""CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords."""
+"""The messages of CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords.
+
+`V(first, last)` gives the API versions that have a field. `nullable` is the first version that allows null.
+"""
 
 from __future__ import annotations
 

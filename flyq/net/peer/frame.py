@@ -23,11 +23,11 @@ KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG)
 INITIAL_BUFFER_SIZE = 2_048
 """The size of a reader's buffer until its peer is identified."""
 _LARGE = 32 * 1024
-"""A frame gets its own buffer if more than this, or more than half the reader's buffer, has yet to arrive."""
+"""A frame gets its own buffer if its missing bytes exceed this number, or half the size of the reader's buffer."""
 
 
 class Frame(NamedTuple):
-    """A complete frame. The body of a large one is a view of a buffer that is not reused."""
+    """A complete frame. A large frame's body is a view that stays valid, because its buffer is not reused."""
 
     kind: int
     body: bytes | memoryview
@@ -45,7 +45,8 @@ def frame_head(kind: int, size: int) -> bytes:
 class FrameReader:
     """Splits a byte stream into frames. `limit`, the maximum size of kind and body, may be raised between frames.
 
-    Either fill `get_buffer` and call `received`, or call `add`. Then call `next` until it returns None.
+    Either write into the buffer from `get_buffer` and call `received` with the byte count, or pass the bytes to `add`.
+    Then call `next` until it returns None.
     """
 
     def __init__(self, limit: int, capacity: int = INITIAL_BUFFER_SIZE) -> None:
@@ -98,7 +99,7 @@ class FrameReader:
             self._move_to(memoryview(bytearray(capacity)))
 
     def next(self) -> Frame | None:
-        """Return the next complete frame, or None. After `FrameTooLarge` or `MalformedFrame`, close the link."""
+        """Return the next complete frame, or None. After `FrameTooLarge` or `MalformedFrame`, disconnect."""
         if self._body is not None:
             return self._next_large(self._body)
         start, buffered_bytes = self._start, self._end - self._start

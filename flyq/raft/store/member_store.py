@@ -2,9 +2,10 @@
 
     <data>/raft/marker  term  snapshot  journal  hints  copied
 
-Extends `RaftStore` with a term file and journal truncation. The marker file shows that the node is a full member.
-Without it, the node must rejoin the cluster before it votes, whatever other files exist. The threading and error rules
-of `flyq.raft.store.store` apply.
+A step is one disk write that the Raft machine requests. `MemberStore` extends `RaftStore` with a term file and with
+truncation of the journal (the Raft log). The marker file shows that the node is a full member. Without the marker,
+whatever other files exist, the node must rejoin: it must catch up from its peers before it votes. The threading and
+error rules of `flyq.raft.store.store` apply.
 """
 
 from __future__ import annotations
@@ -34,9 +35,9 @@ from flyq.raft.store.term_file import MAX_TERM_FILE_BYTES, TermVote, decode_term
 
 ACCEPT_LOSS_FILE = "rejoin.accept-loss"
 """Created by an operator to let a rejoin finish without the unreachable peers (docs/runbook.md, no-controller).
-The next start deletes it."""
+The operator thereby accepts losing the entries that only those peers have. The next start deletes the file."""
 COPIED_FILE = "copied"
-"""A copy of the term file that `cluster grow` wrote. While the term file equals it, the node has not voted (RF22)."""
+"""A copy of the term file, made by `cluster grow`. While the two files are equal, the node has not voted (RF22)."""
 
 
 class MemberStore(RaftStore):
@@ -96,7 +97,8 @@ class MemberStore(RaftStore):
             hint = self._hints.load() if full_member else 0  # a rejoining node may lack committed entries
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
-            # A new node has not voted since `cluster init` or `cluster grow` wrote its files. It may yet rejoin (RF22).
+            # A new node has not voted since `cluster init` or `cluster grow` wrote its files. It may still have to
+            # rejoin (RF22), so the accept-loss file applies to it too.
             is_new_node = full_member and (state.term == 0 or self._is_unused_copy())
             loss_accepted &= is_new_node or not full_member
             return LoadedState(state.term, state.vote, snapshot, entries, hint, full_member, loss_accepted, is_new_node)
@@ -106,7 +108,7 @@ class MemberStore(RaftStore):
         return fs.exists(self._copied_path) and fs.read_bytes(self._copied_path) == fs.read_bytes(self._term_path)
 
     def _consume_accept_loss_file(self) -> bool:
-        """Remove the accept-loss file and return whether it existed. It must not also apply to a later incident."""
+        """Remove the accept-loss file and return whether it existed. Removal keeps it from affecting a later rejoin."""
         path = f"{self._directory}/{ACCEPT_LOSS_FILE}"
         if not self._fs.exists(path):
             return False
@@ -130,7 +132,7 @@ class MemberStore(RaftStore):
         """Execute one step. Every step except `NoteCommit` is durable when this returns.
 
         Raises:
-            StorageFull: The node's state is unchanged. Retry this step before any other; only a local snapshot may be
+            StorageFull: The node's state is unchanged. Retry this step before any other; only `SaveSnapshot` may be
                 skipped instead.
             StorageFailed: The error is fatal (RF2).
         """

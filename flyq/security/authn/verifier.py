@@ -1,7 +1,7 @@
 """Password verifiers in PostgreSQL's format: `NAME:SCRAM-SHA-256$ITERATIONS:SALT$STOREDKEY:SERVERKEY`.
 
 The last three fields are base64. A second line may hold the SCRAM-SHA-512 verifier of the same password. A verifier
-cannot be used to log in.
+lets the broker check a password, but a client cannot log in with the verifier alone.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
 async def export_metadata(
     context: ClusterContext, proposer: Proposer, request: ServiceRequest[b.ExportMetadataRequest]
 ) -> Reply[b.ExportMetadataResponse]:
-    """Export the metadata after a Raft barrier, so that the response includes every acknowledged change."""
+    """Export the metadata once this broker has caught up with Raft, so that it includes every acknowledged change."""
     message = request.message
     await proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
     image = context.image()
@@ -35,9 +35,10 @@ async def export_metadata(
 
 
 def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[bytes, int]:
-    """Return a page and the next page's number, or 0 after the last.
+    """Return a page as JSON, and the next page's number, which is 0 if this page is the last.
 
     Groups are paged by `__consumer_offsets` partition: a page's number is the first partition that it covers.
+    Page 0 also holds all the other metadata.
     """
     metadata = b.ClusterMetadata(image.cluster_id) if page else _metadata_without_groups(context, image)
     size = 0
@@ -81,7 +82,8 @@ def _topic(topic: TopicState) -> b.ExportedTopic:
 
 
 def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
-    # `START_MEMBER` marks a start offset: where the group starts in a partition before its first commit.
+    # Each offset is stored with the id of the member that committed it. The reserved id `START_MEMBER` marks a start
+    # offset instead: where the group starts in a partition before its first commit.
     offsets = [
         b.ExportedOffset(*key, entry.offset, entry.metadata, entry.member == START_MEMBER)
         for key, entry in group.offsets.items()
@@ -122,6 +124,7 @@ async def _read(
     partition = context.partitions.get(partition_id)
     committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
     log = partition.log
+    # The tombstone horizon is the offset below which compaction may have removed tombstones.
     start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
     offset = max(message.offset, start)
     if offset > end:

@@ -100,7 +100,7 @@ async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) 
 
 
 def listing_row(listing: GroupListing) -> dict[str, Any]:
-    """Build a group's list row. `partitions` counts those with a committed offset."""
+    """Build a group's row for `groups list`. `partitions` counts the partitions with a committed offset."""
     return {
         "group": id_text(listing.group),
         "state": listing.state,
@@ -151,8 +151,10 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
 
 
 async def describe_selected(client: Client, names: Sequence[str], *, regex: bool) -> list[GroupInfo]:
-    """Describe the selected groups; a missing one carries an error. Raises `UnknownGroup` if no pattern matches."""
+    """Describe the selected groups; a missing group's result has its `error` set.
 
+    Raises `UnknownGroup` if `regex` is set and no group matches.
+    """
     # The group IDs to describe and, if the groups were listed, the number of committed offsets of each.
     expected: Mapping[bytes, int] | Iterable[bytes]
     if regex:
@@ -285,7 +287,7 @@ def remove_members(
             await client.admin.remove_group_members(group, to_remove, timeout_ms=client.settings.request_timeout_ms)
         for member in current if everyone else wanted:
             missing = unknown_member(group, member) if member not in current else None
-            # "on its way out" is the JSON value; the text output says "removal requested".
+            # JSON output reports "on its way out" unchanged; text output shows it as "removal requested".
             results.add(member_text(member), "would be removed" if dry_run else "on its way out", missing)
         return results
 
