@@ -161,7 +161,7 @@ def check_membership(
     if not cluster_id:
         raise ConfigError(
             "broker.cluster_id must be set to the same value on all brokers; flyq admin cluster init generates it, "
-            "with each broker's certificates and configuration"
+            "along with each broker's certificates and configuration"
         )
     if parse_identity(str(Identity(cluster_id, broker_id))) is None:
         raise ConfigError(

@@ -210,9 +210,9 @@ def _partition_strategies(text: str) -> str:
 TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "segment.bytes": ConfigKey(
         _size(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES),
-        "size at which a segment is rolled, unless retention.bytes needs smaller ones",
+        "size at which a segment is rolled, unless retention.bytes needs smaller segments",
     ),
-    "segment.ms": ConfigKey(_duration(1), "age of its first record at which a segment is rolled"),
+    "segment.ms": ConfigKey(_duration(1), "a segment is rolled when its first record is this old"),
     "retention.bytes": ConfigKey(_limit(parse_stored_size), "oldest segments are deleted beyond this size; -1 = never"),
     "retention.ms": ConfigKey(_limit(parse_stored_duration_ms), "segments older than this are deleted; -1 = never"),
     "retention.strategy": ConfigKey(_name, "strategy that selects segments for deletion"),
@@ -231,9 +231,11 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     "index.strategy.partitions": ConfigKey(
         _partition_strategies, "per-partition index strategies, such as 0=per-batch,3=sparse-time"
     ),
-    "index.interval.bytes": ConfigKey(_size(64, GIB), "bytes between index entries for sparse-bytes"),
-    "index.interval.records": ConfigKey(_int(1, 10**9), "records between index entries for sparse-records"),
-    "index.interval.ms": ConfigKey(_duration(1), "time between index entries for sparse-time"),
+    "index.interval.bytes": ConfigKey(_size(64, GIB), "bytes between index entries with index.strategy=sparse-bytes"),
+    "index.interval.records": ConfigKey(
+        _int(1, 10**9), "records between index entries with index.strategy=sparse-records"
+    ),
+    "index.interval.ms": ConfigKey(_duration(1), "time between index entries with index.strategy=sparse-time"),
     "index.secondary": ConfigKey(
         canonical_index_fields, "fields with a secondary index: key, header:NAME, json:PATH, cbor:PATH"
     ),
@@ -244,7 +246,7 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "flush.max.unflushed.bytes": ConfigKey(
         _size(MIB, 64 * GIB),
-        "unflushed bytes above which producers wait (group, interval)",
+        "unflushed bytes above which producers wait, with flush.policy=group or interval",
     ),
     "max.message.bytes": ConfigKey(_size(KIB, MAX_BATCH_BYTES), "maximum size of a record batch"),
     "min.insync.replicas": ConfigKey(
@@ -252,7 +254,8 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "partitioner": ConfigKey(_name, "how producers assign records to partitions"),
     "validate.records": ConfigKey(
-        _choice("header", "full"), "full checks every produced record; header checks only batch headers and checksums"
+        _choice("header", "full"),
+        "full (check every produced record) or header (check only batch headers and checksums)",
     ),
     "validators": ConfigKey(_validators, "validators for every batch, such as key-required,header-required:trace-id"),
     "compression.type": ConfigKey(

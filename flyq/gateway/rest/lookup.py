@@ -29,8 +29,8 @@ _PAGE_BYTES = 8 * MIB
 """The size limit of a page's JSON. The last record may exceed it."""
 _TRUNCATED_FIELD_BYTES = MIB
 """If a record from a compressed batch would alone exceed a page, its fields are truncated to this size."""
-_CONTROL = bytes(range(32))
-_MAX_CONCURRENT = 4
+_CONTROL_CHARACTERS = bytes(range(32))
+_MAX_CONCURRENT_LOOKUPS = 4
 
 
 class RestLookup:
@@ -38,7 +38,7 @@ class RestLookup:
 
     def __init__(self, dispatch: RequestDispatcher) -> None:
         self._dispatch = dispatch
-        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.get("/v1/topics/{name}/lookup", self.find)]
@@ -168,5 +168,5 @@ def _exceeds_page(record: StoredRecord) -> bool:
         if len(data) > bytes_left:
             return True
         # Count 100 bytes of overhead per field, 6 per control character and 1 per other byte.
-        bytes_left -= 100 + 6 * len(data) - 5 * len(bytes(data).translate(None, _CONTROL))
+        bytes_left -= 100 + 6 * len(data) - 5 * len(bytes(data).translate(None, _CONTROL_CHARACTERS))
     return bytes_left < 0

@@ -15,7 +15,7 @@ METADATA_TOPIC = "__cluster_metadata"
 async def describe_quorum(call: Call, request: t.DescribeQuorumRequest) -> t.DescribeQuorumResponse:
     quorum = await call.run(kc.DescribeQuorumRequest(), kc.DescribeQuorumResponse)
     if list(request.topics) != [t.TopicQuery(METADATA_TOPIC, [t.PartitionQuery(0)])]:
-        return t.DescribeQuorumResponse(topics=[_unknown(topic) for topic in request.topics])
+        return t.DescribeQuorumResponse(topics=[_unknown_topic_result(topic) for topic in request.topics])
     now_ms = quorum.time_ms
     voters, observers = (
         [_replica(member, now_ms) for member in members] for members in (quorum.voters, quorum.observers)
@@ -29,7 +29,7 @@ async def describe_quorum(call: Call, request: t.DescribeQuorumRequest) -> t.Des
     return t.DescribeQuorumResponse(topics=[t.TopicQuorum(METADATA_TOPIC, [partition])], nodes=nodes)
 
 
-def _unknown(topic: t.TopicQuery) -> t.TopicQuorum:
+def _unknown_topic_result(topic: t.TopicQuery) -> t.TopicQuorum:
     partitions = [
         t.PartitionQuorum(partition.partition_index, Code.UNKNOWN_TOPIC_OR_PARTITION) for partition in topic.partitions
     ]

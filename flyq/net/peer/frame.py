@@ -22,7 +22,7 @@ KINDS = (KIND_HELLO, KIND_MESSAGE, KIND_PING, KIND_PONG)
 
 INITIAL_BUFFER_SIZE = 2_048
 """The size of a reader's buffer until its peer is identified."""
-_LARGE = 32 * 1024
+_LARGE_FRAME_THRESHOLD = 32 * 1024
 """A frame gets its own buffer if its missing bytes exceed this number, or half the size of the reader's buffer."""
 
 
@@ -112,7 +112,7 @@ class FrameReader:
             raise MalformedFrame(f"invalid frame of kind {kind} and {size} bytes")
         frame_size = _HEAD.size - 1 + size
         if buffered_bytes < frame_size:
-            if frame_size - buffered_bytes > min(_LARGE, len(self._view) // 2):
+            if frame_size - buffered_bytes > min(_LARGE_FRAME_THRESHOLD, len(self._view) // 2):
                 self._begin_large(kind, size - 1)
             return None
         frame = Frame(kind, bytes(self._view[start + _HEAD.size : start + frame_size]))

@@ -115,8 +115,8 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 
 @groups.command(epilog=EXIT_CODES)
 @groups_argument
-@click.option("--members", is_flag=True, help="Only the members.")
-@click.option("--offsets", is_flag=True, help="Only the offsets.")
+@click.option("--members", is_flag=True, help="Show only the members.")
+@click.option("--offsets", is_flag=True, help="Show only the offsets.")
 @regex_option
 @format_option
 @with_client
