@@ -81,7 +81,8 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
         starting.cancel()  # a cancelled start stops the components it has already started
         await asyncio.gather(starting, return_exceptions=True)
         return False
-    except BrokerUnreachable as error:  # the broker cannot bind its address: exit with FAILED, not UNREACHABLE
+    except BrokerUnreachable as error:
+        # The broker cannot bind its address. Change the error type so that the exit code is FAILED, not UNREACHABLE.
         raise FlyqError(error.message) from None
     finally:
         stopped.cancel()

@@ -39,7 +39,7 @@ class ConsumerRecord(msgspec.Struct, Generic[K, V], gc=False, frozen=True):
 
 AnyRecord: TypeAlias = ConsumerRecord[Any, Any]
 Handler: TypeAlias = Callable[[ConsumerRecord[K, V]], Any]
-"""A coroutine function, or a plain one (which blocks the event loop unless `run` has an executor)."""
+"""A record handler for `Consumer.run`. If it is not async, it blocks the event loop unless `run` has an executor."""
 
 
 class RecordMetadata(msgspec.Struct, gc=False, frozen=True):

@@ -1,6 +1,7 @@
 """One Kafka connection: parses request headers, calls handlers and sends responses in request order.
 
-Clients rely on a connection processing one request at a time. Only consecutive requests of a pipelined API overlap.
+Clients rely on a connection processing one request at a time. Requests run concurrently only if they are
+consecutive and have the same API, and that API is marked as `pipelined`.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ _HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
 
 class ConnectionCounts(Protocol):
-    """Connection counters that are shared with the native port, so that one limit covers both ports."""
+    """Connection counters that are shared with the port of FlyQ's native protocol, so that one limit covers both."""
 
     limit: int
     open: int
@@ -70,7 +71,11 @@ class ConnectionCounts(Protocol):
 
 
 class _Exchange(msgspec.Struct):
-    """A request whose response has not been sent yet."""
+    """A request whose response has not been sent yet.
+
+    `key` is the API key, and `cost` the bytes of request memory that the request holds. `stages` times the request's
+    processing stages, if it is sampled for latency metrics.
+    """
 
     key: int
     cost: int
@@ -135,7 +140,7 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty:
             self.close()
         else:
-            # Drop queued requests instead of failing them: a failure would also drop the acks=0 writes behind it.
+            # Drop queued requests instead of failing them: a failed request would drop the acks=0 writes behind it too.
             self._drop_waiting(keep_unacknowledged=True)
             super().shut_down()
 
@@ -261,7 +266,7 @@ class KafkaConnection(BaseServerConnection):
             self._drop_waiting()
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
-            # An empty name leaves the time since the previous mark out of the latency stages.
+            # Marking with an empty stage name excludes the time since the previous mark from the stage metrics.
             exchange.stages.mark("")
         self._send_finished()
         if api is not None:

@@ -53,7 +53,7 @@ def parse_duration_ms(text: str | int, *, default_unit: str = "ms", months_plaus
     Args:
         text: What the user wrote.
         default_unit: The unit of a bare number.
-        months_plausible: Refuse the unit `M` instead of reading it as minutes.
+        months_plausible: True if the user could mean months. The unit `M` is then refused instead of read as minutes.
 
     Returns:
         Milliseconds, negative if the text has a minus sign.
@@ -81,7 +81,10 @@ def parse_size(text: str | int) -> int:
 
 
 def check_unambiguous(text: str, *, months_plausible: bool = False) -> None:
-    """Raise `ConfigError` for a duration or size that has two plausible readings."""
+    """Raise `ConfigError` for a duration or size that has two plausible readings.
+
+    `1.000` could be one or a thousand. If `months_plausible` is set, `6M` could be six minutes or six months.
+    """
     text = text.strip()[:_MAX_LENGTH]
     if months_plausible and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
         raise ConfigError(
@@ -96,7 +99,7 @@ def _clean(text: str) -> str:
 
 
 def _sum_terms(text: str, units: dict[str, int], default_unit: str, *, iso: bool) -> int | None:
-    """Add up amounts whose units are in descending order; None if the text is anything else."""
+    """Add up terms with descending units, as in `1h30m`, or return None if invalid. `iso` also allows `PT1H`."""
     text = _clean(text)
     sign = -1 if text.startswith("-") else 1
     text = re.sub(r"\A[+-]", "", text)

@@ -5,8 +5,8 @@ of a loop, so idle connections use no buffer memory. Large frames are read direc
 
 A frame's size is checked, and reserved from `budget`, before allocation. If the budget is full,
 `awaited_bytes` is set. The caller then pauses reading until the budget has granted that many bytes, and calls
-`granted`. While memory is short (`budget.is_contended`), a read takes at most `_CONTENDED_READ_BYTES` unreserved
-bytes, so that many partial frames use little memory.
+`granted`. While memory is short (`budget.is_contended`), a read for which no memory is reserved takes at most
+`_CONTENDED_READ_BYTES`, so that many partial frames use little memory.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if accelerator.ENABLED:
 __all__ = ["RECEIVE_BUFFER", "ByteBudget", "Frame", "FrameAssembler"]
 
 _DIRECT_READ_BYTES = 16 * KIB
-"""A frame that lacks at least this many bytes is read directly into its own buffer. For less, copying is cheaper."""
+"""A frame with at least this many bytes still to come is read into its own buffer. For fewer, copying is cheaper."""
 _CONTENDED_READ_BYTES = KIB
-"""The read size while memory is short. It covers most requests without batches, or the start of a batch."""
+"""The read size while memory is short. It is enough for most requests that carry no record batches."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
@@ -40,7 +40,7 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 
 
 class FrameAssembler:
-    """Assembles one connection's incoming frames. Other formats override `_split_frames` and `_frame`."""
+    """Assembles one connection's incoming frames. Other wire formats override `_split_frames` and `_frame`."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class FrameAssembler:
         self.awaited_bytes = 0
         self._shared = memoryview(shared)
         self._budget = budget
-        self._partial = b""  # an incomplete header or small frame, or the start of one that waits for memory
+        self._partial = b""  # an incomplete header or small frame, or the start of a frame that waits for memory
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
         self._filled = 0  # bytes of `_view` received so far
         self._header: FrameHeader | None = None

@@ -22,7 +22,7 @@ _STREAM_BLOCK_BYTES = 256 * KIB
 
 
 class Codec(NamedTuple):
-    """A codec's functions. `decompress_into(source, target)` returns the size, and raises if `target` is too small."""
+    """A codec's functions. `decompress_into(source, target)` returns the bytes written, or raises on overflow."""
 
     compress: Callable[[Buffer], Any]
     decompress_into: Callable[[Buffer, bytearray | memoryview], int]
@@ -60,7 +60,7 @@ def compress(number: int, body: Buffer, *, fast: bool = False) -> bytes:
 
 
 def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False) -> Iterator[Buffer]:
-    """Compress a body in bounded steps. `stream_prefix` must precede the output."""
+    """Compress a body one block at a time. The caller must put the result of `stream_prefix` before the output."""
     from cramjam import gzip, lz4, zstd
 
     if number == NONE:
@@ -109,7 +109,7 @@ def _varint(value: int) -> bytes:
 
 
 def plain_size(number: int, stored: Buffer) -> int:
-    """Return the uncompressed size that a body declares. Raises `CorruptBatch` above the limit."""
+    """Return the uncompressed size that a body declares. Raises `CorruptBatch` above `MAX_DECOMPRESSED_BYTES`."""
     if number == NONE:
         return len(stored)
     if len(stored) < _SIZE.size:

@@ -50,7 +50,7 @@ class Partitioner(Protocol):
         ...
 
     def new_batch(self, count: int) -> None:
-        """Called when the batch chosen by `for_keyless` is full or sent, so the next may use another partition."""
+        """Called when the batch chosen by `for_keyless` is full or sent, so that the partition can change."""
         ...
 
 

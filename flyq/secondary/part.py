@@ -1,9 +1,9 @@
-"""The interface of an index part, in memory or in a file.
+"""The interface of an index part: one piece of a partition's secondary index, in memory or in a file.
 
 A part indexes the offsets [base, next_offset). For a term (an indexed value) it returns candidate offsets that include
-every matching batch; the caller reads those batches to remove false positives. If the indexed records are later
-replaced, the leader epoch of the part's last offset no longer matches the log, because an offset and epoch identify a
-record and all records before it.
+every matching batch; the caller reads those batches to remove false positives. A part stores the leader epoch of its
+last offset. If the log has a different epoch at that offset, the indexed records have been replaced. This comparison
+is enough, because an offset and epoch identify a record and all records before it.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class IndexPart(Protocol):
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
         """Return the sorted candidate offsets for a term of at most `MAX_TERM` bytes. Raises `IndexDamaged`.
 
-        These are the offsets in [low, high) and the last one below `low`, whose batch may extend into the range.
-        Returns None if there are so many that scanning the log costs no more.
+        The result has the candidates in [low, high) and the last candidate below `low`, whose batch may extend into the
+        range. It is None if there are so many candidates that scanning the log would be just as fast.
         """
         ...
 
 
 def offsets_in_range(offsets: Sequence[int], low: int, high: int) -> Sequence[int]:
-    """Return the sorted `offsets` that are in [low, high). If `low` is absent, also include the last one below it."""
+    """Return the sorted `offsets` in [low, high), plus the last one below `low` unless `offsets` contains `low`."""
     first = bisect_left(offsets, low)
     if first and (first == len(offsets) or offsets[first] != low):
         first -= 1

@@ -11,10 +11,10 @@ from flyq.replica.manager import PartitionManager
 
 
 class Groups:
-    """Owns the group driver and the offsets logs.
+    """Owns the `GroupDriver`, which runs group coordination and commits, and the local `__consumer_offsets` logs.
 
-    Create it after the broker has registered and `PartitionManager.start` has run. `lease` is the broker's leader
-    lease (L9), or None on a standalone broker.
+    Create this object after the broker has registered and `PartitionManager.start` has run. `lease` is the broker's
+    leader lease (L9), or None on a standalone broker.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class Groups:
         control_plane.add_listener(self.driver.changed)
 
     async def start(self) -> None:
-        """Open the offsets logs, and start writing them. Raises `StorageFailed`."""
+        """Open the offsets logs, and start copying committed offsets to them. Raises `StorageFailed`."""
         await self.logs.start(self._control_plane.machine.image, self._recovered_logs)
 
     async def stop_requests(self) -> None:

@@ -12,15 +12,15 @@ PER_PARTITION_LABELS = ("partition", "follower")
 class Series:
     """The samples of one metric.
 
-    With `by_topic`, a topic's partitions share one series. Ages, ratios and densities are aggregated by
-    maximum, and all other metrics by sum.
+    With `by_topic`, a topic's partitions share one series. Its value is the maximum if the metric has
+    `aggregates_by_max` set (ages and ratios, for example), and otherwise the sum.
     """
 
     def __init__(self, name: str, by_topic: bool = False) -> None:
         self._metric = METRICS[name]
         self._by_topic = by_topic
+        # Not a list of (labels, value) pairs: thousands of extra tuples would trigger a full garbage collection.
         self._values: dict[tuple[str, ...], float] = {}
-        # `_values` is not a list of pairs, because thousands of live tuples would trigger a full garbage collection.
         self._keep_label = [label not in PER_PARTITION_LABELS for label in self._metric.labels]
 
     def add(self, labels: tuple[str, ...], value: float) -> None:

@@ -1,4 +1,4 @@
-"""Adapts native, REST and forwarded requests to the broker's services, and forwards any meant for other brokers.
+"""Adapts native, REST and forwarded requests to the broker's services, and forwards those meant for other brokers.
 
 These requests are marked as `metered`, because the listener has already charged them to the client's rate quotas.
 """
@@ -23,7 +23,7 @@ from flyq.security.authn.logins import Logins
 
 
 class Pipeline:
-    """A broker's `flyq.protocol.request.Handler`. `response_size_limit` returns the current limit in bytes."""
+    """A broker's `flyq.protocol.request.Handler`. `response_size_limit` returns the maximum response size in bytes."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Pipeline:
             return self._handshake[key](request)
         if forwarding is not None and peer.forward and key in LEADER_APIS and not forwarding.is_local(request):
             return self._forward(request, forwarding.route, remote=False)
-        # `_execute`, inlined for the hot path.
+        # `_execute`, inlined for the hot path. The last argument is `metered`.
         return self._services.execute(ServiceRequest(peer, request.message, request.payload, request.stages, True))
 
     def _execute(self, request: Request, forward: ServiceHandler | None = None, remote: bool = False) -> ServiceResult:

@@ -61,10 +61,10 @@ class BrokerServices:
         """Run an operation on behalf of `request.peer`. Call it on the event loop; records are appended in call order.
 
         Args:
-            request: The client and the arguments, which the adapter has checked against the limits of their types.
-            forward: Receives the authorized part of the request instead of the handler, and passes it to `execute`
-                on the brokers that it concerns.
-            remote: True if `forward` sends the whole request to one other broker, which then authorizes its items.
+            request: The client and the arguments, which the adapter has checked against their size and range limits.
+            forward: Called instead of the handler, with the authorized part of the request. It sends each item to
+                the broker that must execute it.
+            remote: True if `forward` sends the whole request to one other broker, which authorizes the items itself.
 
         Returns:
             The reply, None if there is none (acks=0), or an awaitable of either, which must be awaited.

@@ -25,7 +25,7 @@ class KafkaLevel:
         return self._context.image().feature_level >= KAFKA_LEVEL
 
     async def activate(self, feature: str = "records from Kafka clients") -> None:
-        """Raise the cluster's feature level if necessary. Raises `NotAvailable`, naming `feature`."""
+        """Activate the level if necessary. On failure, raises `NotAvailable`, saying that `feature` needs the level."""
         if self.is_active:
             return
         if self._attempt is None or self._attempt.done():
@@ -35,7 +35,7 @@ class KafkaLevel:
             raise NotAvailable(f"{feature} need feature level {KAFKA_LEVEL}: {reason}")
 
     async def _propose(self) -> str:
-        """Return why the level is not active, or an empty string."""
+        """Propose the level. Return an empty string if it is now active, or otherwise the reason why it is not."""
         try:
             deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
             await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)

@@ -84,12 +84,15 @@ class Dependencies(NamedTuple):
     describe_history: ServiceHandler[h.DescribeHistoryRequest, h.DescribeHistoryResponse] | None
 
     def new_controller(self) -> ClusterController:
-        """Return a controller with its own limit on proposals in flight."""
+        """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
         return ClusterController(self.cluster, self.logs.partitions)
 
 
 class ServiceOperation(NamedTuple, Generic[Q, R]):
-    """An operation and its policies, which deliberately have no defaults. `name` is for metrics and the audit log."""
+    """An operation and its policies. `permission`, `quota` and `audit` have no defaults, so that none is forgotten.
+
+    `name` is for metrics and the audit log. `handler` builds the handler, or returns None if this broker has none.
+    """
 
     name: str
     request: type[Q]
@@ -157,7 +160,7 @@ _DECLARED = (
     # Logs
     ServiceOperation(
         "describe_logs", m.DescribeLogsRequest, m.DescribeLogsResponse, lambda d: _bind(logs.describe_logs, d.logs),
-        # `operator_field` is emptied in the response unless the client may describe the cluster.
+        # The response field that `operator_field` names is emptied unless the client may describe the cluster.
         acl.PARTITION_LISTING._replace(operator_field="health"), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
@@ -467,4 +470,4 @@ _DECLARED = (
 OPERATIONS: dict[type[m.Message], ServiceOperation[Any, Any]] = {
     operation.request: operation for operation in _DECLARED
 }
-"""By request type."""
+"""All operations, by request type."""

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 class RecordPrinter:
     """A record formatter that decodes `__consumer_offsets` records and leaves other topics to `default_formatter`.
 
-    `-f value` prints the decoded commit, `-f json` adds it as `committed`, and format strings get the raw bytes.
+    `form` is the value of the `-f` option. `value` prints the decoded commit, `json` adds the commit to the record's
+    JSON as `committed`, and a format string gets the undecoded bytes.
     """
 
     def __init__(self, form: str, default_formatter: Formatter, *, terminal: bool = False) -> None:

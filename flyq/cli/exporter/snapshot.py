@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flyq.model.messages.cluster import PartitionDescription
 
 MAX_PARTITIONS = 20_000
-"""Maximum number of exported partitions, each with about 15 series. The rest are only counted."""
+"""Maximum number of exported partitions, each with about 15 series. Further partitions are only counted."""
 MAX_POSITIONS = 20_000
 """Maximum number of exported committed offsets."""
 MAX_TIMESTAMP_READS = 2_000
@@ -76,7 +76,10 @@ class Position(NamedTuple):
 
 
 class ClusterSnapshot(msgspec.Struct, frozen=True):
-    """A sample and its exported subset. `left_out` counts the items omitted because of the limits."""
+    """The result of one poll. `sample` is the data read from the cluster; `states` and `positions` are exported.
+
+    `left_out` counts the partitions, groups and offsets that were omitted because of the `MAX_` limits.
+    """
 
     sample: Sample
     states: list[PartitionDescription]
@@ -85,7 +88,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
 
 
 class ClusterPoller:
-    """Takes snapshots, caching the timestamp of each group's next record so that a stalled group costs no reads."""
+    """Takes snapshots, caching the timestamp of each group's next record so that it is read only once."""
 
     def __init__(self, name_filter: NameFilter) -> None:
         self._name_filter = name_filter

@@ -1,4 +1,4 @@
-"""Carries out a restore plan. Steps can be repeated, and clients can use the topics only once it has ended (M11)."""
+"""Carries out a restore plan. Steps can be repeated. Clients cannot use the topics until the restore ends (M11)."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class RestoreRun:
     async def _restore_topic(
         self, topic: TopicPlan, complete_topic_id: int | None = None, *, validate_only: bool = False
     ) -> None:
-        """Create the topic or, if `complete_topic_id` is its new topic ID, end its restore and open it to clients."""
+        """Create the topic. With `complete_topic_id`, instead end that topic's restore and open it to clients."""
         request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete_topic_id, validate_only=validate_only)
         try:
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
@@ -117,8 +117,8 @@ class RestoreRun:
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition
-                # An `initial` entry is the group's starting position, not a real commit. It cannot overwrite the offset
-                # that a group gets when a topic is recreated, so delete that offset first.
+                # An `initial` entry is the group's starting position, not a real commit. A starting position cannot
+                # overwrite the offset that a group gets when a topic is recreated, so first reset that offset to None.
                 resets.append(o.ResetPartition(*key, None if entry.initial else entry.offset, NO_EPOCH, entry.metadata))
                 if entry.initial:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
@@ -127,7 +127,7 @@ class RestoreRun:
                 # `START_MEMBER` is the reserved member ID that marks a commit as a starting position.
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
-                # These two errors are ignored: a group of Kafka clients rejects starting positions.
+                # Ignore the two errors listed here, because a group of Kafka clients rejects starting positions.
                 _raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot store the configs of a group without offsets

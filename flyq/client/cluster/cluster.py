@@ -131,7 +131,7 @@ class Cluster:
             task.exception()  # mark it as retrieved, so that asyncio does not log it if the task is never awaited
 
     def check_open(self) -> None:
-        """Raise `ClientClosed` after `aclose`, and `UsageError` in another event loop."""
+        """Raise `ClientClosed` after `aclose`, or `UsageError` if the caller runs in another event loop."""
         if self._closed:
             raise ClientClosed("the client is closed")
         check_loop(self._loop)
@@ -231,9 +231,9 @@ class Cluster:
         return result
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
-        """Whether a different cluster responded at all bootstrap addresses, or at a majority of the brokers.
+        """Whether a different cluster responded at all bootstrap addresses, or at most of the brokers' addresses.
 
-        Fewer such responses may only mean that another cluster has reused an address.
+        Fewer such responses prove nothing, because another cluster may just have reused an address.
         """
         other_cluster_addresses = {error.details.get("foreign_address") for error in errors}
         known = {str(Address(address.host, address.port)) for address in self.cache.brokers.values()}
@@ -242,7 +242,7 @@ class Cluster:
         ) > len(known)
 
     def _connection_attempts(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
-        """Return one connection attempt per broker, in order of preference."""
+        """Return connection attempts in order: known brokers, other bootstrap addresses, then brokers in `avoid`."""
         known = {broker: Address(address.host, address.port) for broker, address in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():
@@ -313,7 +313,7 @@ class Cluster:
         return connection
 
     def _register(self, connection: Connection) -> Connection:
-        """Register and return a new connection. If the broker has a usable one, return that and close the new one."""
+        """Register and return `connection`. If the broker already has a usable connection, return that instead."""
         if self._closed:
             connection.abort()
             raise ClientClosed("the client is closed")

@@ -36,7 +36,8 @@ class Committer:
     """Commits the offsets of one consumer.
 
     `get_identity` returns the commit's member ID, epoch and sequence number, and the partitions that are still owned.
-    If `is_member` is false, each commit is a compare-and-set on the Raft index of the stored offset (O1).
+    If `is_member` is false (manual assignment), each commit is a compare-and-set (O1): it succeeds only if the stored
+    offset still has the Raft index that this consumer last saw (`AssignedPartition.index`).
     """
 
     def __init__(
@@ -135,9 +136,9 @@ class Committer:
     async def _retry_own_conflicts(self, identity: CommitIdentity, offsets: CommitOffsets, deadline: float) -> Results:
         """Retry commits that may conflict with an earlier commit of this consumer, whose response was lost.
 
-        First the commit is repeated with `seq` 1, as a probe. If this consumer wrote the stored offset, the probe
-        changes nothing and returns that offset's index (O1), which the real commit then uses for its compare-and-set.
-        If another consumer wrote it, the probe conflicts too.
+        First the commit is repeated with the lowest sequence number (1), as a probe. If this consumer wrote the stored
+        offset, the broker treats the probe as a duplicate and returns that offset's Raft index (O1), which the real
+        commit then uses for its compare-and-set. If another consumer wrote the offset, the probe conflicts too.
         """
         results = await self._request_commit(identity._replace(seq=1), offsets, deadline)
         retries: dict[AssignedPartition, OffsetAndMetadata] = {}

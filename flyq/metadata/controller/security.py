@@ -1,7 +1,10 @@
-"""Handlers for users, tokens, ACLs and quotas.
+"""Handlers of the metadata commands for users, tokens, ACLs and quotas.
 
-Invariant: while security is enabled, a super user exists who can change ACLs. A command that would remove the last one
-is rejected, because it could not be undone.
+Each handler takes the current metadata, the command's Raft `index` and the command. It returns a `Decision`: the
+metadata records to apply, and the reply.
+
+Invariant: while security is enabled, a super user exists who can change ACLs. A command that would remove the last
+super user is rejected, because it could not be undone.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ from flyq.model.security import (
 
 TOO_MANY_ACLS = f"a cluster can have at most {MAX_ACLS} ACLs; combine them with prefixes or *"
 EXPIRED_TOKEN_RETENTION_MS = 30 * 24 * 60 * 60 * 1000
-"""How long an expired token is still listed. After that, creating any token removes it."""
+"""How long an expired token is still listed. After that, it is removed the next time that any token is created."""
 
 
 def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -> Decision:
@@ -178,7 +181,7 @@ def alter_acls(image: MetadataImage, index: int, command: AlterAcls) -> Decision
 
 
 def alter_quota(image: MetadataImage, index: int, command: AlterQuota) -> Decision:
-    """Remove and set the limits of a quota. The reply has the resulting `limits`."""
+    """Remove some limits of a quota, then set others. The reply has the resulting `limits`."""
     view = _security_view(image)
     existing = view.quotas.get(command.subject)
     current = dict(existing.limits) if existing is not None else {}

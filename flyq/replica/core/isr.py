@@ -1,8 +1,10 @@
 """The acknowledgement quorum and high watermark (L5, L6), and ISR change proposals, one at a time (L7).
 
-A proposal is identified by its partition epoch. Its members stay in the quorum until the metadata shows a higher epoch.
-A timeout does not resolve a proposal; it is sent again. A replica's position is the offset up to which it counts as
-having the records: its flushed offset with flush.policy `group`, otherwise its log end offset.
+A proposal is identified by its partition epoch, and is resolved once the metadata shows a higher epoch. Until then, the
+proposed ISR members are in the quorum, and a proposal that times out is sent again.
+
+A replica's position is the offset up to which it counts as having the records: its flushed offset with flush.policy
+`group`, otherwise its log end offset. `me` is the leader's broker id.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ HOLD_SECONDS = 1.0
 
 
 def quorum(isr: Iterable[int], proposed: Iterable[int] | None) -> frozenset[int]:
-    """Return the quorum: the ISR plus the members of an unresolved proposal, which may already be committed."""
+    """Return the quorum: the ISR plus the members of an unresolved proposal, since Raft may have committed it."""
     return frozenset(isr) | frozenset(proposed or ())
 
 
@@ -66,7 +68,7 @@ class IsrProposer:
         self.barrier = NONE
         """During a reassignment, the log end offset that members should reach before the proposal is sent (A10)."""
         self.held_until: float | None = None
-        """The deadline of a held proposal, which is open but has never been sent; otherwise None (A10)."""
+        """When the hold expires, or None if no proposal is held. A held proposal has never been sent (A10)."""
         self.withdrawn_at = self._sent_at = float("-inf")
 
     @property

@@ -27,9 +27,9 @@ from flyq.storage.segment.segment import LOG_SUFFIX, stem_of
 P = ParamSpec("P")
 T = TypeVar("T")
 ROUND_SECONDS = 60.0
-"""Interval for finding due segments and saving progress, which bounds the work that a crash repeats."""
+"""How often due segments are listed and progress is saved. At most this much work is repeated after a crash."""
 SLEEP_RATIO = 4.0
-"""Sleep time as a multiple of work time. High, because all other work has priority."""
+"""How long the scrubber sleeps, as a multiple of the time it worked. High, because all other work has priority."""
 
 _log = logging.getLogger("flyq.replica")
 
@@ -84,7 +84,8 @@ class Scrubber:
     async def round(self, partitions: Iterable[Partition]) -> int:
         """Verify due segments for about a minute, and return how many were verified.
 
-        Replicas known to be damaged are skipped: they await replication or, for a sole replica, an operator.
+        Replicas known to be damaged are skipped: they must be replicated again or, if there is no other replica,
+        repaired by an operator.
         """
         served = {partition.id: partition for partition in partitions if not partition.damage}
         clock, verified = self._context.clock, 0
@@ -120,7 +121,7 @@ class Scrubber:
             pass
         except CorruptLog as error:
             _log.warning("scrub of %s-%d: %s", partition.topic, partition.id.partition, error.message)
-            if partition.log is log:  # otherwise the log was set aside in the meantime
+            if partition.log is log:  # otherwise the partition's log was replaced in the meantime
                 partition.report_corruption(error)
         except StorageFailed as error:
             self._context.on_fatal(error)

@@ -1,10 +1,11 @@
 """The peer network: one connection per broker pair, carrying replication frames and calls.
 
 Invariants: messages on a connection arrive in order. Nothing is parsed before the peer's certificate is validated (R4)
-or, without TLS (loopback or `insecure`), before its hello names a broker of this cluster. Send queues and calls in both
-directions are bounded per peer. A response is sent only on the connection of its request. The broker with the higher id
-connects. While disconnected, the broker with the lower id also makes test connections to the peer's port, so that both
-detect refused connections (B5).
+or, without TLS (loopback or `insecure`), before its first message (the hello) names a broker of this cluster. Send
+queues and calls in both directions are bounded per peer. A response is sent only on the connection of its request.
+
+The broker with the higher id connects. While disconnected, the broker with the lower id also makes test connections to
+the peer's port, so that both detect refused connections (B5).
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ PEER = LinkSettings(
     zero_copy=True,
 )
 STOP_SECONDS = 0.5
-"""How long `stop` waits for cancelled calls to respond."""
+"""How long `stop` waits for the incoming calls that it cancelled to send their error responses."""
 
 
 class PeerReceiver(Protocol):
@@ -110,7 +111,7 @@ class PeerTransport(Protocol):
 class PeerNetwork:
     """Exchanges replication frames and calls with the other brokers.
 
-    `peers` maps their ids to their peer addresses. Port 0 in `listen` picks a free port. Buffers must not be modified
+    `peers` maps broker ids to peer addresses. Port 0 in `listen` picks a free port. Buffers must not be modified
     after they are passed in for sending. With `announce`, this broker also connects to peers with higher ids, which may
     not know its current address.
     """
@@ -174,7 +175,7 @@ class PeerNetwork:
         await self._transport.bind()
 
     async def start(self, receiver: PeerReceiver) -> None:
-        """Listen and dial. Raises `ConfigError` when the address cannot be bound."""
+        """Start listening and connecting to peers. Raises `ConfigError` when the address cannot be bound."""
         self._receiver = receiver
         await self._transport.start(self)
 
@@ -331,7 +332,7 @@ class PeerNetwork:
         message: PeerMessage,
         result: tuple[bytes, Sequence[Buffer]] | BaseException,
     ) -> None:
-        """Send a complete response or error on the call's own connection, or close it if neither can be queued."""
+        """Send a response or error on the connection that the call came from. Disconnect if neither can be queued."""
         correlation, method = message.correlation, message.method
         if self._connection_ids[peer] != connection_id:
             return

@@ -23,7 +23,7 @@ def is_full(error: OSError) -> bool:
 
 
 def cannot_write(error: OSError) -> bool:
-    """Return whether the disk is full or not writable, but not faulty, so that work in memory may continue."""
+    """Return whether the disk is full or not writable. The disk is not faulty then, so work in memory may continue."""
     return error.errno in _NOT_WRITABLE
 
 

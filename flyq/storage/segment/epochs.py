@@ -44,7 +44,7 @@ class LeaderEpochCache:
         self._path = f"{directory}/{EPOCH_FILE}"
         self._state = _freeze(entries)
         self.write_unconfirmed = False
-        """Set after a failed write, when the file may differ from memory. Appends wait for a successful rewrite."""
+        """Set after a failed write, when the file may differ from memory. The next append must rewrite it first."""
 
     @classmethod
     def load(cls, fs: FileSystem, directory: str) -> LeaderEpochCache:
@@ -144,7 +144,7 @@ class LeaderEpochCache:
         return self._keep(entries[max(i - 1, 0) :])
 
     def replace(self, entries: tuple[EpochEntry, ...]) -> None:
-        """Durably replace all entries. If the write fails, they change in memory and `write_unconfirmed` is set."""
+        """Durably replace all entries. A failed write still changes them in memory, and sets `write_unconfirmed`."""
         self.write_unconfirmed, self._state = True, _freeze(entries)
         self._write(entries)
         self.write_unconfirmed = False
@@ -160,6 +160,7 @@ class LeaderEpochCache:
         self._state = _freeze(entries)
 
 
+# The start offsets, the epochs and the entries, in one tuple so that other threads see them change together.
 _State = tuple[tuple[int, ...], tuple[int, ...], tuple[EpochEntry, ...]]
 
 

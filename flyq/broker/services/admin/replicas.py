@@ -1,4 +1,4 @@
-"""Describes this broker's replicas by topic name: whether they are online, and their producers."""
+"""Reports whether this broker's replicas are online, and lists their producers. Requests identify topics by name."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from flyq.model.messages.core import Result, error_fields
 from flyq.model.request import Reply, ServiceRequest
 
 MAX_DESCRIBED_PRODUCERS = 200_000
-"""The limit for one response: twenty partitions at their producer limit, or about 40 MiB of memory."""
+"""The most producers in one response. It allows twenty partitions at their producer limit, and takes about 40 MiB."""
 
 
 class ReplicaHandlers:
