@@ -130,7 +130,13 @@ def _format_value(value: Any) -> Any:
 def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
     options = (
         click.argument("address", metavar="ID@HOST[:CLIENT:PEER:RAFT]"),
-        click.option("--dir", "directory", required=True, metavar="DIR", help="CA directory; DIR/ID is written to it."),
+        click.option(
+            "--dir",
+            "directory",
+            required=True,
+            metavar="DIR",
+            help="Directory with the cluster's certificate authority. The broker's files are written to DIR/ID.",
+        ),
         click.option(
             "--like",
             default="",
@@ -159,9 +165,9 @@ def _new_broker_options(function: Callable[..., Any]) -> Callable[..., Any]:
 def add_broker(**options: Any) -> None:
     """Add a broker to a running cluster.
 
-    Registers the ID and writes DIR/ID with a configuration and certificate. Copy it to its machine and run flyq serve
-    -c DIR/ID/flyq.toml. The broker hosts and leads partitions, but does not vote. Use flyq admin cluster rebalance to
-    move existing partitions to it.
+    Registers the ID and writes DIR/ID with a configuration and certificate. Copy that directory to the new broker's
+    machine and run flyq serve -c DIR/ID/flyq.toml. The broker hosts and leads partitions, but is not a Raft voter. Use
+    flyq admin cluster rebalance to move existing partitions to it.
     """
     run_async(_write_directory(replace=False, **options))
 
@@ -169,10 +175,10 @@ def add_broker(**options: Any) -> None:
 @brokers.command("replace", epilog=EXIT_CODES)
 @_new_broker_options
 def replace_broker(**options: Any) -> None:
-    """Replace a lost broker under its ID.
+    """Replace a lost broker, keeping its ID.
 
     Writes DIR/ID for the same or a new address. The replacement fetches the metadata and all replicated records, and
-    needs all other voters to be running. Never start the old broker again.
+    needs all other Raft voters to be running. Never start the old broker again.
     """
     run_async(_write_directory(replace=True, **options))
 
@@ -226,14 +232,14 @@ async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
 
 @brokers.command(epilog=EXIT_CODES)
 @click.argument("broker_id", metavar="ID", type=click.IntRange(0, MAX_NODE_ID))
-@click.option("--cancel", is_flag=True, help="Keep a draining broker, and cancel the moves away from it.")
+@click.option("--cancel", is_flag=True, help="Stop draining the broker, and cancel the moves away from it.")
 @reassignment_options
 @change_options
 @with_client
 async def decommission(
     client: Client, broker_id: int, cancel: bool, throttle: int | None, wait: bool, dry_run: bool, yes: bool, form: str
 ) -> None:
-    """Drain and remove a broker that does not vote.
+    """Drain and remove a broker that is not a Raft voter.
 
     Always waits until its replicas have moved. The broker then exits, and its ID cannot be used again. If the command
     is interrupted, run it again.
