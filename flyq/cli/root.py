@@ -37,7 +37,7 @@ CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 
 
 _NO_ARGUMENTS_ERROR: Any = getattr(click.exceptions, "NoArgsIsHelpError", ())
-"""Raised by click 8.2 and later; before, click printed the help itself."""
+"""Raised by click 8.2 and later for a group without a subcommand. Earlier versions print the help themselves."""
 
 
 class _PipeClosed(Exception):

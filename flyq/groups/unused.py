@@ -1,7 +1,7 @@
 """Decide when to raise the cluster's feature level to `UNUSED_GROUPS_LEVEL`.
 
-Below that level, a group is deleted as soon as it has no members or offsets. From that level on, it is kept until it
-expires. The level is raised only when needed, because brokers cannot be downgraded afterwards.
+Below that level, a group is deleted as soon as it has no members or offsets. From that level on, such a group is
+kept until it expires. The level is raised only when needed, because brokers cannot be downgraded afterwards.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 
 
 def should_keep_unused_groups(image: MetadataImage, command: Command) -> bool:
-    """Whether to activate `UNUSED_GROUPS_LEVEL` first, because `command` might remove a group as a side effect."""
+    """Whether to activate `UNUSED_GROUPS_LEVEL` before `command`, which might delete a group as a side effect."""
     if image.groups is None or image.feature_level >= UNUSED_GROUPS_LEVEL:
         return False
+    # `broker.level` is the highest feature level that the broker supports.
     if any(broker.level < UNUSED_GROUPS_LEVEL for broker in image.brokers.values()):
         return False
     if isinstance(command, RemoveMember):

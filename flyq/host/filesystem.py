@@ -1,7 +1,7 @@
 """The file system interface.
 
-Paths are strings. Only `File.pread_cached` and `append`, which copies into the page cache, are called on the event
-loop. Other calls may block, and run in worker threads or at startup.
+Paths are strings. Only `File.pread_cached` and `File.append` are called on the event loop, because they use just the
+page cache. Other calls may block, and run in worker threads or at startup.
 
 The durability contract, which the simulated file system enforces:
 - appends and truncations survive a power failure only after `File.sync`;
@@ -57,13 +57,16 @@ class File(Protocol):
         ...
 
     def pread_cached(self, length: int, offset: int) -> bytearray | None:
-        """Like `pread`, but return None if the bytes are not in the page cache. The caller then uses a worker."""
+        """Like `pread`, but return None if the bytes are not in the page cache.
+
+        The caller then calls `pread` in a worker thread.
+        """
         ...
 
     def append(self, buffers: Sequence[Buffer]) -> int:
         """Append the buffers with one system call, and return the number of bytes written.
 
-        The write can be short. The log code then truncates the partial data instead of writing the rest.
+        The write can be short. A partition's log then truncates the partial data instead of writing the rest.
         """
         ...
 
@@ -167,8 +170,8 @@ class FileSystem(Protocol):
     def write_back(self, path: str) -> None:
         """Flush the whole file system that contains `path`, if the platform can, so that later syncs are faster.
 
-        This does not guarantee durability: syncfs misses write errors on overlayfs, before Linux 5.8, and when another
-        process has already seen them.
+        This does not guarantee durability: syncfs misses write errors in three cases: on overlayfs, before Linux 5.8,
+        and when another process has already seen the errors.
         """
         ...
 
@@ -188,7 +191,7 @@ class FileSystem(Protocol):
         ...
 
     def boot_identity(self, path: str) -> str:
-        """Return the boot id and the mount id of `path`, which change when the page cache may have been lost (B3)."""
+        """Return the host's boot id and the mount id of `path`. A change means unsynced data may be lost (B3)."""
         ...
 
 

@@ -12,8 +12,8 @@ NO_CONTROLLER = "no-controller"
 QUORUM = "quorum"
 VOTER_MISSING = "voter-missing"
 RAFT_BEHIND = "raft-behind"
-WRITER_STALLED = "writer-stalled"  # the writer of the Raft journal
-METADATA_DIFFERS = "metadata-differs"
+WRITER_STALLED = "writer-stalled"  # the thread that writes the Raft journal is stalled
+METADATA_DIFFERS = "metadata-differs"  # two brokers have different metadata at the same Raft index
 
 OFFLINE = "offline"
 LEADERLESS = "leaderless"
@@ -23,7 +23,7 @@ FOLLOWER_LAG = "follower-lag"
 REASSIGNMENT_STUCK = "reassignment-stuck"
 DAMAGED_DATA = "damaged-data"
 DATA_LOSS = "data-loss"
-PRODUCER_LIMIT = "producer-limit"
+PRODUCER_LIMIT = "producer-limit"  # a partition's limit on tracked idempotent producers
 QUARANTINED = "quarantined"  # data that does not match the metadata is kept in a separate directory
 REMOVAL_FAILED = "removal-failed"
 
@@ -35,7 +35,7 @@ VERSIONS = "versions"
 FEATURE_LEVEL = "feature-level"
 ACCELERATOR = "accelerator"  # whether the optional compiled modules are in use
 CERTIFICATE = "certificate"
-PLAIN_TEXT = "plain-text"
+PLAIN_TEXT = "plain-text"  # the broker accepts unencrypted connections from remote clients
 CLOCK = "clock"
 DISK_FULL = "disk-full"
 DISK_STALLED = "disk-stalled"
@@ -47,7 +47,7 @@ COORDINATOR = "coordinator"
 CONSUMER_LAG = "consumer-lag"
 COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
-EXPIRED_ON_ARRIVAL = "expired-on-arrival"
+EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `retention.ms` when they were produced
 RISKY_CONFIG = "risky-config"
 DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail
 

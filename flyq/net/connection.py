@@ -28,8 +28,9 @@ def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
 
 
 _JOIN_BELOW = 64 * 1024
-"""Smaller buffers are joined before sending, because the copy costs less than a separate system call."""
+"""Buffers below this size are joined before sending, because the copy costs less than a separate system call."""
 _JOINED_BYTES = 512 * 1024
+"""Once the joined buffers reach this size, they are sent and a new group begins."""
 
 
 def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
@@ -56,6 +57,7 @@ class FrameConnection(asyncio.BufferedProtocol):
         self._assembler = assembler
         self._transport: asyncio.Transport | None = None
         self._paced: PacedTls | None = None
+        """On a TLS connection, the transport wrapper that adds flow control for writes. None without TLS."""
         self._loop = asyncio.get_running_loop()
         self._uses_writelines = False
         self.is_closed = False
@@ -113,6 +115,7 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     @property
     def unsent(self) -> int:
+        """The number of bytes that are queued for sending."""
         return self._transport.get_write_buffer_size() if self._transport is not None else 0
 
     def pause_writing(self) -> None:

@@ -1,4 +1,8 @@
-"""Builds a record batch. Columns are filled as records arrive, so encoding takes only a few C calls."""
+"""Builds a record batch.
+
+A batch's body is CBOR with five columns: timestamp deltas, keys, values, headers and offset deltas. The columns are
+filled as records arrive, so encoding takes only a few C calls. A CBOR head is the type and length prefix of an item.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ from flyq.records.message import Headers, Message, copy_headers
 
 RECORD_OVERHEAD = 72
 """Bytes counted per record for the CBOR heads of its key and value (at most 10) and for its list entries in memory.
-If those were not counted, a buffer of tiny records could use ten times as much memory as `BatchBuilder.size`
+If the entries were not counted, a buffer of tiny records could use ten times as much memory as `BatchBuilder.size`
 reports."""
 BODY_OVERHEAD = 32
 """An upper bound for the CBOR heads of the five columns."""
@@ -139,7 +143,7 @@ def encode_batch(
     """Encode columns as a batch. `timestamps` holds one absolute timestamp per record.
 
     `offset_deltas` and `last_offset_delta` are for compacted batches. If `checksum` is false, the batch is invalid
-    until `stamp_producer` writes its CRC.
+    until the caller passes it to `stamp_producer`, which writes the producer fields and the CRC.
     """
     count = len(values)
     if not 0 < count <= MAX_RECORDS_PER_BATCH:
@@ -180,7 +184,10 @@ def compress_batch(plain: bytearray, codec: int) -> bytearray:
 
 
 def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> array[int]:
-    """Return each record's delta from the first timestamp. `runs` gives the number of records with each timestamp."""
+    """Return each record's delta from the first timestamp.
+
+    `runs[i]` is the number of consecutive records that have `timestamps[i]`. None means one record per timestamp.
+    """
     base = timestamps[0]
     deltas = array("q", [timestamp - base for timestamp in timestamps])
     if runs is None or max(runs) == 1:
@@ -189,9 +196,9 @@ def timestamp_deltas(timestamps: Sequence[int], runs: Sequence[int] | None) -> a
 
 
 def has_large_values(values: Sequence[bytes | None]) -> TypeGuard[Sequence[bytes]]:
-    """Return whether the values are large enough for `body_parts` to be faster, judging by the first value.
+    """Return whether the values are large enough for `body_parts` to beat `encode_body`, judging by the first value.
 
-    Encoding 64 values of 16 KiB took 179 us with cbor2 and 60 us with `body_parts`; at 1 KiB the two were equal.
+    Encoding 64 values of 16 KiB took 179 us with `encode_body` and 60 us with `body_parts`; at 1 KiB they were equal.
     """
     first = values[0]
     return first is not None and len(first) >= _LARGE_VALUE_BYTES and None not in values

@@ -61,7 +61,7 @@ class Partition:
 
     @property
     def log(self) -> Log:
-        """The current log. It is a new object after a damaged log has been moved to `set-aside/`."""
+        """The current log. A new object replaces it when a damaged log is moved to the `set-aside/` directory."""
         return cast(Log, self.replica.store.log)
 
     @property
@@ -138,7 +138,7 @@ class Partition:
             raise
 
     def rebuild_indexes(self) -> int:
-        """Have housekeeping rebuild the indexes of all sealed segments now. Return the number of segments."""
+        """Have `housekeeping` rebuild the indexes of all sealed segments now. Return the number of segments."""
         self._check_open()
         count = self.log.rebuild_indexes()
         self._context.maintenance_requested.set()
@@ -147,7 +147,8 @@ class Partition:
     def follower_lag(self) -> dict[int, tuple[int, int, float]]:
         """On the leader, return each follower's matched offset, lag in offsets, and seconds since it was caught up.
 
-        The first two are -1 if the follower has not responded in this leader epoch.
+        The matched offset is how far the follower's log is known to equal the leader's. That offset and the lag are
+        -1 if the follower has not responded in this leader epoch.
         """
         role = self.replica.role
         if not isinstance(role, Leader):
@@ -178,7 +179,10 @@ class Partition:
 
     @property
     def keeps_tombstones(self) -> bool:
-        """Whether compaction must keep tombstones, because removing one could reset a catching-up follower (S8, F6)."""
+        """Whether compaction must keep tombstones for now (S8, F6).
+
+        Removing a tombstone could force a follower that is catching up to discard its log.
+        """
         role = self.replica.role
         return isinstance(role, Leader) and role.pusher.is_catching_up(self._context.clock.monotonic())
 
@@ -222,6 +226,7 @@ class Partition:
         This is repeated for each rejected append, until the metadata shows that this broker's disk is full.
         """
         driver = self._driver
+        # `shared.me` is this broker's id. `image.impaired` has the brokers whose disk is full or stalled.
         if self.leads and len(self.replica.state.isr) > 1 and driver.shared.me not in driver.shared.image.impaired:
             self.replica.leader.resign(driver.now())
             driver.execute_outputs()
@@ -231,8 +236,9 @@ class Partition:
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
     ) -> ReadResult | asyncio.Future[ReadResult]:
-        """Read whole batches below the high watermark (C1). Return a future if they are not cached.
+        """Read whole batches below the high watermark (C1). Return a future if they are not in the page cache.
 
+        `last_epoch` is the leader epoch of the last record that the client read, and is used to detect truncation.
         The result is empty if `offset` has no committed record yet (C2). The call or the future raises `NotLeader`,
         `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`, `NotReady`, `LogTruncated`
         (C3), `CorruptLog` or `LogClosed`.
@@ -323,13 +329,14 @@ class Partition:
     async def housekeeping(self) -> bool:
         """Apply retention (on the leader, L10), roll by age, unlink deleted segments and reindex.
 
-        Each is a short job in a worker. Return True if retention has more to delete right away.
+        Each of these is a short job in a worker thread. Return True if retention has more to delete right away.
         """
         context, log, now = self._context, self.log, self._driver.now()
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
         more = await self._apply_retention(now.wall_ms)  # first, because a roll needs disk space
+        # `store.busy` is the disk operation that is in progress on this log, if any.
         if self.replica.store.busy is None and self._close_reason is None:
             log.expire_producers()
             if log.roll_due(now.wall_ms, disk_low=context.disk_low):
@@ -347,7 +354,10 @@ class Partition:
         return more and log.log_start_offset > start
 
     async def _apply_retention(self, wall_ms: int) -> bool:
-        """Run one retention step. Segments are selected first, so that appends pause only if there is work."""
+        """Delete some of the data that retention has expired. Return whether more remains to be deleted.
+
+        Deleting pauses appends, so first check whether there is anything to delete.
+        """
         log = self.log
         if (
             self._close_reason is not None
@@ -389,13 +399,13 @@ class Partition:
                 self._driver.execute_outputs()
                 await runner.idle(self.id)
                 break
-            await asyncio.sleep(BUSY_TICK_SECONDS)  # another step is waiting for disk space
+            await asyncio.sleep(BUSY_TICK_SECONDS)  # an earlier operation on this log is waiting for disk space
         return bool(prepared.swapped)
 
     # -- closing and error checks -------------------------------------------------------------------------
 
     def close(self, reason: str) -> None:
-        """Fail waiting and later requests with `LogClosed`. The manager closes or removes the log itself."""
+        """Fail waiting and later requests with `LogClosed`. The log is closed or removed by the caller."""
         if self._close_reason is None:
             self._close_reason = reason
             self._readers.wake_all()

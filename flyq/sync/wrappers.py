@@ -11,12 +11,16 @@ T = TypeVar("T")
 
 
 def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
-    """Make a blocking method from a coroutine method. The class must have `_inner` (the asyncio object) and `_run`."""
+    """Make a blocking method from a coroutine method.
+
+    The class that gets the new method must have `_inner`, the asyncio object, and `_run`, which runs a coroutine
+    function in the background event loop and returns its result.
+    """
     return _wrap(method)
 
 
 def in_loop(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Like `blocking`, for a plain method that must run in the background loop."""
+    """Like `blocking`, for a plain method that must run in the background event loop."""
     return _wrap(method)
 
 

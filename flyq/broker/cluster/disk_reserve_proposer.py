@@ -1,6 +1,7 @@
-"""Propose commands on a full disk (S7).
+"""Propose metadata commands to Raft even when the disk is full (S7).
 
-Only commands that keep the cluster running or free space may use the disk reserve.
+The disk reserve is a file that is deleted to make room on a full disk. Only essential commands may use the reserve:
+those that keep the cluster running or that free disk space.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ _ESSENTIAL_COMMANDS = (
 
 
 class DiskReserveProposer:
-    """Proposes a command, and retries an essential one after `make_room` (blocking) has released the disk reserve."""
+    """Proposes a command. If the disk is full and the command is essential, releases the reserve and retries once.
+
+    `make_room` blocks while it releases the reserve, and returns False if the reserve was already released.
+    """
 
     def __init__(self, node: Consensus, make_room: Callable[[], bool]) -> None:
         self._node = node
@@ -62,7 +66,8 @@ class DiskReserveProposer:
         except StorageFull:
             if not _is_essential(command):
                 raise
-        await asyncio.to_thread(self._make_room)  # retry regardless: another command may have just released the reserve
+        # Retry even if `make_room` returns False: another command may have just released the reserve.
+        await asyncio.to_thread(self._make_room)
         return await self._node.propose(command)
 
 

@@ -18,7 +18,10 @@ ACCEPT_VOTERS_FILE = "accept-voters"
 
 
 class VoterCheck:
-    """Compares `voters` with the directory's `voters` file or, without one, with the registered brokers."""
+    """Compares the voter list from `cluster.brokers` with the data directory's `voters` file.
+
+    If that file is missing, the list is compared with the brokers that are registered in the metadata.
+    """
 
     def __init__(self, fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int, voters: Iterable[int]) -> None:
         self._fs, self._data_dir, self._cluster_id, self._broker_id = fs, data_dir, cluster_id, broker_id
@@ -26,7 +29,7 @@ class VoterCheck:
         self._accept_path = f"{data_dir}/{ACCEPT_VOTERS_FILE}"
         self._stored = False
         self.confirmed = False
-        """Whether the voter list is trusted. While it is not, pass each new metadata image to `check_image`."""
+        """Whether the voter list is trusted. Until then, pass each new metadata image to `check_image`."""
 
     def check_directory(self) -> None:
         """Raise `ConfigError` if the directory belongs to another voter set. Call this before Raft starts. Blocks."""
@@ -77,7 +80,7 @@ class VoterCheck:
 
 
 def stored_image(fs: FileSystem, raft_dir: str, cluster_id: str) -> MetadataImage:
-    """Replay a stopped node's whole log, including uncommitted entries."""
+    """Return the metadata that results from a stopped node's whole Raft log, including uncommitted entries."""
     snapshot, entries = read_log(fs, raft_dir)
     machine = MetadataMachine(cluster_id)
     if snapshot is not None:

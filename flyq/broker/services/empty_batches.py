@@ -23,6 +23,7 @@ _MAX_UNMERGED_BATCHES = 4
 _MAX_SPAN = 2**31
 """The most offsets that one merged batch can cover, because its last offset delta is a signed 32-bit integer."""
 _NO_RECORDS = bytes(4)
+"""A record count of zero. The count is the last field of a batch header."""
 
 
 def has_no_records(data: Buffer) -> bool:
@@ -33,8 +34,9 @@ def has_no_records(data: Buffer) -> bool:
 
 
 async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int) -> Read:
-    """Return the empty batches from `first` on, and the batches after them that fit into `max_bytes`, at least one.
+    """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
 
+    That batch is included even if it exceeds `max_bytes`; later batches are included if they fit.
     `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
     """
     empty: list[BatchHeader] = []

@@ -257,7 +257,7 @@ def enforce_acls(target: Target, switch: str, dry_run: bool, yes: bool, form: st
     )
     confirm(question, yes=yes or dry_run)
     result = "enforced" if on else "not enforced"
-    # "rules" is the name of the result row. It stands for the ACLs.
+    # The result is printed as a row named "rules", which means the cluster's ACLs.
     return apply_change(
         target, "rules", result, lambda client: client.admin.enforce_acls(on, validate_only=dry_run), dry_run=dry_run
     ).finish(form)

@@ -17,12 +17,15 @@ OFFSETS_AND_TIMES = "offset,time"
 
 
 def sort_by_replica(indexes: Iterable[BrokerIndex]) -> list[BrokerIndex]:
-    """Sort by replica. The sort is stable, so a replica's offset and time index stays before its secondary ones."""
+    """Sort by replica. The sort is stable, so offset and time indexes stay before a replica's secondary indexes."""
     return sorted(indexes, key=lambda item: (item.index.topic, item.index.partition, item.broker_id))
 
 
 def index_row(item: BrokerIndex) -> dict[str, Any]:
-    """Build the row for one index of a replica. `health` is `ok`, `stale` or an error's message."""
+    """Build the row for one index of a replica.
+
+    `health` is `ok`, an error's message, or `stale` if the index has gaps: offset ranges not indexed as configured.
+    """
     row = {"broker": item.broker_id} | to_dict(item.index)
     return row | {"health": row["message"] if row["error"] else "ok" if not row["gap_count"] else "stale"}
 

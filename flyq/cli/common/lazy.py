@@ -12,7 +12,7 @@ from flyq.model.nearest import did_you_mean
 
 
 class LazyGroup(click.Group):
-    """A group whose `lazy_commands` maps a name to `(module:attribute, one line of help)`."""
+    """A group whose `lazy_commands` maps a name to `("module:attribute", "one line of help")`."""
 
     def __init__(self, *args: Any, lazy_commands: Mapping[str, tuple[str, str]] | None = None, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -1,7 +1,7 @@
 """Format command output as a table, or as JSON with a fixed schema.
 
-Rows are dicts with the same keys in the same order. The keys are the JSON fields; columns select and format them
-for tables.
+All rows of a table are dicts with the same keys in the same order. The keys are the JSON fields; columns select
+and format them for tables.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ REPLICA_ID_COLUMNS = (*PARTITION_ID_COLUMNS, Column("BROKER", "broker", number=T
 
 
 def emit(form: str, document: Mapping[str, Any], rows: Sequence[Mapping[str, Any]], columns: Sequence[Column]) -> None:
-    """Print `document` as JSON, or `rows` as a table."""
+    """Print `document` as JSON or `rows` as a table, depending on `form`, which is one of `FORMATS`."""
     if form == JSON:
         emit_json(document)
     else:

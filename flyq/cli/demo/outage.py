@@ -1,4 +1,4 @@
-"""Kill a leader and measure the longest outage that a client sees on its partitions."""
+"""Kill a leader and measure the longest outage that a client sees on the partitions of that leader."""
 
 from __future__ import annotations
 
@@ -91,7 +91,10 @@ class LeaderKill:
         await self._task
 
     def begin(self, remaining_by_partition: Mapping[int, int]) -> None:
-        """Kill the leader of the partition with the most work left, skipping `excluded` brokers. Acts only once."""
+        """Kill the leader of the partition with the most work left, skipping `excluded` brokers.
+
+        Only the first call has an effect.
+        """
         if self._task is None:
             self._task = asyncio.ensure_future(self._run(remaining_by_partition))
 

@@ -86,10 +86,12 @@ async def _scram_login(connection: ClientConnection, login: Login, timeout: floa
 
 
 async def _reauthenticate(connection: ClientConnection, login: Login, seconds: float, timeout: float) -> None:
-    """Reauthenticate before each session expires. A failure aborts the connection; reconnecting reports a rejection.
+    """Reauthenticate before each session expires.
+
+    A failure only aborts the connection. If the credentials were rejected, the next connection attempt reports that.
 
     A response can wait behind throttled requests, and an abandoned SCRAM exchange cannot be restarted on the same
-    connection. Each step may therefore take as long as a session lasts.
+    connection. The timeout for each step of the exchange is therefore at least the session lifetime.
     """
     while True:
         await asyncio.sleep(seconds * _REAUTHENTICATION_FRACTION)
@@ -111,7 +113,8 @@ class _LoginFailure(NamedTuple):
 class LoginBackoff:
     """Wraps a connector to back off from an address after an authentication failure.
 
-    It is shared by all of a client's connections, in any thread. During the backoff it raises that broker's last error.
+    One instance is shared by all of a client's connections, in any thread. During the backoff, an attempt to connect
+    to the address raises its last authentication error again.
     """
 
     def __init__(self, connector: Connector, clock: Callable[[], float]) -> None:

@@ -1,4 +1,4 @@
-"""Decoded records not yet returned to the application: the current batch, and those collected by the current poll."""
+"""Decoded records that the application has not received yet: `Chunk` per partition, and `PollBuffer` per poll."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ class Chunk:
     def is_valid(self) -> bool:
         """Whether the records may still be returned: no seek, reset or refetch has happened since they were decoded.
 
-        This also closes any cursor that is iterating over the partition's records, which brings `at` up to date.
+        This also closes the partition's cursor, if one is open. A cursor yields records to the application one by
+        one, and updates `at` only when it is closed.
         """
         self.state.close_cursor()
         return self.generation == self.state.generation
@@ -65,8 +66,8 @@ class PollBuffer:
         tp = state.tp
         start = self._starts.get(tp)
         if start is not None and start.state is not state:
-            self.drop(tp)  # read under an earlier assignment
-        # `moves` counts seeks and resets. After one, the position to restore is the new one.
+            self.drop(tp)  # the records collected so far were read under an earlier assignment
+        # `moves` counts seeks and offset resets. After either, a cancelled poll must restore the new position.
         if start is None or start.state is not state or start.moves != state.moves:
             self._starts[tp] = _StartPosition(state)
         records = chunk.take(limit)
@@ -88,7 +89,7 @@ class PollBuffer:
                 self.drop(tp)
 
     def starts(self) -> Iterator[tuple[PartitionState, int]]:
-        """Yield each partition with the position to restore. Skip those that had a seek or reset since."""
+        """Yield each partition with the position to restore, unless a seek or reset came after it was saved."""
         for start in self._starts.values():
             if start.state.moves == start.moves:
                 yield start.state, start.position

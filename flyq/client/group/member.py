@@ -1,7 +1,7 @@
 """The client's state machine for group membership (O2-O4). No I/O; time and randomness are arguments.
 
-The session is measured from when the last successful heartbeat was sent, so it expires here before the coordinator
-reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
+The session is measured from when the last successful heartbeat was sent, so it expires in the client before the
+coordinator reassigns any partition. Within a member epoch the assignment only shrinks; additions need a higher epoch.
 
 A static member also has a lease, which is shorter than a session. Without the lease it keeps its partitions but
 delivers nothing, so that a new process with the same instance id can take them over before the session expires.
@@ -42,9 +42,9 @@ RETRY_SECONDS = 1.0
 BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MAX_PENDING_HEARTBEATS = 16
-"""The maximum number of heartbeats that await a response. A response to an older one is ignored."""
+"""How many heartbeats may await a response. Beyond it, the oldest is forgotten and its response ignored."""
 _PENDING_HEARTBEAT_MS = 300
-"""The heartbeat interval that older brokers request while an assignment is pending."""
+"""While an assignment is pending, brokers too old to report `progress` request this heartbeat interval."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """A topic ID and a partition number."""
@@ -70,7 +70,7 @@ class FindCoordinator(NamedTuple):
 
 
 class Assigned(NamedTuple):
-    """These partitions were assigned. Fetch their committed offsets first, with a read barrier (O2)."""
+    """These partitions were assigned. Before consuming, fetch their committed offsets with a read barrier (O2)."""
 
     partitions: tuple[PartitionKey, ...]
     epoch: int
@@ -125,6 +125,7 @@ class GroupMember:
         self.member_id = self._id_prefix + new_id()
         self.epoch = JOIN
         self.leader_epoch = 0
+        """The highest coordinator epoch seen. A response with a lower epoch is from a former coordinator."""
         self.owned: set[PartitionKey] = set()
         self.releasing: set[PartitionKey] = set()
         self.progress: tuple[frozenset[str], int] | None = None
@@ -179,7 +180,7 @@ class GroupMember:
             self._join_as_new_member(now)
 
     def next_commit_identity(self) -> tuple[bytes, int, int]:
-        """Return the (member, epoch, seq) of a new commit. Retries must reuse them (O1)."""
+        """Return the (member, epoch, seq) of a new commit. Retries of that commit must reuse these values (O1)."""
         self._commit_seq += 1
         return self.member_id, self.epoch, self._commit_seq
 
@@ -308,7 +309,7 @@ class GroupMember:
         if now >= self._session_until:
             self._drop_and_rejoin("the heartbeat response arrived after the session timed out", now)
             return
-        if now >= self._lease_until:  # the lease has expired: another process may now own this response's assignment
+        if now >= self._lease_until:  # a process with the same instance id may have taken over the partitions
             self._heartbeat_now(now)
             return
         self.state = State.MEMBER
@@ -376,7 +377,7 @@ class GroupMember:
 
 
 def _guess_progress(response: GroupHeartbeatResponse) -> int:
-    """Infer the assignment progress for older brokers, which shorten the heartbeat interval while it is pending."""
+    """Infer `progress` if the broker is too old to report it. A short heartbeat interval means still pending."""
     if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
         return AWAITING_RELEASE
     return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE

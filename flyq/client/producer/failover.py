@@ -1,7 +1,7 @@
 """Producer failover: reports failed leaders to `LeaderWatch` and redirects records to the new leaders.
 
-A request in flight to the old leader is then abandoned with an unknown outcome: its epoch is stale, and it could hang
-for as long as that broker is paused or partitioned.
+A request in flight to the old leader is then abandoned with an unknown outcome: its leader epoch is stale, and it could
+hang for as long as that broker is paused or partitioned.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Failover:
         self._awaiting_leader: dict[PartitionQueue, int] = {}
         """Queues whose leader failed, with that leader's epoch."""
         self._awaiting_connection: dict[PartitionQueue, tuple[int, int]] = {}
-        """Queues that wait for a connection, with the broker ID and leader epoch."""
+        """Queues that wait for a connection to their leader, with that leader's broker ID and epoch."""
         self._new_leader_backoff = NewLeaderBackoff()
         self._stopped = False
 
@@ -82,7 +82,7 @@ class Failover:
         self._stopped = True
 
     def check_overdue(self, now: float) -> bool:
-        """Look for new leaders for requests that have passed `suspect_at`. Returns whether there were any."""
+        """Look for new leaders for overdue requests (past `suspect_at`). Returns whether any request was overdue."""
         overdue = [request for request in self.requests if request.suspect_at <= now]
         for request in overdue:
             request.suspect_at = _NEVER
@@ -94,8 +94,8 @@ class Failover:
     def on_in_flight_limit(self, queues: Sequence[PartitionQueue], broker: int) -> None:
         """Note that queues are held back by the broker's in-flight limit.
 
-        If the broker is already suspected of having failed, look for new leaders for these queues too, unless they
-        are sent soon.
+        If the broker is already suspected of having failed, look for new leaders for these queues too. The search
+        starts after `suspect_seconds`, unless a write from the queue succeeds first.
         """
         # `check_overdue` sets `suspect_at` to `_NEVER` once a request is overdue.
         if any(request.broker == broker and request.suspect_at == _NEVER for request in self.requests):

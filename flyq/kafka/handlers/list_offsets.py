@@ -16,7 +16,7 @@ _SPECIAL_TIMESTAMPS = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAM
 """The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
 _LATEST_TIERED = -5
 _NO_RECORD = 2**63 - 1
-"""A timestamp that matches nothing, for queries about tiered storage."""
+"""A timestamp that matches no record. It replaces `_LATEST_TIERED`, because FlyQ has no tiered storage."""
 
 
 async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffsetsResponse:
@@ -64,7 +64,11 @@ async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.Of
 async def _query(
     call: Call, queries: list[tuple[str, m.OffsetQuery]], unavailable: Code
 ) -> Iterator[tuple[Code, m.OffsetResult]]:
-    """Fill in the topic ids, and return each query's error code and result in order."""
+    """Run the (topic name, query) pairs, and return each query's Kafka error code and result, in order.
+
+    This sets each query's `topic_id`, which callers leave at 0. `unavailable` is the code for an offset that is
+    temporarily unavailable and for a busy broker.
+    """
     errors: Overrides = {NotAvailable: unavailable, BrokerBusy: unavailable}
     results, valid_indexes = {}, []
     for index, (name, query) in enumerate(queries):

@@ -1,4 +1,8 @@
-"""The Raft machine bound to a clock. Call `pysyncobj_guard.check_library` before importing this module."""
+"""Runs the Raft state machine with a clock.
+
+The machine is built on PySyncObj. Before importing this module, call `pysyncobj_guard.check_library`, which verifies
+that the pinned version of PySyncObj is installed.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,11 @@ class Engine:
         return int(self._clock.monotonic() * 1_000_000)
 
     def propose(self, ticket: int, kind: int, command: bytes, expires_at: int) -> None:
-        """Queue a proposal; the next `tick` submits it."""
+        """Queue a proposal; the next `tick` submits it.
+
+        `ticket` identifies the proposal in its outcome. `expires_at` is the time, as returned by `now`, at which the
+        caller stops waiting.
+        """
         self._queued.append(Propose(ticket, command, expires_at, kind))
 
     def tick(self) -> None:
@@ -42,5 +50,5 @@ class Engine:
         self.machine.handle(event, self.now())
 
     def take_ready(self) -> Ready:
-        """The work produced since the last call."""
+        """Return what the machine has produced since the last call, such as disk writes and messages to send."""
         return self.machine.ready()

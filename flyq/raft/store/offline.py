@@ -29,7 +29,7 @@ def read_log(fs: FileSystem, directory: str) -> tuple[Snapshot | None, list[Entr
 
 
 def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> None:
-    """Validate the files and make them durable, as a start does (RF3, RF3a)."""
+    """Validate the files and make them durable, as starting the node does (RF3, RF3a)."""
     if fs.exists(f"{directory}/term"):
         member = MemberStore(fs, directory, cluster_id, node_id)
         member.load_member()
@@ -56,12 +56,18 @@ def require_rejoin(fs: FileSystem, directory: str) -> None:
 
 
 def mark_copied(fs: FileSystem, directory: str) -> None:
-    """Record that the directory is an unused copy made by `copy_member`, so the node has not voted yet (RF22)."""
+    """Record that the directory is an unused copy made by `copy_member`, so the node has not voted yet (RF22).
+
+    `COPIED_FILE` is a copy of the term file. The directory counts as unused while the two files are equal.
+    """
     write_durably(fs, f"{directory}/{COPIED_FILE}", fs.read_bytes(f"{directory}/term"))
 
 
 def copy_member(fs: FileSystem, source: str, owner: Marker, target: str, node_id: int) -> None:
-    """Give the new voter `node_id` the log, term and vote of a recovered sole voter."""
+    """Give the new voter `node_id` the log, term and vote of the cluster's only voter so far.
+
+    `source` is that voter's Raft directory, on which `recover` must have run. `owner` is its cluster id and node id.
+    """
     fs.make_dirs(target)
     for name in ("snapshot", "journal", "hints"):
         if fs.exists(f"{source}/{name}"):

@@ -32,7 +32,7 @@ STANDALONE_FILE = "standalone"
 def mark_standalone(fs: FileSystem, data_dir: str) -> None:
     """Create the empty file that marks `data_dir` as a standalone broker's, even if `raft/` is moved or replaced.
 
-    `check_mode` looks for it. On a full disk it is created at a later start. Raises `OSError`.
+    `check_mode` looks for the file. If the disk is full, a later start creates the file. Raises `OSError`.
     """
     path = f"{data_dir}/{STANDALONE_FILE}"
     try:
@@ -49,7 +49,7 @@ def check_mode(fs: FileSystem, data_dir: str, *, standalone: bool) -> None:
 
     Raises:
         ConfigError: The directory was written in the other mode.
-        OSError: It cannot be read.
+        OSError: The directory cannot be read.
     """
     directory = f"{data_dir}/raft"
     member = fs.exists(f"{directory}/term")
@@ -85,7 +85,7 @@ def rejoin_advice(directory: str) -> str:
 def _looks_standalone(fs: FileSystem, directory: str) -> bool:
     """Guess whether a directory without a term file is a standalone broker's.
 
-    A journal that ends in a term above `STANDALONE_TERM` proves that it is a cluster member's.
+    A journal that ends in a term above `STANDALONE_TERM` proves that the directory is a cluster member's.
     """
     try:
         term = _last_term(fs, f"{directory}/journal")
@@ -143,7 +143,7 @@ class RaftStore(ABC):
         """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.
 
         Raises:
-            StorageFull: Either nothing or only the snapshot was written. Repeating the call does the rest.
+            StorageFull: Either nothing or only the snapshot was written. Repeating the call completes the work.
             StorageFailed: The error is fatal.
         """
         if index < self._snapshot_index:
@@ -158,7 +158,7 @@ class RaftStore(ABC):
                 self._journal = self.journal.rewritten(index, term, self._random_bytes(SALT_SIZE))
 
     def close(self) -> None:
-        """Seal the journal and close the files. Raises `StorageFailed`."""
+        """Mark the journal's last write as complete (`seal`), and close the files. Raises `StorageFailed`."""
         with self._translate_os_errors():
             if self._journal is not None:
                 self._journal.seal()
@@ -166,7 +166,7 @@ class RaftStore(ABC):
             self._hints.close()
 
     def _has_state(self) -> bool:
-        """Whether there is a snapshot or a used journal. A crash during creation can leave an empty journal."""
+        """Whether there is a snapshot or a non-empty journal. A crash during creation can leave an empty journal."""
         return self._fs.exists(self._snapshot_path) or _last_term(self._fs, self._journal_path) > 0
 
     def _require(self, path: str) -> None:
@@ -184,7 +184,7 @@ class RaftStore(ABC):
         self.journal.append_group(entries)
 
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
-        """Load the snapshot and later entries, and make them durable. They must reach the commit index `hint`."""
+        """Load the snapshot and later entries, and make them durable. They must cover the committed index `hint`."""
         snapshot = self._load_snapshot()
         snapshot_index = snapshot.index if snapshot else 0
         check = partial(self._check_journal, snapshot_index, hint)

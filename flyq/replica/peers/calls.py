@@ -15,7 +15,7 @@ from flyq.model.errors import BrokerBusy, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PEER_CALL_BYTES, MAX_PEER_CALLS
 
 Response: TypeAlias = tuple[bytes, memoryview]
-"""Body and payload."""
+"""A response's encoded body and its raw payload."""
 
 
 class Method(IntEnum):
@@ -77,7 +77,10 @@ class InFlightCalls:
         return len(self._calls)
 
     def begin(self, peer: int, size: int) -> tuple[int, asyncio.Future[Response]]:
-        """Register a call of `size` bytes, or raise `BrokerBusy`. After success, the caller must call `end`."""
+        """Register a call of `size` bytes, or raise `BrokerBusy`.
+
+        Return its correlation id and the future for its response. The caller must later pass the id to `end`.
+        """
         if not self._quotas.setdefault(peer, Quota()).take(size):
             raise BrokerBusy(f"too many requests to broker {peer} are in flight; retry with backoff")
         self._last_correlation = self._last_correlation % 0xFFFFFFFF + 1
@@ -92,7 +95,7 @@ class InFlightCalls:
         call = self._calls.pop(correlation)
         self._quotas[call.peer].release(call.size)
         if call.future.done() and not call.future.cancelled():
-            call.future.exception()  # if the caller was cancelled, asyncio would log it as never retrieved
+            call.future.exception()  # if the caller was cancelled, asyncio would log an unretrieved exception
         call.future.cancel()
 
     def complete(self, peer: int, correlation: int, outcome: Response | FlyqError) -> None:

@@ -41,8 +41,9 @@ class PerItem(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """Authorization of a request whose `topics` field is None to list all topics that the principal may describe.
+    """Authorization of a request that lists topics.
 
+    If the request's `topics` field is None, the response lists all topics that the principal may describe.
     If the request names a denied topic, `refused` builds that topic's error result. If `refused` is None,
     `Permission.whole` must check the named topics.
     """
@@ -56,6 +57,7 @@ class Permission(NamedTuple):
     Attributes:
         whole: Permissions that are all required; otherwise the whole request is denied.
         each: A separate check for each item of the request.
+        listing: The check for a request that lists topics.
         on_any_resource: An operation that must be allowed on at least one resource of the kind.
         operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
     """
@@ -143,7 +145,7 @@ def _alter_topic_needs(topic: m.TopicAlteration) -> Iterable[Need]:
 def _group_member_needs(message: Any) -> Iterable[Need]:
     """Require READ on the group and subscribed topics. Leaving the group needs no topic permission.
 
-    Without READ on a topic, a member could not consume the partitions assigned to it, and no other member would.
+    A member without READ on a topic would be assigned partitions that it cannot read, so they would go unconsumed.
     """
     # A negative epoch means that the member is leaving.
     topic_names = message.topics or () if message.epoch >= 0 else ()
@@ -157,6 +159,7 @@ def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
 
 
 def _user_change_needs(change: s.UserChange) -> Iterable[Need]:
+    # `change.change` is the kind of change, which has the same name as the ACL operation that it requires.
     return ((Operation(change.change), ResourceKind.USER, change.name),)
 
 
@@ -236,4 +239,7 @@ KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
     ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
 }
-"""Further operations that Kafka defines for ACLs; they need feature level 5. An ACL in neither table has no effect."""
+"""Further operations that Kafka defines for ACLs. Such ACLs need feature level 5.
+
+An ACL whose operation is neither here nor in `ACL_OPERATIONS` has no effect.
+"""

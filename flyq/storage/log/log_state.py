@@ -25,16 +25,18 @@ class LogState(msgspec.Struct, frozen=True):
     Attributes:
         start_epoch: The leader epoch of the record at `log_start_offset - 1` (L10), or -1 if unknown.
         recovery_offset: Everything below this offset was flushed.
+        high_watermark_epoch: The leader epoch in which the high watermark last advanced (F5).
         generation: Incremented by each truncation and reset, and when an operator accepts the loss of damaged records.
-        active_since_ms: Wall time of the first append to the segment at `active_base`, or 0. Used for `segment.ms`.
-        pending: The unfinished operation, if any: a truncation or reset to `pending_offset`, or a swap that ends there.
+        active_base: The base offset of the active segment.
+        active_since_ms: Wall time of the first append to the active segment, or 0. Used for `segment.ms`.
+        pending: The unfinished operation, if any: a truncation or reset to `pending_offset`, or a swap (`swap_base`).
         start_learned: The leader epoch in which `log_start_offset` last advanced (F5).
         tombstone_horizon: Tombstones may have been removed below this offset (S8).
         restart_epoch: The epoch of the leader that last made this replica reset its log (F6).
         restart_generation: The leader's compaction generation at that reset.
         compacted_to: Compaction has processed everything below this offset.
         marks: (end offset, wall time) pairs that record when each range was first compacted.
-        swap_base: A pending swap replaces the segments from here to `pending_offset` with one compacted segment.
+        swap_base: A pending swap replaces the segments from this offset to `pending_offset` with one compacted segment.
     """
 
     log_start_offset: int = 0
@@ -58,7 +60,7 @@ class LogState(msgspec.Struct, frozen=True):
     def flushed_to(self, point: RecoveryPoint) -> int:
         """Return the offset below which an invalid batch is corruption rather than a torn tail (S4).
 
-        The broker's checkpointed `point` counts only if it has the log's current generation.
+        `point` comes from the broker's checkpoint file. It is ignored unless it has the log's current generation.
         """
         return max(self.recovery_offset, point.offset if point.generation == self.generation else 0)
 

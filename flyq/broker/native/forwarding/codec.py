@@ -1,7 +1,8 @@
-"""Encodes and decodes forwarded requests.
+"""Encodes and decodes client requests that one broker forwards to another.
 
 The body of a FORWARD call is the strict CBOR array `[version, api key, api version, principal, client id, remote
 address, fetch id, fetch id to cancel, flags, message]`, where `message` is the request's metadata as a byte string.
+Metadata here means the encoded fields of a request or response, as opposed to its payload of record batches.
 The call carries the request's payload and returns the response's metadata and payload, or an empty body for acks=0.
 """
 
@@ -23,7 +24,7 @@ from flyq.protocol.request import Peer, Request
 
 VERSION = 1
 MAX_BODY = MAX_METADATA + 4 * KIB
-"""The request's metadata, plus room for the fields before it."""
+"""The size limit of a FORWARD body: the largest request metadata, plus room for the fields before it."""
 _WAIT_ONLY = 1
 
 _Name = Annotated[str, Meta(max_length=512)]
@@ -48,7 +49,7 @@ class Forwarded(NamedTuple):
     """A decoded forwarded request.
 
     Attributes:
-        fetch_id: Identifies a waiting fetch; 0 for other requests.
+        fetch_id: Identifies a fetch that waits for records, so that the sender can cancel it; 0 for other requests.
         cancel_fetch_id: The `fetch_id` of an earlier fetch that the sender no longer needs, or 0.
         wait_only: The fetch waits until records are available, but its response omits them.
     """
