@@ -13,7 +13,7 @@ from flyq.net.paced_tls import PacedTls, paced
 from flyq.protocol.assembler import RECEIVE_BUFFER, FrameAssembler
 from flyq.protocol.frame import pack_frame
 
-_shared: WeakKeyDictionary[asyncio.AbstractEventLoop, bytearray] = WeakKeyDictionary()
+_receive_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, bytearray] = WeakKeyDictionary()
 
 
 def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
@@ -21,9 +21,9 @@ def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
 
     Sharing is safe because the loop fills and drains the buffer without running anything else in between.
     """
-    buffer = _shared.get(loop)
+    buffer = _receive_buffers.get(loop)
     if buffer is None:
-        buffer = _shared[loop] = bytearray(RECEIVE_BUFFER)
+        buffer = _receive_buffers[loop] = bytearray(RECEIVE_BUFFER)
     return buffer
 
 

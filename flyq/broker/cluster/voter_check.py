@@ -68,7 +68,7 @@ class VoterCheck:
 
     def _mismatch_error(self, image: MetadataImage) -> ConfigError:
         return self._error(
-            f"the metadata has the brokers {sorted(image.brokers)}",
+            f"the brokers registered in the metadata are {sorted(image.brokers)}",
             f". Only if the cluster has always run with this list, create {self._accept_path} and start again",
         )
 

@@ -39,14 +39,14 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
     @click.option(
         "--topic", "topics", multiple=True, metavar="NAME", help="Topic name. In an ACL, `shop.*` matches a prefix."
     )
-    @click.option("--group", "groups", multiple=True, metavar="NAME", help="Consumer group ID or prefix.")
-    @click.option("--user", "users", multiple=True, metavar="NAME", help="User name or prefix.")
+    @click.option("--group", "groups", multiple=True, metavar="NAME", help="Consumer group ID, or PREFIX*.")
+    @click.option("--user", "users", multiple=True, metavar="NAME", help="User name, or PREFIX*.")
     @click.option(
         "--transactional-id",
         "transactional_ids",
         multiple=True,
         metavar="NAME",
-        help="Kafka transactional ID or prefix.",
+        help="Kafka transactional ID, or PREFIX*.",
     )
     @click.option("--cluster", "cluster", is_flag=True, help="The cluster resource.")
     @click.option("--everything", is_flag=True, help="All resources. With `-o all`, this defines a superuser.")
@@ -215,7 +215,7 @@ def check_acls(
 ) -> int:
     """Check a principal's permissions.
 
-    Shows the deciding ACL. Exits with 1 if any operation is denied.
+    Shows the ACL that allows or denies each operation. Exits with 1 if any operation is denied.
     """
     if any(resource.prefix or resource.pattern == "*" for resource in resources):
         raise UsageError("check requires a resource name, not a pattern")

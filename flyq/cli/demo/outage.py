@@ -123,7 +123,7 @@ class LeaderKill:
             (remaining_by_partition.get(p, 0), p) for p, leader in leaders.items() if leader not in self._excluded
         ]
         if not candidates:
-            raise FlyqError(f"no other broker leads a partition of {self._topic}")
+            raise FlyqError(f"no broker that may be killed leads a partition of {self._topic}")
         self.broker_id = leaders[max(candidates)[1]]
         led = sorted(p for p, leader in leaders.items() if leader == self.broker_id)
         began = self._clock.monotonic()

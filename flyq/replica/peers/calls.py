@@ -58,7 +58,7 @@ class Quota:
         self.size -= size
 
 
-class _Call(NamedTuple):
+class _PendingCall(NamedTuple):
     peer: int
     size: int
     future: asyncio.Future[Response]
@@ -69,7 +69,7 @@ class InFlightCalls:
 
     def __init__(self, make_future: Callable[[], asyncio.Future[Response]]) -> None:
         self._make_future = make_future
-        self._calls: dict[int, _Call] = {}
+        self._calls: dict[int, _PendingCall] = {}
         self._quotas: dict[int, Quota] = {}
         self._last_correlation = 0
 
@@ -87,7 +87,7 @@ class InFlightCalls:
         while self._last_correlation in self._calls:
             self._last_correlation = self._last_correlation % 0xFFFFFFFF + 1
         future = self._make_future()
-        self._calls[self._last_correlation] = _Call(peer, size, future)
+        self._calls[self._last_correlation] = _PendingCall(peer, size, future)
         return self._last_correlation, future
 
     def end(self, correlation: int) -> None:
