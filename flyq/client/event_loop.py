@@ -12,8 +12,8 @@ from flyq.model.errors import UsageError
 
 _ADVICE = "create a client for each event loop and process, or use flyq.sync from threads"
 _CHECKS_PER_BURST = 32
-"""The number of `LoopOwner.check` calls after which `verified` is set, so that callers can skip further checks. It is
-not set sooner because clearing it takes an event loop callback, which costs more than a few checks."""
+"""The number of `LoopOwner.check` calls after which `verified` is set, so that callers can skip further checks. The
+flag is not set sooner because clearing it takes an event loop callback, which costs more than a few checks."""
 
 
 def check_loop(owner: asyncio.AbstractEventLoop) -> None:
@@ -26,7 +26,7 @@ def check_loop(owner: asyncio.AbstractEventLoop) -> None:
 class LoopOwner:
     """The loop and thread that an object belongs to.
 
-    Code that runs for every record may skip `check` while `verified` is set, which lasts until the next loop
+    Code that runs for every record may skip `check` while `verified` is set. The flag is cleared in the next loop
     iteration. A call from another thread during that time is not detected.
     """
 
@@ -81,9 +81,10 @@ if hasattr(os, "register_at_fork"):
 class CooperativeYield:
     """Yields to the event loop from calls that would otherwise never suspend.
 
-    A call such as `Producer.send` yields after its work is done, so that later calls cannot overtake it. By then it
-    must not raise `CancelledError`, which would tell the caller that the call had no effect. A cancellation during the
-    yield is therefore deferred to the task's next await. `deferred` holds the tasks with such a cancellation.
+    A call such as `Producer.send` yields after its work is done, so that later calls cannot overtake it. Once the work
+    is done, the call must not raise `CancelledError`, which would tell the caller that the call had no effect. A
+    cancellation during the yield is therefore deferred to the task's next await. `deferred` holds the tasks with such a
+    cancellation.
     """
 
     def __init__(self) -> None:

@@ -56,7 +56,7 @@ def to_acl(binding: AclBinding) -> AclInfo:
 
 
 def to_binding(acl: AclInfo) -> AclBinding | None:
-    """Convert a FlyQ ACL to a Kafka binding. Return None for an ACL on users or on every resource kind."""
+    """Convert a FlyQ ACL to a Kafka binding. Return None if the resource kind is `USER` or `ALL`."""
     if acl.resource_kind not in _KIND_CODES:
         return None
     name = _CLUSTER if acl.resource_kind is ResourceKind.CLUSTER else acl.pattern
@@ -75,7 +75,7 @@ def to_binding(acl: AclInfo) -> AclBinding | None:
 
 
 class BindingIndex:
-    """Finds the bindings that match a filter without scanning them for each filter.
+    """Finds the bindings that match a filter, without scanning all bindings for every filter.
 
     There is one table for each combination of fields that filters specify, built when it is first needed.
     """
@@ -101,7 +101,7 @@ class BindingIndex:
         return sorted(index for pattern in patterns for index in self._lookup((kind, *pattern, *rest)))
 
     def _lookup(self, fields: tuple[object, ...]) -> Sequence[int]:
-        """`fields` are in the order of `AclBinding`; None matches any value."""
+        """Return the matching positions. `fields` are ordered as in `AclBinding`. None matches any value."""
         specified = tuple(field is not None for field in fields)
         if specified not in self._tables:
             table = self._tables[specified] = {}

@@ -47,7 +47,11 @@ def parse_time_ms(text: str, now_ms: int) -> int:
 
 
 def _from_number(text: str, now_ms: int) -> int:
-    """The number of digits decides the unit. A unit other than milliseconds must give a plausible date."""
+    """Parse a Unix time, or YYYYMMDDhhmmss.
+
+    The number of digits decides the unit of a Unix time. In any unit but milliseconds, the time must be at most a year
+    after `now_ms`.
+    """
     digits, _, fraction = text.partition(".")
     length = len(digits)
     if length in (12, 14) and digits.startswith(("19", "20")):
@@ -59,7 +63,7 @@ def _from_number(text: str, now_ms: int) -> int:
         )
     if length in (9, 11, 12, 13) or digits.startswith("0"):
         return min(int(digits), _MAX_TIME_MS)
-    if length > 13 and (set(digits) == {"9"} or int(digits) in (_MAX_TIME_MS, 2**63 - 1)):  # "no upper bound"
+    if length > 13 and (set(digits) == {"9"} or int(digits) in (_MAX_TIME_MS, 2**63 - 1)):  # means "no limit"
         return _MAX_TIME_MS
     if length in (10, 16, 19) and (ms := int((digits + fraction).ljust(13, "0")[:13])) <= now_ms + _YEAR_MS:
         return ms

@@ -1,8 +1,8 @@
 """Compression of the bodies of Kafka record batches (magic 2).
 
-Codecs are identified by FlyQ's numbers, as `BatchHeader.codec` returns them.
+`number` is FlyQ's number for the codec, as `BatchHeader.codec` returns it. `fast` selects a lower compression level.
 
-These bodies do not state their uncompressed size, so they are decompressed into a buffer that grows up to the limit.
+A Kafka batch does not state its uncompressed size, so its body is decompressed into a buffer that grows up to `limit`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def compress(number: int, body: Buffer, *, fast: bool = False) -> Buffer:
 
 
 def compress_stream(number: int, pieces: Iterable[Buffer], *, fast: bool = False) -> Iterator[Buffer]:
-    """Like `compress`, in bounded steps."""
+    """Like `compress`, but take the body in pieces and yield the output incrementally."""
     if number != _SNAPPY:
         yield from compression.compress_stream(number, pieces, fast=fast)
         return

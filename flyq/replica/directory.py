@@ -53,12 +53,12 @@ class PartitionDirectory:
         return partition
 
     def follower_lag(self, partition_id: PartitionId) -> dict[int, tuple[int, int, float]]:
-        """See `Partition.follower_lag`. Empty unless this broker leads the partition."""
+        """Return each follower's progress, as `Partition.follower_lag` does. Empty unless this broker is the leader."""
         partition = self.online.get(partition_id)
         return partition.follower_lag() if partition is not None else {}
 
     def new_replica_problems(self, partition_id: PartitionId) -> dict[int, str]:
-        """See `Partition.new_replica_problems`."""
+        """Return why the replicas that a reassignment is adding are not catching up, by broker id."""
         partition = self.online.get(partition_id)
         return partition.new_replica_problems() if partition is not None else {}
 
@@ -99,7 +99,7 @@ class PartitionDirectory:
         return self.online.values()
 
     async def wait_until_serving(self, partition_ids: Iterable[PartitionId], timeout: float) -> None:
-        """Wait until the local replicas of these partitions have started, and those led here accept writes.
+        """Wait until the local replicas of these partitions have started, and those that are leaders accept writes.
 
         Raises `PartitionOffline` or `RequestTimedOut`.
         """
@@ -111,7 +111,7 @@ class PartitionDirectory:
         await self._wait_for(done, timeout, "the partitions were created, but are not all online yet")
 
     def _is_serving(self, partition_id: PartitionId) -> bool:
-        """Return whether the wait for this partition is over. Raises `PartitionOffline`."""
+        """Return whether `wait_until_serving` may stop waiting for this partition. Raises `PartitionOffline`."""
         state = self.image.partition(partition_id)
         if state is not None and self._broker_id not in state.replicas:
             return True

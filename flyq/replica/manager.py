@@ -1,7 +1,8 @@
 """Keep this broker's partitions consistent with the metadata.
 
-The replication engine receives metadata changes immediately; one task makes the directory changes in the same order. A
-partition that cannot be served is listed in `offline` with its error, and retried if the cause can clear.
+The replication engine receives metadata changes immediately; one task then creates and deletes the partitions'
+directories in the same order. A partition that cannot be served is listed in `offline` with its error, and retried if
+the cause may be temporary. `self.directory` is the in-memory lookup table of partitions, not a directory on disk.
 """
 
 from __future__ import annotations
@@ -162,9 +163,9 @@ class PartitionManager:
     # -- start --------------------------------------------------------------------------------------------
 
     async def open(self, image: MetadataImage) -> OpenReport:
-        """Recover every log that this broker owns, even of topics that `image` does not know yet (B1, R7).
+        """Recover every log that this broker owns, even if its topic is not in `image` yet (B1, R7).
 
-        Directories are reconciled and served later, by `start`.
+        `start` later compares the directories with the metadata and serves the partitions.
         """
         self.directory.image = image
         found = self._found_on_disk = await self.context.run(self._logs.identities)
@@ -188,7 +189,7 @@ class PartitionManager:
 
         Args:
             image: Metadata that includes this broker's current registration. Deltas may arrive during the call.
-            lease: The broker's lease (L9), or None if no other broker can lead.
+            lease: The lease that lets this broker act as a partition leader (L9), or None if no other broker can lead.
             deleted: Topics whose deletion was applied since the process started, by id.
         """
         self.directory.image = image
@@ -241,7 +242,7 @@ class PartitionManager:
         # entries, or they would block a new topic that reuses the topic id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in assigned]
         await self._log_dirs.remove([*plan.delete, *stale])
-        self._log_dirs.cancel_removal(stale)  # a retry could delete the directory of that new topic
+        self._log_dirs.cancel_removal(stale)  # a retried removal could delete the directory of that new topic
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}
@@ -256,7 +257,7 @@ class PartitionManager:
         return assigned
 
     def _config(self, topic: TopicState) -> TopicConfig:
-        """Merge the configuration. The topic overrides the cluster, which overrides this broker's file."""
+        """Merge the configuration. The topic overrides the cluster, which overrides the broker's defaults."""
         return parse_topic_config({**self._topic_defaults, **self.directory.image.effective_configs(topic)})
 
     def _is_assigned(self, partition_id: PartitionId) -> bool:
@@ -287,7 +288,7 @@ class PartitionManager:
     async def _create(self, partition_ids: Iterable[PartitionId]) -> None:
         """Create empty logs and start their replicas."""
         assigned = [p for p in partition_ids if self._is_assigned(p)]
-        # Retrying the deletion of an earlier log would delete the new one.
+        # Do not create a log while its predecessor's deletion is pending: a retry would delete the new log.
         blocked = {p for p in assigned if self._log_dirs.removal_pending(p)}
         self._creation_failed.update(blocked)
         self.offline.update(dict.fromkeys(blocked, PartitionOffline("its previous directory is not deleted yet")))
@@ -324,7 +325,7 @@ class PartitionManager:
     async def _replace_damaged(self, partition_id: PartitionId) -> None:
         """Set a damaged replica aside and recreate it, once the partition no longer depends on it (S4, M1).
 
-        If it was chosen for unclean recovery, serve its intact records instead.
+        If the replica was made the leader by unclean recovery, serve its intact records instead.
         """
         state, topic = (
             self.directory.image.partition(partition_id),
@@ -462,7 +463,7 @@ class PartitionManager:
                 self._unrecorded_index = 0
 
     async def _retry_creation(self, wanted: Sequence[PartitionId]) -> None:
-        """Retry failed creations. A log may already be open, with only its `unflushed` marker missing."""
+        """Retry failed creations. A log may already be open, and only be missing from the `unflushed` marker file."""
         opened = {p: self._logs.logs[p] for p in wanted if p in self._logs.logs}
         try:
             await self._log_dirs.mark_unflushed(opened)
@@ -477,7 +478,7 @@ class PartitionManager:
     # -- stop ---------------------------------------------------------------------------------------------
 
     async def resign_all(self, timeout: float) -> None:
-        """Resign every partition that has other replicas, and wait up to `timeout` for new leaders (B4)."""
+        """Resign as leader of each partition with other replicas, and wait up to `timeout` for new leaders (B4)."""
         if (driver := self.driver) is None:
             return
         replicated = [r for r in driver.engine.replicas.values() if not r.state.is_sole_replica(self._broker_id)]

@@ -63,6 +63,7 @@ def reconcile(
 
 
 def _state_of(identity: PartitionIdentity, topic: TopicState | None) -> PartitionState | None:
+    """Return the partition's metadata if the directory belongs to `topic`. A `created_ms` of 0 means unknown."""
     if (
         topic is not None
         and topic.name == identity.topic
@@ -81,8 +82,8 @@ def _is_replica_of(identity: PartitionIdentity, topic: TopicState | None, broker
 def _was_removed(identity: PartitionIdentity, log: Log | None, topic: TopicState | None, broker_id: int) -> bool:
     """Return whether a reassignment removed this replica (A7).
 
-    Return False if the log has seen the leader epoch of its removal, or a later one. The replica must then have been
-    added again, by a metadata change that has since been lost.
+    `state.removed` pairs each removed broker with the leader epoch of its removal. Return False if the log has seen
+    that epoch or a later one: the replica must then have been added again, by a metadata change that was later lost.
     """
     state = _state_of(identity, topic)
     epoch = dict(state.removed).get(broker_id) if state is not None else None

@@ -28,7 +28,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
         failure: The fatal error that is stopping the broker, if any.
         leader: The controller's id.
         offline: The partitions that are not served, with the reason.
-        damaged: Served partitions in which some records are unreadable.
+        damaged: A description of each served partition in which some records are unreadable.
         membership_problems: The reasons why the broker cannot serve as a member of its cluster.
         disk_free, disk_total: Bytes on the data directory's file system.
         warnings: Insecure settings that an operator has chosen.
@@ -53,7 +53,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
     differing_brokers: Mapping[int, int] = {}
-    """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison."""
+    """The brokers whose metadata differs from this broker's, each with the Raft index at which it differed."""
     disk_full: bool = False
     disk_stalled: bool = False
 

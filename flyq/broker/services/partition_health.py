@@ -24,7 +24,7 @@ from flyq.model.reasons import (
 )
 
 LAG_SECONDS = 2.5
-"""Half of replica.lag.time.max (L7): a follower that lags for this long is about to leave the ISR."""
+"""Half of replica.lag.time.max (L7): a follower that lags for this long is at risk of leaving the ISR."""
 
 
 class FollowerProgress(NamedTuple):
@@ -63,8 +63,8 @@ def partition_problems(
 ) -> list[Problem]:
     """Return a partition's problems, most severe first.
 
-    `min_insync` is its effective `min.insync.replicas` (M0), and `lags` its followers' progress. `offline` is the
-    reason, if any, why this broker leads the partition but cannot serve it.
+    `min_insync` is the partition's effective `min.insync.replicas` (M0), and `lags` its followers' progress. If this
+    broker leads the partition but cannot serve it, `offline` says why.
     """
     progress_by_broker = {broker: FollowerProgress(*progress) for broker, progress in (lags or {}).items()}
     topic = image.topic_by_id(state.topic_id)
@@ -95,7 +95,10 @@ def partition_problems(
 def reassignment_problems(
     image: MetadataImage, state: PartitionState, new_replica_problems: Mapping[int, str]
 ) -> list[Problem]:
-    """Return why a reassignment cannot complete. `new_replica_problems` is the leader's report, by broker id."""
+    """Return why a reassignment cannot complete.
+
+    `new_replica_problems` says, by broker id, why a new replica is not catching up. It comes from the partition leader.
+    """
     awaited = set(state.adding) - set(state.isr) or set(state.target) - set(state.isr)
     reasons = []
     for broker in sorted(awaited):

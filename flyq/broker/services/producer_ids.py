@@ -1,7 +1,7 @@
 """Allocates producer ids from blocks reserved in the metadata, and bumps producer epochs (M6, P1, P5).
 
-The next block is requested when the current one is half used. A block is discarded if its command had an unknown
-outcome or the broker stops, so an id is never issued twice.
+The next block is requested when the current one is half used. A block is discarded if the command that reserves it had
+an unknown outcome, or if the broker stops, so an id is never issued twice.
 """
 
 from __future__ import annotations
@@ -65,11 +65,11 @@ class ProducerIds:
         if not image.security.enabled or image.feature_level >= PRODUCER_OWNERS_LEVEL:
             return
         if all(broker.level >= PRODUCER_OWNERS_LEVEL for broker in image.brokers.values()):
-            with contextlib.suppress(InvalidRequest):  # an older broker has just registered
+            with contextlib.suppress(InvalidRequest):  # raised if an older broker has just registered
                 await self._propose(SetFeatureLevel(PRODUCER_OWNERS_LEVEL))
 
     def _ensure_refill(self) -> asyncio.Task[None]:
-        """Return the refill in flight, starting one if necessary. All callers share its outcome."""
+        """Return the task that reserves the next block, starting it if necessary. All callers share its outcome."""
         if self._refill is None:
             self._refill = asyncio.get_running_loop().create_task(self._allocate_block(), name="flyq-producer-ids")
             self._refill.add_done_callback(_retrieve_exception)
@@ -107,7 +107,9 @@ def _retrieve_exception(task: asyncio.Task[None]) -> None:
 async def init_producer_id(
     context: ClusterContext, ids: ProducerIds, request: ServiceRequest[InitProducerIdRequest]
 ) -> Reply[InitProducerIdResponse]:
-    """Return a new id, or the next epoch of the given id unless it belongs to another principal.
+    """Return the next epoch of the given producer id, or a new id if none is given or another principal owns it.
+
+    Once ids are bound to principals (M9), an id consists of the allocated `number` and a keyed hash of the principal.
 
     Raises `InvalidRequest` if only one of the id and the epoch is given, or if the id was never allocated.
     """

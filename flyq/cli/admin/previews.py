@@ -57,7 +57,7 @@ async def preview_topic_deletions(client: Client, topics: Sequence[str]) -> None
 def show_deletion(
     topic: str, ranges: Mapping[TopicPartition, range], before: Mapping[TopicPartition, int] | None = None
 ) -> None:
-    """Print how many offsets of `ranges` precede `before`; all of them by default."""
+    """Print how many offsets of `ranges` would be deleted: those below `before`, or all if `before` is None."""
     count = total = sum(map(len, ranges.values()))
     if before is not None:
         count = 0
@@ -70,7 +70,7 @@ def show_deletion(
 
 
 def show_retention(configs: Mapping[str, str]) -> None:
-    """Print the cutoff date for a new `retention.ms`, which must already be normalized."""
+    """Print the cutoff date for a new `retention.ms`, which must already be a plain number of milliseconds."""
     text, now_ms = configs.get("retention.ms", ""), SystemClock().wall_ms()
     if text.isdecimal() and len(text) < 20 and int(text) < now_ms:
         note(f"retention.ms={text}: retention can delete records older than {describe_time(now_ms - int(text))}")

@@ -50,7 +50,7 @@ def group_consumer(
         enable_auto_commit=commit,
         auto_offset_reset=_RESET[spec.kind],
     )
-    # With --no-commit, the consumer must not commit its initial positions either.
+    # A group consumer normally commits the positions at which it starts. --no-commit must prevent that too.
     consumer.stores_start_offsets = commit
     return consumer
 
@@ -89,7 +89,7 @@ class GroupEnd:
         self._ends = {tp: end for tp, end in ends.items() if end > starts[tp]}
 
     async def is_reached(self) -> bool:
-        """Check the partitions that had not yet reached their end."""
+        """Return whether every partition has reached its end offset. Finished partitions are not checked again."""
         assigned = self._consumer.assignment
         await self._remove_finished([tp for tp in self._ends if tp in assigned])
         others = [tp for tp in self._ends if tp not in assigned]

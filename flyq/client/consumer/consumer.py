@@ -1,8 +1,8 @@
 """The consumer API: assignment, positions and record iteration.
 
 A `Fetcher` prefetches batches. Partitions are decoded in round-robin order. In each *turn*, one partition's next
-batches are decoded into a `Chunk`, whose records are returned without suspending. The position advances when a record
-is returned.
+batches are decoded into a `Chunk`, whose records are returned without suspending. `Chunk.at` is the index of the next
+record to return. The position advances when a record is returned.
 
 Between two records the application may seek or pause, another call may read from the same chunk, or the topic may be
 recreated. Code that has awaited or yielded must therefore check `Chunk.is_valid` before it sets a position.
@@ -62,7 +62,10 @@ _MAX_TURN_RECORDS = 8192
 
 
 class _Undecodable(NamedTuple):
-    """A failure to deserialize the record at a partition's position. Obsolete once `state.generation` changes."""
+    """A failure to deserialize the record at a partition's position.
+
+    The failure is obsolete once `state.generation` changes, as it does after a seek.
+    """
 
     state: PartitionState
     generation: int
@@ -420,7 +423,7 @@ class Consumer(Generic[K, V]):
         if (failed := self._current_undecodable()) is not None and failed.raised:
             self._undecodable = None
             failed.state.position = failed.error.record.offset + 1
-            # A group consumer must commit the skipped record as if it had been returned.
+            # Pass the record to `_deliver`, so that a group consumer commits past it as if it had been returned.
             if self._deliver({failed.state.tp: [failed.error.record]}):
                 skipped[failed.state.tp] = failed.state.position
             fetcher.changed()
@@ -450,7 +453,7 @@ class Consumer(Generic[K, V]):
             yield record
             for record in cursor:
                 yield record
-            del cursor  # so that its batches do not stay in memory while waiting for more records
+            del cursor  # so that the cursor's batches do not stay in memory while waiting for more records
             self._on_poll()
 
     async def _next_records(self) -> tuple[AnyRecord, Cursor]:
@@ -474,7 +477,7 @@ class Consumer(Generic[K, V]):
             self._turn_records = max(1, min(records_per_interval, 2 * self._turn_records, _MAX_TURN_RECORDS))
 
     def _open_cursor(self, chunk: Chunk) -> Cursor | None:
-        """Return a cursor that starts after the chunk's next record, or None if that record may not be returned."""
+        """Return a cursor that starts after the chunk's next record. A subclass returns None to withhold the record."""
         return Cursor(chunk.records, chunk.at + 1)
 
     def _close_cursor(self, chunk: Chunk, cursor: Cursor) -> None:
@@ -641,8 +644,8 @@ class Consumer(Generic[K, V]):
     ) -> None:
         """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
 
-        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
-        earlier ones of its key (or partition) are finished, however the run ends.
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. The handler is never called for a
+        record before the earlier records of its key (or partition) are finished, even while the run is stopping.
 
         Requires a `group_id`; otherwise it raises `UsageError`.
 
@@ -773,10 +776,15 @@ class Consumer(Generic[K, V]):
                 raise state.error
 
     async def _decode(self, fetcher: Fetcher, state: PartitionState) -> Chunk | None:
-        """Decode a partition's next batches. Return None if they have no records or the position has moved."""
+        """Decode a partition's next batches. Return None if they have no records or the position has moved.
+
+        Each item of `state.ready` is a *run* of prefetched batches. `state.decoded` is the number of bytes already
+        decoded from the first run.
+        """
         data, generation = state.ready[0][state.decoded :], state.generation
         header = parse_header(data)
-        # After a seek or assignment, decode only one batch, so that the other partitions need not wait long.
+        # `moved_to` is the position set by the last seek or offset reset. Decode only one batch there, so that the
+        # other partitions need not wait long.
         max_records = 1 if state.position == state.moved_to else self._turn_records
         arguments = (state.tp, data, state.position, max_records, self.settings)
         self._turn_started = stopwatch()

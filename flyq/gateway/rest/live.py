@@ -28,12 +28,12 @@ from flyq.net.registry import ConnectionRegistry
 _log = logging.getLogger("flyq.gateway")
 
 MAX_STREAMS = 32
-"""The limit on open streams. By default, each polls its paths once a second."""
+"""The limit on open streams. It bounds the load, because by default each stream polls its paths once a second."""
 MAX_STREAMS_PER_USER = 8
 """The limit on streams per user, so that one unprivileged user cannot lock out the others."""
 MAX_PATHS = 8
 MAX_EVENT = 2 * MIB
-"""A larger response is replaced by an error."""
+"""The size limit of one event. A larger response is replaced by an error."""
 MAX_QUEUED_BYTES = 16 * MIB
 """The limit on queued response bytes, over all streams."""
 WRITE_TIMEOUT_SECONDS = 10.0
@@ -82,7 +82,7 @@ class LiveStreams:
             self.streams.discard(stream)
 
     async def fetch(self, request: web.Request, path: URL) -> bytes:
-        """Return the body of a GET of `path`, or of its error. Concurrent streams of one session share the result."""
+        """Return the response body of a GET of `path`, even for an error. Streams of one session share the result."""
         try:
             session = self._authenticate(request)
         except FlyqError as error:
@@ -171,7 +171,10 @@ class _Stream:
             max(streams, key=lambda stream: stream.queued_bytes).end()  # evict the stream with the largest backlog
 
     async def _send(self, response: web.StreamResponse) -> None:
-        """Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects."""
+        """Write the queued responses and heartbeats until the stream ends.
+
+        Raises `TimeoutError` if the client stops reading, or `ConnectionError` if it disconnects.
+        """
         await response.write(b"retry: 1000\n\n")
         while not self._ended:
             if not self._queued_responses:

@@ -41,7 +41,7 @@ _MAX_TIMESTAMP_MS = 2**53
 
 
 class _ReadRange(NamedTuple):
-    """A partition, its readable range from `low` to `high`, and the offset at which reading starts."""
+    """A partition, its log start offset (`low`), its high watermark (`high`), and the offset to start reading at."""
 
     topic_id: int
     partition: int
@@ -100,7 +100,7 @@ class RestRecords:
     async def _pages(
         self, request: web.Request, ranges: list[_ReadRange], page_request: PageRequest, backwards: bool
     ) -> list[Page]:
-        """Read the partitions, keeping only the records that can still be in the response."""
+        """Read the partitions, discarding the records that no longer fit into the response."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + _PAGE_SECONDS
         pages = [Page([], read_range.start, 0) for read_range in ranges]

@@ -1,10 +1,11 @@
-"""One Raft node without I/O, clock or randomness of its own. It routes events to the parts that own the state.
+"""One Raft node without I/O, clock or randomness of its own. It routes each event to the component that handles it.
 
 The caller must:
 - pass `now` in microseconds of a monotonic clock that keeps running while the host is suspended;
-- call `ready` after each batch of events and act on it before the next, and send a `Tick` by `deadline`;
-- run the steps (disk writes) in order on one thread, and report the last step of each batch with `StepDone`;
-- report a lost connection before the one that replaces it;
+- call `ready` after each batch of events, and carry out the returned work before the next batch;
+- send a `Tick` no later than the time that `deadline` returns;
+- run the steps (disk writes) in order on one thread, and report the last of each batch of steps with `StepDone`;
+- report a lost connection before the connection that replaces it;
 - after a pause of more than 200 ms, send `Stalled` before any message that arrived meanwhile (RF10);
 - stop the process on a failed step or any exception from the machine (RF2).
 
@@ -51,8 +52,9 @@ _TERM_NOT_ADOPTED = (
 class Machine:
     """One node's Raft state machine. `loaded` is the state loaded from disk. `random` returns numbers in [0, 1).
 
-    `_library` wraps PySyncObj. `_rejoin` is set while a voter is not a full member (RF18). `set_marker` writes or
-    removes the file that records full membership.
+    `_library` wraps the Raft library PySyncObj. A voter that lost its Raft state must rejoin before it is a full member
+    again, and `_rejoin` is set until then (RF18). `set_marker` writes or removes the file that records full membership.
+    `loss_accepted` means that an operator allowed the rejoin to finish without the unreachable peers (RF19).
     """
 
     def __init__(self, config: RaftConfig, loaded: LoadedState, now: int, random: Callable[[], float]) -> None:
@@ -96,13 +98,13 @@ class Machine:
             self._peers.note_incarnation(event.peer, event.incarnation)
         elif isinstance(event, events.Stalled):
             self._election.on_stalled(now)
-            self._state.reset_stall_timer(now)  # the writer's completions were delayed too
+            self._state.reset_stall_timer(now)  # the pause also delayed `StepDone`, so do not blame the disk
         elif isinstance(event, events.TransferRequest) and self._leader is not None:
             self._leader.start_transfer(event.target, now)
         self._apply_transitions()
 
     def propose(self, proposals: Iterable[events.Propose]) -> None:
-        """Process several `Propose` events at once. They are never forwarded to the leader (RF13)."""
+        """Process several `Propose` events at once. A follower rejects them instead of forwarding them (RF13)."""
         if self._leader is None or self._leader.transferring:
             self._outcomes += [
                 Outcome(proposal.ticket, Result.NOT_LEADER, leader=self.leader) for proposal in proposals
@@ -316,13 +318,16 @@ class Machine:
     is_leader = has_lease
 
     def transfer_finished(self) -> bool:
-        """Whether a node that began a leadership transfer may stop. Until then the candidate may need its vote."""
+        """Whether this node may shut down after it began a leadership transfer.
+
+        Until then, the new candidate may need this node's vote.
+        """
         connected = self._peers.connected()
         electing = len(connected) + 1 >= self._peers.majority and self.vote in (None, *connected)
         return self._leader is None and (self.leader is not None or not electing)
 
     def entries(self, first: int, last: int) -> tuple[Entry, ...]:
-        """The committed entries from `first` to `last`. Empty if a snapshot to be restored has replaced them."""
+        """The committed entries from `first` to `last`. Empty if a snapshot has replaced the entry at `first`."""
         return self.log.slice(first, min(last, self.commit)) if first > self.log.base_index else ()
 
     @property

@@ -2,7 +2,8 @@
 
 A step is a disk operation that runs in a worker thread. A new role (leader or follower) starts once the log is idle. A
 step from the previous leader epoch may still be in flight until then, but nothing more is appended for that epoch
-(I10). A damaged log is set aside: moved to `set-aside/` and replaced by an empty one.
+(I10). A damaged replica asks to be *dropped*, that is, removed from the ISR and the eligible leader replicas (ELR). Its
+log is then set aside: moved to `set-aside/` and replaced by an empty one.
 
 Followers do not fetch: the leader sends them batches and offsets in messages called pushes.
 """
@@ -58,9 +59,9 @@ class Replica:
         self._drop_requested_at = float("-inf")
         self._must_mark_damage = False
         self._early_push: tuple[int, PartitionPush] | None = None
-        """The latest push without a payload that arrived while this replica had no role, and its sender. Dropping a new
-        leader's first push would delay replication until the leader resends it, 0.5 s later. A stale push is harmless,
-        because its leader epoch is still checked (F1)."""
+        """The sender and the latest push without a payload that arrived while this replica had no role. Discarding a
+        new leader's first push would delay replication until the leader resends it, 0.5 s later. A stale push is
+        harmless, because its leader epoch is still checked (F1)."""
         self._retry_at = FOREVER
         """When to retry a step that found the disk full. The log stays busy until that step succeeds."""
         self._update_flush()
@@ -93,7 +94,7 @@ class Replica:
             self._call_role(lambda role: role.update(state, min_insync, now), now)
 
     def _update_flush(self) -> None:
-        """Make a replica that a reassignment is adding flush continuously, whatever the flush policy (A3)."""
+        """Flush continuously, whatever the flush policy, while a reassignment is adding this replica (A3)."""
         self.store.flush.eager = self._shared.me in self.state.adding
 
     def configure(self, config: TopicConfig, now: Now) -> None:

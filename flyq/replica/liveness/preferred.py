@@ -7,14 +7,14 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.ids import PartitionId
 
 SETTLED_SECONDS = 300.0
-"""How long a preferred replica must have been eligible, so that a flapping broker does not attract leadership."""
+"""How long a preferred replica must be eligible before it is elected, so that a flapping broker is not elected."""
 CHECK_INTERVAL_SECONDS = 10.0
 MAX_ELECTIONS_PER_COMMAND = 100
 """The maximum number of elections in one command, so that leadership moves gradually."""
 
 
 class PreferredLeaderElection:
-    """Tracks how long each partition has been able to return to its preferred leader, the first replica."""
+    """Tracks how long each partition's preferred replica, the first in its list, has been eligible to take over."""
 
     def __init__(self, *, settled_seconds: float = SETTLED_SECONDS) -> None:
         self._settled_seconds = settled_seconds

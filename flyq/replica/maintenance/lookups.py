@@ -1,4 +1,4 @@
-"""Run secondary index lookups in a few paced threads, so that they do not delay the event loop or log workers."""
+"""Run secondary index lookups in a few throttled threads, so that they do not delay the event loop or log I/O."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from flyq.storage.files.log_types import IndexGap
 from flyq.storage.log.log import Log
 
 LOOKUP_SECONDS = 2.0
-"""Time limit for one lookup. Its response says where to resume."""
+"""Time limit for one lookup. A lookup that reaches the limit returns the position at which to resume."""
 LOOKUP_THREADS = 2
 MAX_QUEUED_LOOKUPS = 64
 """The maximum number of lookups that wait for a thread. Further ones fail with `BrokerBusy`."""
 MAPPED_FILES = 256
 """The maximum number of index files that stay memory-mapped."""
 SLICE_SECONDS = 0.002
-"""Work time between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
+"""How long a thread works between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05
-"""The most work time that counts towards the length of one sleep."""
+"""A sleep is proportional to the time worked before it, but time worked beyond this limit is not counted."""
 CHECK_SECONDS = 5.0
-"""Approximate time limit for one verification request."""
+"""Approximate time limit for one request to verify an index."""
 
 
 T = TypeVar("T")
@@ -44,7 +44,7 @@ class Stopped(Exception):
 
 
 class IoThrottle:
-    """Paces a worker thread, which calls it with the number of bytes just read or written.
+    """Slows down a worker thread. The thread calls this object with the number of bytes just read or written.
 
     The call sleeps for `sleep_ratio` times the time worked, or longer if `throttle` requires it. Raises `Stopped`.
     """
@@ -102,7 +102,7 @@ class Lookups:
         return index
 
     def keep_only(self, partitions: set[PartitionId]) -> None:
-        """Drop the indexes of all other partitions, which are no longer served."""
+        """Drop the indexes of all partitions except `partitions`, the ones that this broker still serves."""
         for removed in self.indexes.keys() - partitions:
             del self.indexes[removed]
 
@@ -112,7 +112,7 @@ class Lookups:
         return sum(index.memory for index in list(self.indexes.values()))
 
     async def look_up(self, log: Log, query: Query) -> SearchResult:
-        """See `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        """Run `search`. Raises `BrokerBusy`, `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
         if self._in_flight >= MAX_QUEUED_LOOKUPS + LOOKUP_THREADS:
             raise BrokerBusy(f"too many lookups are in flight ({self._in_flight}); retry with backoff")
         index = self.index_of(log)
@@ -123,7 +123,10 @@ class Lookups:
             self._in_flight -= 1
 
     async def verify(self, log: Log, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
-        """See `check_field`. Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`."""
+        """Compare the index of `field` with the log, starting at `offset`. See `check_field` for the result.
+
+        Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`.
+        """
         index = self.index_of(log)
         return await self._run(
             self._verify_pool, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)

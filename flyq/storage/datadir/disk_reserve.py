@@ -1,8 +1,8 @@
 """Reserves disk space for metadata commands, retention, deletion and restart (S7).
 
-Appends are refused (L2) if they would leave less than the reserve free. In case another program takes that space too,
-a reserve file of the same size is kept, and deleted when one of these operations finds the disk full. Once
-space is available, the file is recreated and appends resume.
+The reserve is a number of bytes. Appends are refused (L2) if they would leave less than the reserve free. Because
+another program could still fill the disk, a reserve file of the same size is kept as well. The file is deleted when one
+of the operations above finds the disk full. Once space is available, the file is recreated and appends resume.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class DiskReserve:
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
         self.active_users = 0
-        """The number of running jobs that use the reserve file's space. While there are any, `refresh` does not
-        recreate the file. Changed only on the event loop."""
+        """The number of running jobs that need the space freed by deleting the reserve file. While there are any,
+        `refresh` does not recreate the file. Changed only on the event loop."""
         self._bytes_until_next_check = 0
         """Bytes that may be appended before the free space is read again."""
         self._fs = fs
@@ -57,12 +57,12 @@ class DiskReserve:
             try:
                 usage = self._fs.disk_usage(self._data_dir)
             except OSError:
-                return True  # the append reports the error
+                return True  # if the disk has failed, the append itself will report it
             reserve = self._reserve_size(usage)
             spare = usage.free - size - reserve
             self._bytes_until_next_check = max(0, min(spare, reserve) // 2)
             if spare < 0:
-                if usage.free < _resume_threshold(reserve):  # otherwise only this request is too large
+                if usage.free < _resume_threshold(reserve):  # with more free space, refuse only this large append
                     self._set_full(True)
                 return False
         return not self.full

@@ -1,4 +1,4 @@
-"""Selects and verifies the batches in a buffer that a read returns (S5). No I/O."""
+"""Selects and verifies the batches to serve from a buffer that was read from a segment file (S5). No I/O."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Selection(NamedTuple):
 
     If no batch was selected and `needed_bytes` is positive, the caller must read at least that many bytes from
     `start`, where the batch at `start_offset` begins, and try again. `needed_bytes` is 0 if that batch extends beyond
-    the offset limit.
+    the `limit` offset given to `select`.
     """
 
     start: int
@@ -75,6 +75,7 @@ def select(
         cursor += size
         expected = next_offset
         if cursor < available and cursor - start < max_bytes and expected < limit:
+            # Fast path: verify the following batches of the same leader epoch in one call, checksums included.
             size, expected = scan_run(
                 data[cursor : start + max_bytes], expected, min(limit, epoch_end), fields[EPOCH], True
             )

@@ -1,4 +1,4 @@
-"""Add, drain and remove brokers that do not vote (M10)."""
+"""Add, drain and remove observers: brokers that are not Raft voters (M10)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from flyq.model.request import Reply, ServiceRequest
 async def alter_broker(
     context: ClusterContext, proposer: Proposer, request: ServiceRequest[AlterBrokerRequest]
 ) -> Reply[AlterBrokerResponse]:
-    """Add, drain, resume or remove a broker. Voters are checked here, because the metadata does not list them."""
+    """Add, drain or remove a broker, or cancel its draining (`resume`).
+
+    Adding, draining or removing a voter is rejected here, because the metadata does not list the voters.
+    """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
     command = _command(context, message)

@@ -1,7 +1,7 @@
 """Keeps new partitions off fenced brokers, and off impaired ones, whose disk is full or stalled (M7).
 
 A command without a replica assignment gets the default placement when it is applied. That algorithm must never change,
-because stored commands are replayed. To avoid a broker, the proposer therefore adds an explicit assignment.
+because stored commands are replayed. To avoid a broker, `Placer` therefore adds an explicit assignment.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ C = TypeVar("C", CreateTopic, AddPartitions)
 
 
 class Placer:
-    """Assigns replicas. The first broker is chosen from the cluster's partition count.
+    """Assigns replicas. The cluster's total partition count determines the broker at which the assignment starts.
 
     That count includes partitions still being created, so topics created concurrently start on different brokers.
     """
@@ -35,7 +35,7 @@ class Placer:
 
     @contextmanager
     def placed(self, command: C) -> Iterator[C]:
-        """Yield the command to propose. If an assignment (`replicas`) was added, the command needs feature level 5."""
+        """Yield the command to propose. With an added assignment (`replicas`), it needs feature level `KAFKA_LEVEL`."""
         assignment = self._assignment(command) if command.replicas is UNSET else []
         placed = replace(command, replicas=assignment) if assignment else command
         self._partitions_being_created += len(assignment)
@@ -54,8 +54,8 @@ class Placer:
         else:
             return []
         if image.feature_level < KAFKA_LEVEL:
-            # An explicit assignment needs a higher feature level, which prevents a downgrade. That is not justified if
-            # every broker gets a replica anyway, so that the assignment would change only their order.
+            # An explicit assignment needs a higher feature level, which prevents a downgrade. Raising the level is not
+            # justified if every broker gets a replica anyway, because the assignment would change only their order.
             supported = all(broker.level >= KAFKA_LEVEL for broker in image.brokers.values())
             if not supported or factor == len(image.assignable_brokers):
                 return []
@@ -67,7 +67,7 @@ class Placer:
 
 
 def _fits(command: CreateTopic | AddPartitions) -> bool:
-    """Return whether the command fits its size limit, which thousands of partitions of over 20 replicas can exceed."""
+    """Return whether the command fits the size limit. Thousands of partitions with over 20 replicas each may not."""
     try:
         encode_command(command)
     except InvalidRequest:
