@@ -32,7 +32,7 @@ MAX_STREAMS = 32
 MAX_STREAMS_PER_USER = 8
 """The limit on streams per user, so that one unprivileged user cannot lock out the others."""
 MAX_PATHS = 8
-MAX_EVENT = 2 * MIB
+MAX_EVENT_BYTES = 2 * MIB
 """The size limit of one event. A larger response is replaced by an error."""
 MAX_QUEUED_BYTES = 16 * MIB
 """The limit on queued response bytes, over all streams."""
@@ -41,7 +41,7 @@ WRITE_TIMEOUT_SECONDS = 10.0
 HEARTBEAT_SECONDS = 10.0
 RESPONSE_REUSE_SECONDS = 0.5
 """How long a response is reused for identical requests."""
-_DRAINED_BYTES = 64 * KIB
+_MAX_UNSENT_BYTES = 64 * KIB
 _UNSTREAMABLE_PATHS = ("/v1/live", "/v1/binary")
 
 
@@ -195,7 +195,7 @@ class _Stream:
     async def _drain(self) -> None:
         """Wait until most of what was sent has left this process."""
         transport = self._request.transport
-        while transport is not None and transport.get_write_buffer_size() > _DRAINED_BYTES:
+        while transport is not None and transport.get_write_buffer_size() > _MAX_UNSENT_BYTES:
             await asyncio.sleep(0.02)
             transport = self._request.transport
         if transport is None or transport.is_closing():
@@ -221,7 +221,7 @@ async def _get(registry: ConnectionRegistry, request: web.Request, path: URL) ->
             raise InvalidRequest(f"no streamable resource at {path.path[:200]}")
         response = await metered(registry, inner, found.handler)
         body = response.body if isinstance(response, web.Response) else None
-        if not isinstance(body, bytes) or len(body) > MAX_EVENT:
+        if not isinstance(body, bytes) or len(body) > MAX_EVENT_BYTES:
             raise InvalidRequest(f"the response of {path.path[:200]} cannot be streamed; request less data")
     except FlyqError as error:
         body = error_response(error).body

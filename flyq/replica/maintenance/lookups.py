@@ -32,7 +32,7 @@ SLICE_SECONDS = 0.002
 """How long a thread works between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05
 """A sleep is proportional to the time worked before it, but time worked beyond this limit is not counted."""
-CHECK_SECONDS = 5.0
+VERIFY_SECONDS = 5.0
 """Approximate time limit for one request to verify an index."""
 
 
@@ -129,7 +129,7 @@ class Lookups:
         """
         index = self.index_of(log)
         return await self._run(
-            self._verify_pool, CHECK_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
+            self._verify_pool, VERIFY_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
         )
 
     async def _run(
