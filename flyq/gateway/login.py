@@ -81,7 +81,8 @@ class LoginPage:
         logins = self._logins
         if not user:
             return logins.cookie(logins.by_token(remote, password.strip()))
-        # Check one password at a time. This limits CPU use, and stops concurrent guesses from evading the backoff.
+        # Check one password at a time. This limits CPU use, and stops concurrent guesses from evading the delay
+        # that follows failed logins.
         async with self._password_check:
             logins.check_login_backoff(remote, user)
             credential = await asyncio.to_thread(logins.check_password, user, password)

@@ -19,7 +19,7 @@ from flyq.net.registry import ConnectionRegistry
 MAX_BODY_BYTES = 8 * MIB
 """The size limit of a body after decompression. Processing that much takes most of the request memory budget."""
 MAX_WAITING = 64
-"""The limit on requests waiting for memory. Each has buffered the start of its body, outside the memory budget."""
+"""The limit on requests waiting for memory. Each may have buffered the start of its body outside the budget."""
 _SMALL_BODY = 64 * KIB
 _DISCARD_SECONDS = 2.0
 
@@ -53,6 +53,7 @@ class BodyReader:
         body, size = Body(), request.content_length
         deadline = asyncio.get_running_loop().time() + FRAME_TIMEOUT_MS / 1000
         if size is None or "Content-Encoding" in request.headers:
+            # The decoded size is unknown. Read the start, and assume the maximum size if the body does not end there.
             await self._fill(request, peer, body.data, _SMALL_BODY, deadline)
             size = len(body.data) if request.content.at_eof() else MAX_BODY_BYTES
         # Reserve memory for the body, the parsed records and their batches, plus the overhead of many small objects.
@@ -101,7 +102,7 @@ class BodyReader:
                 async with asyncio.timeout_at(min(deadline, clock() + registry.stall_timeout(clock(), is_large=True))):
                     chunk = await request.content.read(_SMALL_BODY)
                 data += chunk
-                if registry.meter is not None:
+                if registry.meter is not None:  # quotas are configured
                     registry.client_quota(peer).received(len(chunk), clock(), requests=0)
                 await asyncio.sleep(0)  # reading a compressed body may never yield to the event loop
         except TimeoutError:

@@ -13,6 +13,7 @@ from typing import NamedTuple, TypeAlias
 from flyq.model.registry import Registry
 
 PartitionKey: TypeAlias = tuple[int, int]
+"""(topic id, partition number)."""
 
 
 class Candidate(NamedTuple):
@@ -26,7 +27,7 @@ class Candidate(NamedTuple):
 
 Assignment: TypeAlias = dict[bytes, set[PartitionKey]]
 Assignor: TypeAlias = Callable[[Sequence[Candidate], Mapping[int, int]], Assignment]
-"""(members, topic id -> number of partitions) -> member -> partitions."""
+"""Takes the members and the partition count of each topic id, and returns the partitions of each member id."""
 
 ASSIGNORS: Registry[Assignor] = Registry("assignor")
 
@@ -120,7 +121,7 @@ class _Balancer:
         return self.assignment
 
     def _heap(self, topic_id: int) -> list[tuple[int, int, bytes]]:
-        """Return a heap of the topic's subscribers, ordered by partition count."""
+        """Return a heap of the topic's subscribers, as (partition count, index in `ordered`, member id)."""
         heap = [
             (len(self.assignment[candidate.member]), rank, candidate.member)
             for rank, candidate in enumerate(self.ordered)
@@ -151,7 +152,7 @@ class _Balancer:
         return True
 
     def _least_loaded(self, heap: list[tuple[int, int, bytes]]) -> tuple[int, int, bytes]:
-        """Drop stale heap entries and return the smallest valid one.
+        """Drop heap entries whose partition count is outdated, and return the smallest valid entry.
 
         The heap never runs empty, because the member that is giving up a partition always has a valid entry.
         """

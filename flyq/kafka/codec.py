@@ -37,7 +37,10 @@ M = TypeVar("M", bound=Message)
 
 
 class V(NamedTuple):
-    """The versions that have a field (inclusive), the first in which it may be null, and its tag if it has one."""
+    """A field's version range, from `first` to `last` inclusive.
+
+    `nullable` is the first version in which the field may be null. `tag` is set for a tagged field.
+    """
 
     first: int = 0
     last: int = 32_767
@@ -64,7 +67,7 @@ def decode(kind: type[M], version: int, flexible: bool, data: Buffer) -> M:
 
     Raises:
         MalformedFrame: The data is not such a message.
-        FrameTooLarge: It has too many array items.
+        FrameTooLarge: The message has too many array items.
     """
     return cast(M, _structure(kind, version, flexible).read(Reader(memoryview(data), flexible)))
 

@@ -106,8 +106,8 @@ class StepRunner:
     def _perform(self, log: Log, step: Step) -> Any:
         """Run a step in a worker.
 
-        If a truncation, reset, roll or log start move finds the disk full, release the disk reserve and retry once
-        (S7).
+        If a truncation, reset, segment roll or advance of the log start offset finds the disk full, release the
+        reserved disk space and retry once (S7).
         """
         logs, wall_ms = self._context.logs, self._context.clock.wall_ms()
         result = perform(log, logs, step, wall_ms)
@@ -168,7 +168,10 @@ class StepRunner:
             self._done(partition, step, end)
 
     def forget_flush(self, partition: PartitionId) -> None:
-        """Complete the pending flush of a closed log with offset 0, because the flusher may never report it."""
+        """Complete the pending flush of a closed log, because the flusher may never report it.
+
+        The result is offset 0, which marks no record as flushed.
+        """
         flush = self._flushes.pop(partition, None)
         if flush is not None:
             self._done(partition, flush.step, 0)

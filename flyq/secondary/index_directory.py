@@ -1,6 +1,6 @@
-"""Names and loads the index files in `<partition directory>/lookup/`.
+"""Names and loads the secondary index files in `<partition directory>/lookup/`.
 
-They are derived data: damaged or unknown files are removed, and missing ranges are rebuilt from the log.
+The files are derived data: damaged or unknown files are removed, and missing ranges are rebuilt from the log.
 """
 
 from __future__ import annotations

@@ -12,9 +12,14 @@ from flyq.storage.files.file_cache import FileCache
 
 
 class FoundFile(msgspec.Struct, frozen=True):
-    """A secondary index file that covers [base_offset, next_offset); see `FieldDescription` for the statistics.
+    """A secondary index file that covers [base_offset, next_offset).
 
-    If `damage` is set, only `path` is known.
+    Attributes:
+        records: The number of records that were read to build the file.
+        entries: The number of indexed values found in those records.
+        failures: The number of unreadable records.
+        built_ms: The wall-clock time at which the file was built.
+        damage: Why the file is invalid. If set, only `path` is known.
     """
 
     path: str

@@ -41,7 +41,7 @@ _log = logging.getLogger("flyq.broker")
 REGISTER_SECONDS = 5.0
 """The timeout of one registration attempt. After it, the reason is logged and the broker retries."""
 PROPOSAL_SECONDS = 5.0
-"""The timeout of a background proposal. Its caller proposes again if the change is still needed."""
+"""The timeout of a background Raft proposal. The proposer tries again if the change is still needed."""
 
 FIRST_HEARTBEAT_SECONDS = 2.0
 """How long startup waits for the first heartbeat response."""
@@ -84,7 +84,7 @@ class ClusterParts(NamedTuple):
 
 
 class ClusterControlPlane(ControlPlane):
-    """The control plane of a voter or an observer."""
+    """The control plane of a Raft voter, or of an observer, which replicates the metadata but does not vote."""
 
     def __init__(self, context: ControlPlaneContext, parts: ClusterParts) -> None:
         super().__init__(context)
@@ -145,7 +145,7 @@ class ClusterControlPlane(ControlPlane):
     # -- start ----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """See `ControlPlane`. The broker takes part in Raft from now on, but replicates only after `join` (B1)."""
+        """Start Raft and the peer network. The broker now runs Raft, but replicates topics only after `join` (B1)."""
         context, journal = self._context, f"{self._raft_dir}/journal"
         # If this broker is the only voter and has partitions on disk, it has run before and must have a Raft journal.
         if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
@@ -169,7 +169,7 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.partitions = self._partitions = partitions
 
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """See `ControlPlane`. Heartbeats start first, so that the controller does not fence the new incarnation."""
+        """Register the broker. Heartbeats start first, so that the controller does not fence the new incarnation."""
         context = self._context
         registrar = self._registrar = BrokerRegistrar(
             context.logs,
@@ -187,7 +187,7 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        # Wait, so that the broker has its lease when the first requests arrive.
+        # Wait, so that the broker holds its lease, which heartbeat responses renew, when the first requests arrive.
         await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
         return self._lease
 
@@ -198,7 +198,7 @@ class ClusterControlPlane(ControlPlane):
         self._membership.start_heartbeats(self._lease)
 
     def _on_peer_incarnation(self, broker: int, incarnation: int) -> None:
-        """Report a peer's incarnation to Raft (RF19). Deferred, because the node may be in the middle of a step."""
+        """Report a peer's incarnation to Raft (RF19). Deferred, because the Raft node may be handling an event."""
         if broker != self._broker_id:
             asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
 
@@ -219,6 +219,7 @@ class ClusterControlPlane(ControlPlane):
         """Update the peer addresses of the peer and Raft transports. Raises `FlyqError` if this broker must stop."""
         check_not_removed(image, self._broker_id)
         self._voter_check.check_image(image)
+        # `roster.added` holds the brokers that were added as observers.
         members = {*self._other_voters, *image.roster.added} - {self._broker_id}
         for name, transport in (("peer", self._parts.network), ("raft", self._parts.raft)):
             for peer in self._other_voters if name == "raft" and self._observer else members:
@@ -244,7 +245,10 @@ class ClusterControlPlane(ControlPlane):
         self.flushed(seconds)
 
     def _release_reserve(self) -> None:
-        """Release the disk reserve (S7). A Raft follower must store every entry, and the next one may free space."""
+        """Release the reserved disk space, because the Raft journal found the disk full (S7).
+
+        A Raft follower must store every entry, and the next entry may be a command that frees space.
+        """
         try:
             self._context.make_room()
         except OSError as error:

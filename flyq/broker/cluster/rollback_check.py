@@ -1,7 +1,8 @@
 """Refuse to start when the cluster's metadata is older than this broker's partitions.
 
 Old metadata has old retention settings, leader epochs and in-sync sets, and acting on any of them can delete records.
-The check runs before the broker registers, so putting the current `raft/` back undoes the mistake completely.
+This happens if an operator restores `raft/` from an old copy. The check runs before the broker registers, so putting
+the up-to-date `raft/` back undoes that mistake completely.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _log = logging.getLogger("flyq.broker")
 
 _RETRY_SECONDS = 0.2
 _MAX_SKIPPED_BLOCKS = 1000
-"""Bounds the startup time if a log holds a producer id that no broker allocated."""
+"""The most blocks of producer ids to skip. Bounds the startup time if a log holds an id that no broker allocated."""
 
 
 @contextlib.asynccontextmanager
@@ -44,8 +45,9 @@ async def rollback_check(
     with translate_os_errors("reading the metadata index", data_dir):
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
-    # `tried` lists the incarnations that this directory has tried to register. It starts with the last one that
-    # succeeded, unless the list is full and has dropped it. Without local partitions (`owned`), no data is at risk.
+    # Up-to-date metadata has reached the stored Raft `index`, and the incarnation (start number) that this broker last
+    # registered. That is the first of the registration attempts in `tried`, unless the list is full and may have
+    # dropped it. Without local partitions (`owned`), no data is at risk, so the incarnation is not checked.
     incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED_INCARNATIONS else 0
 
     def is_older() -> bool:
@@ -71,8 +73,11 @@ async def rollback_check(
 
 
 async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consensus, next_id: int) -> None:
-    """Skip the producer ids that appear in the logs. Records of a new producer with such an id look like duplicates."""
-    # The high bits of an id identify its owner, and are not allocated.
+    """Allocate and discard producer ids until the ids that appear in the logs are used up.
+
+    If a new producer received such an id, its records would look like duplicates.
+    """
+    # Only the low bits of an id are allocated in sequence. The high bits identify the user who owns the id.
     numbers = (producer_id % 2**PRODUCER_NUMBER_BITS for log in logs.logs.values() for producer_id in log.producers)
     highest = max([next_id, *numbers])
     # One extra block covers ids that only other brokers have seen.

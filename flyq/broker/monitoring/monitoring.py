@@ -37,7 +37,7 @@ def start_monitoring(
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
     for prepare in (monitor.prepare, logs.prepare, lag.refresh):
-        metrics.preparation(prepare)
+        metrics.preparation(prepare)  # awaited before every scrape
     collector = BrokerCollector(context, registry, partitions, control_plane, facts, certificates)
     for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)

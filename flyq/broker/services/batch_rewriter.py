@@ -20,7 +20,7 @@ _MAX_CONCURRENT_REWRITES = 2
 
 
 class AppendedWithTimes(NamedTuple):
-    """`Appended`, with the log append time of each batch, or -1 where it is unknown."""
+    """The outcome of an append (`Appended`), plus each batch's log append time, or -1 where that is unknown."""
 
     base_offset: int
     next_offset: int
@@ -46,10 +46,10 @@ class BatchRewriter:
     async def rewritten(
         self, config: TopicConfig, data: memoryview, batches: Batches
     ) -> AsyncIterator[tuple[memoryview, Batches]]:
-        """Provide the bytes and headers to append. They count towards the limit until the block ends.
+        """Provide the bytes and headers to append. The bytes count towards `MAX_REWRITTEN_BYTES` until the block ends.
 
-        Enter it only after the partition's earlier requests were appended, so that append times follow offset order
-        and no request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
+        Enter the block only after the partition's earlier requests were appended, so that append times follow offset
+        order and no request holds memory while it waits for another. Raises `RecordTooLarge` and `BrokerBusy`.
         """
         async with self._jobs:
             while self._rewritten_bytes >= MAX_REWRITTEN_BYTES:

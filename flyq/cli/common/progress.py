@@ -1,4 +1,4 @@
-"""Progress on standard error: only on a terminal, never with --no-progress, without colour under NO_COLOR."""
+"""A progress line on standard error. It is shown only on a terminal, and never with --no-progress."""
 
 from __future__ import annotations
 

@@ -137,8 +137,8 @@ def consume(
     Each value is written unchanged, followed by a newline. Control characters are escaped on a terminal. TIME is
     ISO 8601 (UTC by default), Unix milliseconds or an age: 2024-05-01T12:00, 1714564800000, 90m.
 
-    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. Type GROUP as
-    flyq admin groups shows it.
+    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. In GROUP,
+    write unprintable bytes with the escapes that flyq admin groups shows.
     """
     if group is None and (instance is not None or no_commit):
         raise UsageError("--instance and --no-commit require -g")
@@ -223,7 +223,7 @@ async def copy_records(
     at_end: Callable[[], Awaitable[bool]],
     counter: Progress,
 ) -> None:
-    """Write records until the limit or `at_end`, dropping those at or after their partition's stop offset."""
+    """Print records until `job.limit` or `at_end`, dropping those at or after their partition's offset in `stops`."""
     remaining = job.limit
     while not await at_end():
         try:

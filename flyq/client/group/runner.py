@@ -2,11 +2,11 @@
 
 One task polls while there is capacity. Polled records enter a backlog, and a *pass* calls their handlers one after the
 other in a single task. If a handler suspends or raises, the pass ends: its task continues with that record only, which
-is registered with the scheduler. Records that must wait for an earlier record with the same key go to the scheduler
-too, and each gets its own task.
+is registered with the scheduler. The scheduler limits concurrency and runs one record per key at a time. Records that
+must wait for an earlier record with the same key go to the scheduler too, and each gets its own task.
 
 An unfinished record blocks only its partition's commits. `max_poll_interval_ms` applies to the oldest running handler,
-so a hung handler loses the assignment but a series of slow ones does not.
+so the consumer loses its partitions if one handler hangs, but not because of a series of slow handlers.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ from flyq.host.clock import boot_time
 from flyq.model.errors import ClientClosed, HandlerFailed, UndecodableRecord, UsageError
 
 _RECHECK_SECONDS = 0.05
+"""How often to check again whether a partition's records may be handled, such as after the session expired."""
 _COMMIT_SECONDS = 3.0
+"""The timeout of the final commit when the run ends."""
 _PASS_SECONDS = 0.002
 """A pass starts no more handlers after this many seconds, so that the event loop can run."""
 _NOT_ASYNC_WARNING = (
@@ -94,7 +96,7 @@ class _Pass:
 
 
 class Runner:
-    """Runs a handler over the records from `poll(limit)`, which returns only those of owned partitions."""
+    """Runs a handler over the records from `poll(limit)`, which returns only records of assigned partitions."""
 
     def __init__(
         self,
@@ -162,7 +164,7 @@ class Runner:
             try:
                 await asyncio.shield(end)
             except asyncio.CancelledError:
-                self._abort()  # handlers must not outlive the run: the next one may start the same keys
+                self._abort()  # handlers must not outlive the run: the next run may handle the same keys
                 await asyncio.shield(end)
                 raise
             finally:
@@ -252,7 +254,7 @@ class Runner:
     def _add_to_backlog(self, owned: AssignedPartition, records: list[ConsumerRecord]) -> None:
         owned.resolve_pending_reset()
         tracker = owned.tracker
-        if tracker is None or tracker.last >= records[0].offset:  # the first records, or the position moved back
+        if tracker is None or tracker.last >= records[0].offset:  # first poll, or the position moved back
             owned.set_default_start(records[0].offset)
             tracker = owned.tracker = CommitTracker()
             owned.highest_started = -1
@@ -292,7 +294,7 @@ class Runner:
         others_running, task = scheduler.running_count, asyncio.current_task()
         assert task is not None
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
-        # publishes a new assignment (`view`). The loop below therefore checks only those two (O3).
+        # publishes a new assignment (`view`). The loop below therefore checks only `deadline` and `view` (O3).
         membership, context = session.membership, self._context
         view = None if membership is None else membership.view
         deadline = current.deadline if view is None else min(current.deadline, view.until)
@@ -363,7 +365,7 @@ class Runner:
         return (*partition, record.key) if record.key is not None else (*partition, record.offset, "no key")
 
     def _dispatch(self) -> None:
-        """Start the records that may run. Those of lost partitions are dropped before a handler sees them (O3)."""
+        """Start the records that may run. Records of lost partitions are dropped before a handler sees them (O3)."""
         if self._aborting:
             return
         self._end_pass()
@@ -430,10 +432,10 @@ class Runner:
 
     async def _before_attempt(self, item: _Item) -> None:
         while not (item.is_stale or self._session.may_finish(item.owned)):
-            await self._pause(_RECHECK_SECONDS)  # the session has expired, and the loss is not reported yet
+            await self._pause(_RECHECK_SECONDS)  # the session has expired, but the partition is not yet marked as lost
         if item.is_stale or self._aborting:
             raise _Stopped
-        self._end_pass()  # keeps `_handler_start_times` ordered by start time
+        self._end_pass()  # add the pass's record first, so that `_handler_start_times` stays ordered by start time
         self._handler_start_times[item] = self._session.now()
         self._report_progress()
 

@@ -51,10 +51,11 @@ _BULK_CHUNK = 10_000
 """The number of records that `send_many` appends between checks for buffer space."""
 
 _YIELD_INTERVAL = 0.0005
-"""Seconds after which `send` yields to the event loop. With the accelerator, this is checked every millisecond."""
+"""Seconds after which `send` yields to the event loop. The compiled fast path checks this only once a millisecond."""
 
 _MAX_EXPEDITED_BATCHES = 32
-"""With adaptive batching, a `send_many` that spans more batches lets them linger, so that other calls can fill them."""
+"""With adaptive batching, `send_many` skips the linger time if it has at most this many batches. Otherwise they
+all linger, so that other calls can fill them."""
 
 _STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
@@ -96,7 +97,8 @@ class Producer(Generic[K, V]):
         self._yield = CooperativeYield()
         self._yield_at = 0.0
         self._appender: _records.Appender | None = None
-        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`.
+        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`,
+        # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
         # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self._send_appender: _records.Appender | None = None
         if accelerator.ENABLED and clock is None:
@@ -207,7 +209,10 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int,
     ) -> Delivery:
-        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh."""
+        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
+
+        `encoded` holds the record's encoded headers.
+        """
         queues = self._topics.get(topic)
         if queues is not None:
             try:
@@ -277,7 +282,7 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery:
-        if self._yield.deferred:
+        if self._yield.deferred:  # some task was cancelled while its previous `send` yielded to the event loop
             await self._yield.deliver_cancellation()
         if self._space_waiters:
             await self.room(size_of(key, value, headers) + EMPTY_SIZE)
@@ -434,7 +439,10 @@ class Producer(Generic[K, V]):
     async def _add_chunk(
         self, queues: TopicQueues, chunk: Sequence[Any], positions: range, partition: int | None, parts: list[Part]
     ) -> None:
-        """Append a chunk of records. `parts` receives their indexes in the input, with their batches or error."""
+        """Append a chunk of records. `positions` are their indexes in the input of `send_many`.
+
+        The outcome is added to `parts`, as pairs of such indexes and either the records' batches or an error.
+        """
         accumulator = self._accumulator
         columns = bulk.as_columns(chunk)
         if columns is None or not bulk.all_fit(columns, queues.record_limit):
@@ -484,7 +492,7 @@ class Producer(Generic[K, V]):
                 parts.append((subset_positions, spans))
                 if partition is not None:
                     for span in spans:
-                        # Record the index range of the records whose partition the caller chose.
+                        # `explicit` lists the batch's index ranges of records whose partition the caller chose.
                         span.batch.explicit += (span.start, span.start + span.length)
         if accumulator.wake_at < self._sender.next_send_at:
             self._sender.schedule_send(accumulator.wake_at)

@@ -1,6 +1,7 @@
 """Metadata commands for consumer groups (O1, O4).
 
-A coordinator's command applies only while its leader epoch is current. Group, member and instance ids are arbitrary
+A command's `leader_epoch` is that of the group's `__consumer_offsets` partition, unless stated otherwise. The command
+applies only while that epoch is current. A member's epoch is a Raft index. Group, member and instance ids are arbitrary
 bytes. Commit entries are encoded as arrays because a command can hold thousands.
 """
 
@@ -53,7 +54,7 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
     """O4: add a member. A member id that is already in the group changes nothing.
 
     Attributes:
-        session_ms: Fixed for as long as the member stays in the group.
+        session_ms: The session timeout, which is fixed for as long as the member stays in the group.
         instance: If a static member with this id has left temporarily, the new member inherits its assignment.
         assignor: Applies only if the group has no other members.
     """
@@ -73,9 +74,9 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: replace a member's assignment, if its current epoch equals `previous`.
+    """O4: replace a member's assignment, if the member's current epoch equals `previous`.
 
-    `topics`, if set, is its new subscription.
+    `topics`, if set, is the member's new subscription.
     """
 
     leader_epoch: Epoch
@@ -128,8 +129,8 @@ class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknow
 class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """One partition of a commit.
 
-    `previous` is None for a member. A non-member sets it to the Raft index of the committed offset that it expects to
-    replace, or to 0 if it expects none.
+    `leader_epoch` is the consumed record's epoch. `previous` is None if a group member commits. A non-member sets it to
+    the Raft index of the committed offset that it expects to replace, or to 0 if it expects none.
     """
 
     topic_id: TopicId
@@ -143,7 +144,7 @@ class CommittedOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unkno
 class Commit(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One commit by a member, or by a non-member, which sends `epoch` 0 and sets `previous` in its offsets.
 
-    `seq` increases with each new commit. A retry keeps its `epoch` and `seq` (O1).
+    `epoch` is the member's epoch. `seq` increases with each new commit. A retry keeps its `epoch` and `seq` (O1).
     """
 
     group: GroupId
@@ -163,7 +164,7 @@ class CommitOffsets(msgspec.Struct, frozen=True, tag="commit-offsets", forbid_un
 class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """One partition of a reset. An `offset` of None deletes the committed offset.
 
-    `expected`, if set, must be the Raft index of the current entry, or 0 if there is none.
+    `expected`, if set, must be the Raft index of the current committed offset, or 0 if there is none.
     """
 
     topic_id: TopicId
@@ -184,7 +185,7 @@ class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unkn
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_unknown_fields=True, omit_defaults=True):
-    """O4, O5: delete expired offsets and tombstones of one offsets partition.
+    """O4, O5: delete expired offsets and tombstones of one `__consumer_offsets` partition.
 
     Each of `entries` (group, topic id, partition) is deleted if it was committed before `before_ms` and its group has
     been empty since then. Tombstones at log offsets below `tombstones_below` are dropped.
@@ -274,7 +275,7 @@ class DeleteOffsets(msgspec.Struct, frozen=True, tag="delete-offsets", forbid_un
 
 
 class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Move the group's offset back to `offset`, unless it was committed again after the Raft index `index`."""
+    """Move the group's offset back to `offset`, unless the group committed again after the Raft index `index`."""
 
     group: GroupId
     index: RaftIndex
@@ -282,9 +283,9 @@ class Rewind(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class RewindOffsets(msgspec.Struct, frozen=True, tag="rewind-offsets", forbid_unknown_fields=True):
-    """O10: move committed offsets back after the partition lost records. Needs feature level 6.
+    """O10: move committed offsets back after a data partition lost records. Needs feature level 6.
 
-    The partition's leader proposes this, and `leader_epoch` must still be current.
+    That partition's leader proposes this. `leader_epoch` is that partition's epoch, and must still be current.
     """
 
     topic_id: TopicId

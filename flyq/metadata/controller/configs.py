@@ -23,7 +23,8 @@ def altered_configs(
 ) -> dict[str, str]:
     """Return the `current` configuration with `command` applied. `resource` names the topic or cluster in messages.
 
-    Raises `InvalidConfig`, or `MetadataConflict` if the command's expected values do not match.
+    `level` is the cluster's feature level. Raises `InvalidConfig`, or `MetadataConflict` if the command's expected
+    values do not match.
     """
     for key, value in (command.expected or {}).items():
         if current.get(key) != value:

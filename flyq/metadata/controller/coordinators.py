@@ -1,8 +1,8 @@
 """Elect the coordinator of each `__consumer_offsets` partition (O5).
 
 A coordinator stays until it is fenced, or until its disk is full or stalled while another broker is healthy (M12).
-Partition p then goes to the first eligible broker in id order, starting at position p and wrapping around. A new
-coordinator, or a new incarnation of the same one, increments the leader epoch.
+Partition p then goes to the first eligible broker in id order, starting at position p and wrapping around. The
+partition's leader epoch increases when its coordinator changes or registers a new incarnation (after a restart).
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from flyq.model.errors import NotEnoughBrokers
 
 
 def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffsetsTopic) -> Decision:
-    """Create `__consumer_offsets` (O5). If it exists, change nothing, even if the partition count differs."""
+    """Create `__consumer_offsets` (O5). If it exists, change nothing, even if the partition count differs.
+
+    `index` is the command's Raft index, which becomes the topic id.
+    """
     groups = image.groups
     if groups is not None:
         return (), Reply({"topic_id": groups.topic_id, "partitions": len(groups.partitions)})

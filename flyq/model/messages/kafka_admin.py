@@ -1,4 +1,4 @@
-"""Admin operations that differ in Kafka from their native counterparts. They have no native API."""
+"""Admin operations that differ in Kafka from their native counterparts. FlyQ's own protocol does not offer them."""
 
 from __future__ import annotations
 

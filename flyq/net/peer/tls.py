@@ -33,7 +33,7 @@ from flyq.security.tls.peer_tls import PeerTls
 
 DIAL_TIMEOUT = 2.0
 MIN_BACKOFF, REFUSED_BACKOFF = 0.05, 5.0
-"""Seconds before reconnecting: after a lost connection, and after a peer failed validation."""
+"""Seconds before reconnecting: `MIN_BACKOFF` after a lost connection, `REFUSED_BACKOFF` after a failed validation."""
 CHALLENGE_TIMEOUT = 1.0
 """When a second process connects with a node's id, the existing link must respond within this time or be replaced."""
 ANNOUNCE_SECONDS = 3.0
@@ -41,7 +41,7 @@ ANNOUNCE_SECONDS = 3.0
 REMOVAL_SECONDS = 10.0
 """A removed peer keeps its link for this long, so that it can learn of its removal."""
 STALL_SECONDS = 0.2
-"""A timer that is this late indicates an event loop stall."""
+"""A timer that is this late indicates an event loop stall, so silent links are not timed out on that tick."""
 
 
 class Address(NamedTuple):
@@ -55,7 +55,7 @@ class Address(NamedTuple):
 
 
 class _Incoming(Link):
-    """An accepted link, which takes an unauthenticated slot as soon as it is connected."""
+    """An accepted link. It counts towards the limit on unauthenticated connections as soon as it is connected."""
 
     def __init__(self, settings: LinkSettings, tls: PeerTls | None, admit: Callable[[_Incoming], None]) -> None:
         super().__init__(settings, tls.server if tls is not None else None, server=True)
@@ -69,9 +69,10 @@ class _Incoming(Link):
 class TlsTransport:
     """Implements `transport.Transport` over TCP.
 
-    `peers` are the other nodes. Port 0 in `listen` picks a free port. Without `tls`, traffic is plaintext and the hello
-    alone identifies a peer, which requires a loopback address or `insecure`. `on_refused` is called when all of a
-    peer's addresses refuse the connection. For `voters`, see `Hello`.
+    `peers` are the other nodes. Port 0 in `listen` picks a free port. Without `tls`, traffic is plaintext and only a
+    peer's first frame (`Hello`) identifies it; this requires a loopback address or `insecure`. `on_refused` is called
+    when all of a peer's addresses refuse the TCP connection. `voters` are the Raft voter ids, or empty if no voter was
+    ever added; both ends of a link must have the same value.
     """
 
     def __init__(
@@ -117,7 +118,7 @@ class TlsTransport:
 
     @property
     def refused(self) -> Counter[Refusal]:
-        """The number of refused connections, by reason."""
+        """The number of connections that failed the handshake or broke the protocol, by reason."""
         return self._refusals.counts
 
     @property
@@ -145,7 +146,7 @@ class TlsTransport:
             raise ConfigError(f"the {name} address {self._listen} cannot be bound: {error}") from error
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
-        """Add or update a peer. Both `address` and its configured address are tried, as either may be outdated."""
+        """Add or update a peer. Both `address` and the configured address are tried: either may be outdated."""
         current_addresses = self._peers.get(node_id)
         addresses = [
             candidate
@@ -209,7 +210,7 @@ class TlsTransport:
         return peer in self._links
 
     def disconnect(self, peer: int) -> None:
-        """Abort the link, if there is one. `peer_lost` is called later."""
+        """Abort the link, if there is one. The receiver's `peer_lost` is called later."""
         link = self._links.get(peer)
         if link is not None:
             link.abort()
@@ -350,7 +351,7 @@ class TlsTransport:
             backoff = min(backoff * 2, self._settings.max_backoff)
 
     async def _resolve_duplicate(self, peer: int, hello: Hello) -> None:
-        """Resolve two processes with one node id: the connected one keeps its link if it still responds."""
+        """Resolve two processes with one node id: the process that connected first keeps its link if it responds."""
         existing = self._links.get(peer)
         if existing is None or existing.hello is None or existing.hello.process_id == hello.process_id:
             return

@@ -9,13 +9,14 @@ from flyq.raft.machine_types import MS
 from flyq.raft.messages import SnapshotChunk, SnapshotReply
 
 RESEND_HEARTBEATS = 5
+"""An unacknowledged chunk is sent again after this many heartbeat intervals."""
 
 
 class SnapshotSender:
     """Sends the snapshot that was newest when the transfer began.
 
-    The first chunk is empty and requests the follower's offset, so a transfer resumes after a lost connection or a
-    change of leader.
+    The first chunk is empty and asks how many bytes the follower already has (its offset), so a transfer resumes after
+    a lost connection or a change of leader.
     """
 
     def __init__(self, state: PersistentState) -> None:
@@ -26,7 +27,7 @@ class SnapshotSender:
         self._resend_at: int | None = None  # None: no chunk is in flight
 
     def next_chunk(self, now: int, heartbeat: bool) -> SnapshotChunk | None:
-        """The chunk to send now, if any. While one is in flight, heartbeats are empty chunks."""
+        """Return the chunk to send now, if any. While a chunk is in flight, heartbeats are empty chunks."""
         state, snapshot, offset, data = self._state, self.snapshot, self._offset or 0, b""
         if self._resend_at is None or (heartbeat and now >= self._resend_at):
             self._resend_at = now + RESEND_HEARTBEATS * state.config.heartbeat_ms * MS

@@ -3,7 +3,8 @@
 A step is a disk operation that runs in a worker thread. An exclusive step blocks appends until it completes.
 
 Invariants: nothing is appended while `busy` is set. The result of a flush is ignored if the flush was requested before
-the latest truncation finished. `position` is the offset that this replica contributes to the quorum (L5).
+the latest truncation finished. `position` is the offset up to which this replica counts as having the records when the
+leader computes the high watermark (L5).
 """
 
 from __future__ import annotations
@@ -55,11 +56,11 @@ class ReplicaLog(Protocol):
     @property
     def high_watermark_epoch(self) -> int: ...
     @property
-    def start_learned(self) -> int: ...
+    def start_learned(self) -> int: ...  # the leader epoch in which the log start offset last advanced
     @property
-    def tombstone_horizon(self) -> int: ...
+    def tombstone_horizon(self) -> int: ...  # compaction may have removed tombstones below this offset
     @property
-    def restarted_for(self) -> tuple[int, int]: ...
+    def restarted_for(self) -> tuple[int, int]: ...  # the leader's (epoch, compaction generation) at the last reset
 
     def producer_rows(self, start_offset: int) -> Rows: ...
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool) -> list[int] | None: ...
@@ -83,13 +84,16 @@ class Store:
         self.id = partition
         self.out = out
         self.generation = 0
-        """How often the log was truncated, reset or replaced. Identifies flushes that were requested before that."""
+        """The number of times the log was truncated, reset or replaced. Flushes of earlier generations are ignored."""
         self.busy: Step | None = None
         self.syncing: Sync | None = None
         self.replace(log)
 
     def replace(self, log: ReplicaLog) -> None:
-        """Start using `log`. With flush.policy `interval` or `os`, mark it as unflushed before any append (B3)."""
+        """Start using `log`. With flush.policy `interval` or `os`, mark it as unflushed before any append (B3).
+
+        Those policies acknowledge records before flushing them; `group` flushes first.
+        """
         self.log = log
         self.flush = FlushPolicy(log.config, log.flushed_offset)
         self.policy = self.flush.policy
@@ -128,7 +132,7 @@ class Store:
         """Record a completed flush, and return whether it applies to the current log.
 
         A flush is also ignored during a truncation or reset, because a checkpoint would then cover records that are
-        about to be removed. If a full disk prevents the truncation, the next flush reports the offset again.
+        about to be removed. If a full disk prevents the truncation, the next flush reports the flushed offset again.
         """
         self.syncing = None
         if step.generation != self.generation or isinstance(self.busy, Truncate | Reset):

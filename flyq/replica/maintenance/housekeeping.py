@@ -18,7 +18,10 @@ CHECKPOINT_SECONDS = 60.0
 
 
 async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: Callable[[], Awaitable[None]]) -> None:
-    """Call `run_round` after each pause of `seconds`, or on request, and checkpoint periodically, until cancelled."""
+    """Until cancelled, call `run_round` after each pause of `seconds`, and write a checkpoint periodically.
+
+    Setting `context.maintenance_requested` ends the pause early.
+    """
     loop = asyncio.get_running_loop()
     checkpoint_due = loop.time() + CHECKPOINT_SECONDS
     while True:
@@ -36,7 +39,7 @@ async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext
     """Run one maintenance pass. A failure in one partition does not affect the others."""
     for partition in list(partitions):
         try:
-            while await partition.housekeeping():
+            while await partition.housekeeping():  # true while retention has more to delete
                 pass
         except StorageFailed as error:
             context.on_fatal(error)

@@ -1,5 +1,6 @@
 """Write `audit/<first line number>.jsonl` files on a background thread. Dropped events are counted and logged.
 
+Each line holds the hash of the previous line (`Chain`), so that tampering can be detected.
 The newest `FILES` files of `FILE_BYTES` each are retained, and at most `MAX_QUEUED` events are queued.
 """
 
@@ -70,11 +71,11 @@ class AuditLog:
         self._failing = False
 
     def start(self, about: str) -> None:
-        """Log the start of the broker, which `about` identifies."""
+        """Log the start of the broker. `about` is the text that identifies the broker in that line."""
         self.note(Event(STARTED, about=about))
 
     def note(self, event: Event) -> None:
-        """Queue an event for writing, unless it is a repeat that is only counted."""
+        """Queue an event for writing, unless it repeats a recent login or denial; such repeats are only counted."""
         now = self._wall_ms()
         for entry in self._repeats.take(event, now):
             self._put(now, entry)
@@ -148,7 +149,7 @@ class AuditLog:
                 self._file.truncate(len(complete))
             self._size = len(complete)
             result = verify([(path, complete)])
-            if result.last:
+            if result.last:  # the number of the last line; `head` is that line's hash
                 self._chain = Chain(result.last + 1, result.head)
                 break
             self._close_file()

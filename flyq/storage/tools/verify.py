@@ -31,7 +31,8 @@ class Problem(msgspec.Struct, frozen=True):
     """A problem found by verification. `position` is a byte position in the file `path`, or -1.
 
     `kind` is `damage` (an invalid batch), `tail` (an invalid batch after the recovery point, which recovery truncates),
-    `gap`, `epoch`, `index`, `body`, `state` or `secondary` (a secondary index file).
+    `gap` (missing offsets), `epoch` (leader epochs), `index` (an offset or time index), `body` (undecodable records),
+    `state` (the partition's state or identity file) or `secondary` (a secondary index file).
     """
 
     kind: str
@@ -68,7 +69,7 @@ def _verify_segment(
 ) -> Generator[Problem, None, int]:
     """Yield a segment's problems, then return its next offset, or -1 if it has an invalid batch."""
     positions: dict[int, int] = {}
-    timeline: list[tuple[int, int]] = []  # (base offset, largest timestamp before it)
+    timeline: list[tuple[int, int]] = []  # (base offset, largest timestamp of the earlier batches)
     newest, expected, epoch = -1, segment.base_offset, UNKNOWN_EPOCH
     try:
         for batch in iter_batches(fs, segment):
@@ -98,7 +99,7 @@ def _verify_segment(
 
 
 def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:
-    """Return the recovery point that the broker would use at startup (S4)."""
+    """Return the recovery point: the offset below which a starting broker would treat the log as flushed (S4)."""
     directory = segment.path.rpartition("/")[0]
     state = load_state(fs, directory)
     if state is None:

@@ -19,6 +19,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 
 _ALTER_SECONDS, _LIST_SECONDS = 30.0, 1.0
+"""How long `alter` and `list_resources` wait for the controller."""
 
 
 class BrokerConfigHandlers:
@@ -39,6 +40,7 @@ class BrokerConfigHandlers:
         # set, and that must not require a higher feature level.
         if values or removed:
             command = AlterBrokerConfigs(message.broker_id, values, removed)
+            # Validate the command as if the feature level had already been raised.
             self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))
             if not message.validate_only:
                 await self._proposer.raise_level(BROKER_CONFIG_LEVEL, deadline)

@@ -32,7 +32,7 @@ from flyq.model.topic_config import describe_config
 
 
 class _Counts(NamedTuple):
-    """The partition counts of one image, by broker and by problem."""
+    """The partition counts of one metadata image. The `Counter` fields are per broker id; the rest are cluster-wide."""
 
     leads: Counter[int]
     replicas: Counter[int]
@@ -44,7 +44,7 @@ class _Counts(NamedTuple):
 
 
 class CountCache:
-    """Keeps the partition counts until the image changes."""
+    """Keeps the partition counts until the metadata image changes."""
 
     _cached: tuple[MetadataImage, _Counts] | None = None
 
@@ -57,7 +57,7 @@ class CountCache:
 def describe_cluster(
     context: ClusterContext, cache: CountCache, request: ServiceRequest[DescribeClusterRequest]
 ) -> Reply[DescribeClusterResponse]:
-    """Describe the cluster from this broker's image."""
+    """Describe the cluster from this broker's metadata image."""
     image = context.image()
     counts = cache.get(image)
     addresses = brokers(context, image, request.peer)
@@ -117,7 +117,7 @@ def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters:
         leads=counts.leads[broker.broker_id],
         replicas=counts.replicas[broker.broker_id],
         in_sync=counts.in_sync[broker.broker_id],
-        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,
+        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,  # added as observers
         draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,
@@ -158,7 +158,7 @@ async def transfer_raft(
 def describe_configs(
     context: ClusterContext, request: ServiceRequest[DescribeConfigsRequest]
 ) -> Reply[DescribeConfigsResponse]:
-    """Describe the topic defaults, from the image and this broker's configuration file."""
+    """Describe the topic defaults, from the cluster metadata and this broker's configuration file."""
     effective = describe_config(broker=context.topic_defaults, cluster=context.image().configs)
     return Reply(
         DescribeConfigsResponse({key: ConfigValue(value, origin) for key, (value, origin) in effective.items()})
