@@ -5,7 +5,8 @@
 
 Names are imported on first use, so that `import flyq` is fast.
 
-PYTEST_DONT_REWRITE: without this marker, pytest warns if the package was imported before its plugin.
+PYTEST_DONT_REWRITE: without this marker, pytest warns if this package was imported before pytest loaded
+FlyQ's pytest plugin.
 """
 
 from __future__ import annotations
@@ -75,7 +76,8 @@ _EXPORTS = {
     "StoredRecord": "flyq.records.message",
 }
 
-# Not in `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic` or `Compression`.
+# These names are left out of `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic`
+# or `Compression`.
 _TYPE_EXPORTS = {
     "GroupConsumer": "flyq.client.group.consumer",
     "ConsumerBatch": "flyq.client.records",
@@ -101,7 +103,7 @@ _SUBMODULES = ("codecs", "errors", "plugins", "sync")
 # Keep the old import paths of moved modules working.
 sys.meta_path.append(AliasImporter())
 
-# Type checkers accept any attribute of a module that has `__getattr__`.
+# Hide `__getattr__` from type checkers. If they saw it, they would accept any attribute of this module.
 if not TYPE_CHECKING:
     __all__ = [*_EXPORTS, "__version__", "sync"]
 

@@ -2,7 +2,8 @@
 
 glibc returns freed blocks above its mmap threshold (initially 128 KiB) to the system, so each new large buffer causes
 page faults. glibc raises the threshold to the size of the largest block freed so far, up to 32 MiB. Allocating and
-freeing one untouched block therefore raises it at no cost. The process may then retain up to twice that size when idle.
+freeing one large block, without touching its pages, therefore raises the threshold at no cost. An idle process may then
+retain freed memory of up to twice the threshold.
 """
 
 from __future__ import annotations
@@ -51,9 +52,10 @@ def _glibc() -> ctypes.CDLL | None:
 
 @contextmanager
 def scratch_memory(size: int) -> Iterator[memoryview]:
-    """Provide a buffer whose pages take memory only from their first use until the end of the block."""
+    """Provide a buffer whose pages take memory only from their first use until the end of the `with` block."""
     mapping = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
     try:
         yield memoryview(mapping)
     finally:
-        mapping.madvise(mmap.MADV_DONTNEED)  # a traceback may still hold a view, which prevents closing
+        # Release the pages instead of closing the mapping: `close` fails while a traceback still holds a view of it.
+        mapping.madvise(mmap.MADV_DONTNEED)

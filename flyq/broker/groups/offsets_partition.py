@@ -23,7 +23,10 @@ _log = logging.getLogger("flyq.broker")
 
 
 class OffsetsPartition:
-    """Implements `ServedPartition`. Reads fail while `rebuilding` is set. `rebuild` schedules a rebuild of the log."""
+    """Implements `ServedPartition` for a log that is derived from the cluster metadata.
+
+    The `rebuild` callback schedules a rebuild of the log from that metadata. Reads fail while `rebuilding` is set.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,7 @@ class OffsetsPartition:
 
     @property
     def log_start_offset(self) -> int:
-        """Always 0. Removed records leave gaps instead of moving the start."""
+        """Always 0. Removed records leave gaps in the offsets instead of advancing the log start offset."""
         return self.log.log_start_offset
 
     @property
@@ -131,7 +134,7 @@ class OffsetsPartition:
     def read_translated(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
     ) -> ReadResult | asyncio.Future[ReadResult]:
-        """Like `read`, with Kafka's batch format, keys and values."""
+        """Like `read`, but convert the batches, and the keys and values of their records, to Kafka's formats."""
         if offset == self._check_fetch(offset, leader_epoch):
             return ReadResult(b"", offset, offset)
         return asyncio.ensure_future(
@@ -218,4 +221,4 @@ class KafkaOffsetsPartition:
 
 
 def _no_op() -> None:
-    """The cancel callback of a wait that was never registered."""
+    """Do nothing. `when_readable` returns this as the cancel callback when there is no wait to cancel."""

@@ -41,7 +41,8 @@ from flyq.model.security import Operation, ResourceKind
 
 CREATE_SECONDS = 10.0
 SHORT_METADATA = 1_024
-"""The size limit, in bytes, of a committed offset's metadata while the feature level is below `KAFKA_LEVEL`."""
+"""The size limit, in bytes, of a committed offset's metadata until the cluster's feature level reaches `KAFKA_LEVEL`,
+the level that Kafka clients need."""
 
 
 class GroupDirectory:
@@ -55,7 +56,7 @@ class GroupDirectory:
 
     @property
     def driver(self) -> GroupDriver:
-        """The driver that handles members and commits. Raises `NotReady`."""
+        """The driver that runs this broker's group coordinator and handles commits. Raises `NotReady` at startup."""
         if self._driver is None:
             raise NotReady("the group coordinator is starting; retry shortly")
         return self._driver
@@ -82,13 +83,14 @@ class GroupDirectory:
     async def kafka_groups(self, feature: str = "groups of Kafka clients") -> GroupsImage:
         """Like `groups`, but first raise the feature level to `KAFKA_LEVEL`.
 
-        Raises `NotAvailable`, naming `feature`, while a broker's release is too old for that level.
+        Raises `NotAvailable` while any broker's FlyQ version is too old for that level. The error message names
+        `feature` as the unavailable feature.
         """
         await self._kafka_level.activate(feature)
         return await self.groups()
 
     async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
-        """Like `groups`, but first raise the feature level if the metadata of these offsets needs it."""
+        """Like `groups`, but first raise the feature level if any offset's metadata exceeds `SHORT_METADATA`."""
         if _has_long_metadata(offsets):
             return await self.kafka_groups(f"offsets with more than {SHORT_METADATA} bytes of metadata")
         return await self.groups()
@@ -130,7 +132,7 @@ class GroupHandlers:
     async def find_coordinator(self, request: ServiceRequest[FindCoordinatorRequest]) -> Reply[FindCoordinatorResponse]:
         """Return a group's coordinator and its address. Raises `NotAvailable`.
 
-        Asynchronous because the first group creates `__consumer_offsets`.
+        The method is asynchronous because the cluster's first group request must create `__consumer_offsets`.
         """
         message = request.message
         partition = (await self._directory.groups()).partition_of(message.group)
@@ -144,7 +146,7 @@ class GroupHandlers:
         return Reply(response)
 
     async def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
-        """Pass a heartbeat to the coordinator. Its errors are in the response, but `NotAuthorized` is raised.
+        """Pass a heartbeat to the coordinator, which returns its errors in the response. Raises `NotAuthorized`.
 
         A heartbeat that omits its topics is authorized against the stored subscription. Otherwise a member that has
         lost read permission would withhold its partitions from other members until it rejoined.
@@ -188,8 +190,8 @@ class GroupHandlers:
 
     async def _prepare_and_commit(self, message: OffsetCommitRequest) -> Reply[OffsetCommitResponse]:
         group = (await self._directory.groups_for(message.partitions)).group(message.group)
-        # `START_MEMBER` marks start offsets, which say where a group begins before its first commit. Setting them for a
-        # group that has members needs a higher feature level.
+        # A commit with the reserved member id `START_MEMBER` sets start offsets, which say where a group begins before
+        # its first real commit. Setting them for a group that has members needs a higher feature level.
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
             await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
@@ -233,7 +235,8 @@ async def fetch_offsets(
     results = [committed(key, offsets.get(key)) for key in keys]
     for key, result in zip(keys, results, strict=True):
         if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
-            # The consumer sends `position_epoch` in its first fetch, so that the leader can detect truncation.
+            # `position_epoch` is the leader epoch that the consumer sends with this offset in its first fetch, so that
+            # the leader can detect truncation.
             epoch_is_valid = 0 <= result.leader_epoch <= state.leader_epoch
             result.position_epoch = result.leader_epoch if epoch_is_valid else state.leader_epoch
     return Reply(OffsetFetchResponse(results))
@@ -245,7 +248,8 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
     if entry is not None:
         result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
         result.time_ms, result.index = entry.time_ms, entry.index
-        # Reserved member ids mark a start offset, and an offset that was moved back because records were lost.
+        # Each offset is stored with the id of the member that committed it. `START_MEMBER` instead marks a start
+        # offset, and `REWOUND_MEMBER` marks an offset that was moved back because records were lost.
         result.initial = entry.member == START_MEMBER
         result.rewound = entry.member == REWOUND_MEMBER
     return result

@@ -41,7 +41,8 @@ no_password_option = click.option(
 NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
 _MAX_PASSWORD_LENGTH = 4 * KIB
 _MAX_PASSWORD_BYTES = 4 * _MAX_PASSWORD_LENGTH
-"""A character takes up to four bytes in UTF-8, so a line that is read only in part is always too long."""
+"""Reading a password file stops after this many bytes. A character takes at most four bytes in UTF-8, so a line that
+is cut off here exceeds `_MAX_PASSWORD_LENGTH` and is rejected."""
 
 
 @click.group(epilog=EXIT_CODES)

@@ -21,7 +21,10 @@ _UNSAFE = re.compile(r"\A[-=+@' ]| \Z|;")
 
 
 def escape_cell(text: str) -> str:
-    """Escape as `\\xNN` the characters of printable text that could start a formula or be mistaken for padding."""
+    """Escape, as `\\xNN`, each character that could start a formula or be mistaken for padding.
+
+    `text` must contain only printable characters.
+    """
     return _UNSAFE.sub(lambda match: escaped(match[0]), text)
 
 
@@ -31,9 +34,9 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
     Args:
         text: The decoded file.
         columns: The column names in lower case. The header may have them in any order and case. Other columns are
-            ignored with a warning, unless one looks like a misspelling.
-        required: The columns that must be present, in the order that a file without a header has them. The last
-            one must be numeric, so that a data row can be told from a header.
+            ignored with a warning, but a name that looks like a misspelling of a missing column is an error.
+        required: The columns that must be present, in the order in which a file without a header has them. The last
+            of these columns must hold numbers, so that a data row can be distinguished from a header.
 
     Yields:
         The line number and the untrimmed cells of each row, by column name.
@@ -57,7 +60,10 @@ def read_table(text: str, columns: Sequence[str], required: Sequence[str]) -> It
 
 
 def whole_number(cell: str, column: str) -> int:
-    """Parse a cell. Raises `UsageError` for `5.000`, which is ambiguous, and `1.2E+11`, which has lost digits."""
+    """Parse a cell as an integer.
+
+    Raises `UsageError` for `5.000`, which may mean 5 or 5000, and for `1.2E+11`, which has lost digits.
+    """
     match = re.fullmatch(r"\+?([0-9]{1,19})(?:[.,]00?)?", cell.strip())
     if match is None:
         raise UsageError(f"{column} is {cell[:40]!r}; write digits only, without a sign, separators or an exponent")

@@ -1,4 +1,4 @@
-"""Doctor checks for the metadata quorum, partitions, groups and configuration, without I/O."""
+"""The checks of `flyq doctor` for the metadata quorum, partitions, groups and configuration. They do no I/O."""
 
 from __future__ import annotations
 
@@ -194,7 +194,7 @@ def _value(topic: TopicDescription, key: str) -> str:
 def failed_checks(facts: Facts) -> Iterator[Finding]:
     """Report failed requests, except those to brokers that already have a finding for not responding."""
     advice = "resolve the other findings and run flyq doctor again"
-    # `about` (a broker's diagnostics) is None if the request for them failed.
+    # `broker.about` holds the broker's diagnostics. It is None if the broker did not return them.
     unresponsive = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)
     for subject, reason in sorted(facts.failed_checks.items()):
         if not subject.endswith(unresponsive):

@@ -35,8 +35,8 @@ class RestoreOptions(NamedTuple):
 class TopicPlan(NamedTuple):
     """The plan for one topic.
 
-    `source_id` is its topic ID in the backup, and `new` is the topic to create. `complete` means that an earlier run
-    has already restored it.
+    `source_id` is the topic's ID in the backup, and `new` is the topic to create. `complete` means that an earlier run
+    of this restore has already restored the whole topic.
     """
 
     source_id: int
@@ -89,8 +89,8 @@ class RestorePlan:
                 f"topic {topic.name!r} {state}, and a restore never overwrites data; "
                 "select other topics, or delete it if its records are no longer needed"
             )
-        # `broker_configs` are the topic defaults in a broker's config file. Older brokers include min.insync.replicas,
-        # which has no effect there, so `broker_defaults` removes it.
+        # `broker_configs` are the topic defaults in a broker's config file. Older brokers also report
+        # min.insync.replicas, which has no effect in that file, so `broker_defaults` removes the setting.
         defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
         inherited = describe_config(all=defaults)
         original = describe_config(all=broker_defaults(source.broker_configs) | source.configs)
@@ -98,7 +98,8 @@ class RestorePlan:
         configs = {key: value for key, (value, _) in original.items() if value != inherited[key][0]}
         configs |= {**topic.configs, **self._options.configs}
         factor = topic.replication_factor
-        if factor >= source.brokers:  # the original cluster's size may have limited the factor, so allow the default
+        # A small original cluster may have limited the replication factor, so raise it to at least the default.
+        if factor >= source.brokers:
             factor = max(factor, _DEFAULT_REPLICATION_FACTOR)
         factor = self._options.replication_factor or min(factor, target.brokers)
         if existing is not None:

@@ -31,13 +31,14 @@ from flyq.model.ids import TopicPartition
 
 SUSPECT_SECONDS = 1.0
 """Seconds without a response after which other brokers are polled for a newer leader. This is less than the 1.5 s after
-which the cluster elects a new one (B5)."""
+which the cluster replaces an unresponsive leader (B5)."""
 _FAST_POLL_SECONDS = 0.25
 _FAST_POLL_PERIOD_SECONDS = 15.0
 """For this long after a failure, the polling delay is capped at `_FAST_POLL_SECONDS`, since failovers are quick."""
 _STALE_BROKER_BACKOFF_SECONDS = 0.0025
 _WATCH_EXPIRY_SECONDS = 60.0
-"""Seconds after the last report until polling stops. A caller that still needs the leader reports it again."""
+"""Polling for a partition stops this long after its last `report_failed_leader` call. A caller that still needs a
+leader must report the failure again."""
 
 _LEADERSHIP_ERRORS = (
     NotLeader, FencedLeaderEpoch, LeaseExpired, UnknownTopicId, PartitionOffline, LogClosed, BrokerShuttingDown,
@@ -65,7 +66,7 @@ class NewLeaderBackoff:
     """Short retry delays for a broker whose metadata is older than the client's.
 
     A new leader may learn of its leadership just after the old leader has redirected clients to it. `attempts` counts
-    the consecutive attempts for each key.
+    the consecutive retries of each caller, by the `key` passed to `delay`.
     """
 
     def __init__(self) -> None:
@@ -118,7 +119,7 @@ class LeaderWatch:
     ) -> None:
         """Report that the leader of `epoch` failed, and call `callback` once a newer leader is known.
 
-        `broker` is that leader, or None if there was none. Polling starts after `after` seconds, unless
+        `broker` is the failed leader, or None if the partition had no leader. Polling starts in `after` seconds, unless
         `stop_watching` is called first.
         """
         now = self._loop.time()
@@ -133,7 +134,10 @@ class LeaderWatch:
             self._task = self._cluster.spawn(self._run(), "flyq-leader-watch")
 
     def stop_watching(self, tp: TopicPartition, callback: Callable[[], None] | None = None) -> None:
-        """Stop watching a partition, or only remove the callback `callback` if given. Cheap when nothing is watched."""
+        """Stop watching a partition. If `callback` is given, remove it, and stop only if no other callback remains.
+
+        The call is cheap when no partition is watched.
+        """
         entry = self.lost_leaders.get(tp) if self.lost_leaders else None
         if entry is not None:
             if callback is not None:

@@ -1,6 +1,7 @@
 """Coalesces metadata refreshes.
 
-Callers that arrive during a refresh all wait for the next one, so that none gets metadata requested before its call.
+Callers that arrive during a refresh all wait for the next refresh. A caller therefore never gets metadata that was
+requested before its call.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ class MetadataSource(Protocol):
 
 
 class Refresher:
-    """Runs a `Cluster`'s refreshes. Failures emit `metadata_failed`; only the first in a row is logged as a warning."""
+    """Runs a `Cluster`'s metadata refreshes.
+
+    Each failure emits a `metadata_failed` event. Of consecutive failures, only the first is logged as a warning.
+    """
 
     def __init__(self, cluster: MetadataSource) -> None:
         self._cluster = cluster
@@ -49,7 +53,7 @@ class Refresher:
         self._failing = False
 
     def schedule(self, topics: Iterable[str], avoid: Iterable[int] = ()) -> asyncio.Task[None]:
-        """Schedule a refresh of the brokers and `topics`. Brokers in `avoid`, which may be behind, are tried last."""
+        """Schedule a refresh of the broker list and `topics`. Brokers in `avoid` may be stale, and are asked last."""
         self._pending_topics.update(topics)
         self._avoid.update(avoid)
         if self._next is None:

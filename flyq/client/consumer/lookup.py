@@ -1,6 +1,7 @@
-"""Secondary index lookups, ordered by offset within a partition and by timestamp across partitions.
+"""Looks up records in a secondary index.
 
-Each partition is read one page at a time, up to its high watermark at the start of the lookup.
+Results are ordered by offset within a partition, and by timestamp across partitions. Each partition is read one page
+at a time, up to the high watermark that it had at the start of the lookup.
 """
 
 from __future__ import annotations
@@ -160,7 +161,7 @@ async def look_up(
 
 
 async def _fill(streams: Sequence[_PartitionMatches]) -> None:
-    """Fill the streams concurrently. The first error cancels the others and is raised."""
+    """Fill the streams concurrently. The first error cancels the remaining fetches and is raised."""
     semaphore = asyncio.Semaphore(_MAX_CONCURRENT_PARTITIONS)
 
     async def fill_stream(stream: _PartitionMatches) -> None:

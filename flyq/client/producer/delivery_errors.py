@@ -11,7 +11,7 @@ from flyq.client.producer.queues import PartitionQueue
 
 def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
     """Report possible duplicates when a non-idempotent write succeeds after attempts with an unknown outcome."""
-    # `unknown` counts a batch's attempts with an unknown outcome.
+    # `batch.unknown` is the number of attempts to send the batch whose outcome is unknown.
     maybe_written = [batch for batch in queue.in_flight if batch.unknown]
     if maybe_written:
         records = sum(batch.count for batch in maybe_written)
@@ -28,7 +28,7 @@ def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
 
 
 def report(events: Notifier, failed: Iterable[Batch]) -> None:
-    """Report failed batches.
+    """Emit a `delivery_failed` event for each failed batch.
 
     An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that
     resending its records may duplicate them.

@@ -1,4 +1,7 @@
-"""Fetch. Record buffers from the fetch service go into the response unchanged. Fetch sessions are not supported."""
+"""Handles Kafka's Fetch request. Fetch sessions are not supported.
+
+The record buffers that the broker's fetch service returns go into the response unchanged.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +26,14 @@ _OPTIONS = struct.Struct(">iiix")
 _SESSION_EPOCH = struct.Struct(">4xi")
 _RESULT = struct.Struct(">ihqqq")
 _FIRST_UUID_VERSION = 13
-# The Java consumer treats errors that Kafka does not send in a fetch, such as a timeout, as fatal.
+# The Java consumer fails on an error code that Kafka never sends in a fetch response, such as a timeout. These errors
+# are therefore reported as a storage error, which the consumer retries.
 _ERRORS: Overrides = dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.RequestTimedOut), Code.KAFKA_STORAGE_ERROR)
 _UUID_ERRORS: Overrides = {**_ERRORS, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
 
 
 class _Topic(NamedTuple):
-    """`header` is the encoded name or UUID and the partition count, which the response repeats."""
+    """A requested topic. `header` holds its encoded name or UUID and partition count, which the response repeats."""
 
     header: bytes
     partitions: Sequence[m.FetchPartition]
@@ -63,8 +67,8 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
     if call.version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
     partitions = [
-        # The fetch service reads a `max_bytes` of 1 (`ONE_BATCH`) as "one batch of any size". For a Kafka client it is
-        # an ordinary limit, so it is passed on as 0.
+        # The fetch service reads a `max_bytes` of 1 (`ONE_BATCH`) as "one batch of any size". For a Kafka client, 1 is
+        # an ordinary limit, so it is replaced with 0 to avoid that special meaning.
         m.KafkaFetchPartition(topic_id, number, offset, size if size > m.ONE_BATCH else 0, epoch)
         for number, epoch, offset, size in rows
     ]
@@ -74,7 +78,10 @@ def _read_topic(call: Call, reader: Reader) -> _Topic:
 
 @cache
 def _row_layout(version: int) -> struct.Struct:
-    """Partition, leader epoch (from version 9), offset and maximum bytes. Fields for followers are skipped."""
+    """Return the layout of one requested partition: number, leader epoch (from version 9), offset and maximum bytes.
+
+    The other fields are skipped as padding.
+    """
     return struct.Struct(
         ">iiq12xix" if version >= 12 else ">iiq8xi" if version >= 9 else ">iq8xi" if version >= 5 else ">iqi"
     )
@@ -115,10 +122,13 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
                 code = partition_code(result, errors)
                 if code == Code.OFFSET_OUT_OF_RANGE:
                     isolated = call.broker.is_isolated() if isolated is None else isolated
-                    if isolated:  # a newer leader may have the offset, and a reset would skip or repeat records
+                    if isolated:
+                        # This broker has lost contact with the controller, so a newer leader may have the offset. If
+                        # the client reset its position, it would skip or repeat records.
                         code = Code.NOT_LEADER_OR_FOLLOWER
             elif not result.lease and not size:
-                code = Code.NOT_LEADER_OR_FOLLOWER  # no leader lease (L9): make the client look for a newer leader
+                # Without a leader lease, this broker cannot prove that it still leads (L9).
+                code = Code.NOT_LEADER_OR_FOLLOWER  # make the client look for a newer leader
             out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)
             if version < 5:
                 del out[-8:]

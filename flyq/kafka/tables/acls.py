@@ -1,4 +1,7 @@
-"""DescribeAcls, CreateAcls and DeleteAcls."""
+"""Message layouts of Kafka's DescribeAcls, CreateAcls and DeleteAcls.
+
+In `AclFilter`, the default value 1 is Kafka's code for ANY.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bounded types for command fields."""
+"""Types with range limits for the fields of metadata commands."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from msgspec import Meta
 from flyq.model.limits import MAX_PARTITIONS_PER_TOPIC
 
 MAX_ID = 2**62
-"""The bound for indexes, incarnations and times. It exceeds any real value and fits in a signed 64-bit integer."""
+"""The upper limit for topic ids, Raft indexes, broker incarnations and times.
+
+It exceeds any real value and fits in a signed 64-bit integer.
+"""
 
 PartitionNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=MAX_PARTITIONS_PER_TOPIC)]
 Epoch: TypeAlias = Annotated[int, Meta(ge=0, le=2**31 - 1)]

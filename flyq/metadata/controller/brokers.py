@@ -27,7 +27,10 @@ from flyq.model.limits import MAX_VOTERS
 
 
 def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -> Decision:
-    """Register a new, higher incarnation of a broker, and re-evaluate its leaderships and ISR memberships (M1)."""
+    """Register a new incarnation of a broker, and re-evaluate its leaderships and ISR memberships (M1).
+
+    The incarnation is a number that the broker increases at every start.
+    """
     previous = image.brokers.get(command.broker_id)
     _check_registration(image, command, previous)
     endpoints = {name: Endpoint(endpoint.host, endpoint.port) for name, endpoint in sorted(command.endpoints.items())}
@@ -40,10 +43,10 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
         fenced=False,
         level=command.level,
     )
-    # `command.tried` lists the registrations that the broker's data directory may have made. If the current one is
-    # not among them, the directory was wiped or restored.
+    # `command.tried` lists the (incarnation, nonce) pairs that the broker may have registered, according to its data
+    # directory. If the `previous` registration is not among them, the directory was wiped or restored.
     directory_replaced = previous is not None and (previous.incarnation, previous.nonce) not in command.tried
-    # Partitions whose replica may have lost acknowledged records, and partitions whose replica is corrupt.
+    # The broker's `lossy` replicas may have lost acknowledged records, and its `damaged` replicas are corrupt.
     lossy, damaged = set(command.lossy), set(command.damaged)
     fenced = image.fenced - {command.broker_id}
 
@@ -54,7 +57,7 @@ def register_broker(image: MetadataImage, index: int, command: RegisterBroker) -
 
     records = _update_partitions(image, command.broker_id, transition)
     records += coordinator_changes(image, {*image.brokers, broker.broker_id}, fenced, registered=broker.broker_id)
-    # The reply key "old_life" cannot be renamed, because it is part of the wire format.
+    # "old_life" means that the data directory was replaced. The key is part of the wire format and cannot be renamed.
     reply = Reply({"incarnation": command.incarnation, "old_life": directory_replaced})
     return (BrokerRegistered(broker), *records), reply
 
@@ -90,7 +93,7 @@ def _partition_after_registration(
     damaged: Collection[tuple[int, int]],
     fenced: Collection[int],
 ) -> PartitionState:
-    """Apply M1 to one partition of which the broker has a replica.
+    """Return the new state of a partition after a broker that has one of its replicas has registered (M1).
 
     `directory_replaced` means that the broker's data directory was wiped or restored, so all its replicas are unclean:
     they may have lost acknowledged records.
@@ -111,7 +114,8 @@ def _partition_after_registration(
 def elect_unclean(partition: PartitionState, broker_id: int) -> PartitionState:
     """Make `broker_id` the leader and only ISR member, in a new recovery epoch (M5).
 
-    A new recovery epoch invalidates the high watermarks that the other replicas learned earlier (F5).
+    The recovery epoch is the leader epoch of the latest unclean election. Advancing it invalidates the high watermarks
+    that the other replicas learned earlier (F5).
     """
     epoch = partition.leader_epoch + 1
     return msgspec.structs.replace(

@@ -11,7 +11,7 @@ from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState,
 from flyq.metadata.image.records import PartitionsChanged, Record
 
 Decision: TypeAlias = tuple[tuple[Record, ...], Reply]
-"""The records and reply for a command. A rejected command has no records."""
+"""A command's outcome: the records that change the metadata, and the reply. A rejected command has no records."""
 
 
 def change_isr(
@@ -23,7 +23,7 @@ def change_isr(
     unclean: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
-    """Set the partition's ISR, update its ELR and elect a leader if needed (M0).
+    """Set the partition's ISR, update its eligible leader replicas (ELR) and elect a leader if needed (M0).
 
     `unclean` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
     Brokers with a full or stalled disk (`image.impaired`) lead only if no other broker can (M12).
@@ -35,7 +35,7 @@ def change_isr(
 
 
 def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) -> list[Record]:
-    """Return one record for those of `partitions` that differ from the topic's, or no record if none does."""
+    """Return one record with the `partitions` that differ from their state in `topic`, or [] if none differs."""
     changed = tuple(new for new in partitions if new is not topic.partitions[new.partition])
     return [PartitionsChanged(topic.topic_id, changed)] if changed else []
 
@@ -43,7 +43,7 @@ def changed_partitions(topic: TopicState, partitions: Sequence[PartitionState]) 
 def apply_min_insync(image: MetadataImage, topic: TopicState, configs: Mapping[str, str]) -> list[Record]:
     """Recompute the ELR of each partition whose effective min.insync.replicas changes with `configs` (M5).
 
-    The setting is capped by the number of original replicas, which excludes those that a reassignment is adding.
+    The setting is capped at the size of `partition.original`: the replicas without those that a reassignment is adding.
     """
     changed = [
         change_isr(image, partition, partition.isr, min_insync)

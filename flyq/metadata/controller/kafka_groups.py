@@ -75,7 +75,7 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
 
 
 def commit_kafka_offsets(image: MetadataImage, index: int, command: CommitKafkaOffsets) -> Decision:
-    """Commit the offsets of Kafka clients (O9). The reply is like that of `commit_offsets`."""
+    """Commit the offsets of Kafka clients (O9). The reply has the same format as for native clients' commits."""
     check_kafka_level(image)
     return apply_commits(image, index, command.commits, _commit)
 
@@ -91,7 +91,8 @@ def _commit(
         or _check_member(group, commit, key)
     ):
         return code, 0
-    # `seq` orders commits: the coordinator's epoch, followed by the number that it gave this commit on arrival.
+    # `seq` orders commits. Its high bits are the coordinator's epoch, and its low bits are the number that the
+    # coordinator gave this commit on arrival.
     seq = (commit.leader_epoch << COMMIT_NUMBER_BITS | commit.number) % MAX_ID
     current = group.entry(key)
     if current is not None and _is_superseded(seq, current):
@@ -100,7 +101,8 @@ def _commit(
     if requested.offset < 0 and not earliest:
         group.delete_offset(key, commit.time_ms)
         return OK_CODE, 0
-    # The entry has a reserved member id instead of the committer's. A separate id marks a commit of -2 (earliest).
+    # An entry normally stores the committer's member id. For Kafka clients it stores a reserved id instead:
+    # `KAFKA_EARLIEST_MEMBER` if the client committed the special offset -2 (earliest), otherwise `KAFKA_MEMBER`.
     entry = OffsetEntry(
         0 if earliest else requested.offset,
         requested.leader_epoch,
@@ -155,6 +157,7 @@ def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, ke
     As in Kafka, a member in its current epoch may commit partitions that it does not own. The exception is a partition
     owned by a native client, which only its owner may commit (O1).
     """
+    # For a KIP-848 member, `generation` holds the member epoch, shortened to 32 bits.
     epoch = member.resolve_epoch(commit.generation)
     owner = group.member(group.owner(key) or commit.member)
     if epoch is None or epoch < member.assigned.get(key, member.epoch) or owner is None or owner.kafka is None:
@@ -163,9 +166,9 @@ def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, ke
 
 
 def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> Decision:
-    """Delete offsets that have not been committed again since the proposer read them at Raft index `seen`.
+    """Delete the given offsets, except those that were committed again after Raft index `command.seen`.
 
-    The proposer has checked that no member subscribed to their topics at that index.
+    The broker that proposed the command has checked that, at that index, no member subscribed to the offsets' topics.
     """
     check_kafka_level(image)
     draft = PartitionDraft(groups_of(image).partition_of(command.group), index)

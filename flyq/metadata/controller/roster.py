@@ -1,6 +1,7 @@
 """Handlers that add, drain and remove brokers (M10).
 
-The roster lists the ids of the added, draining and removed brokers. Added brokers are observers: they do not vote.
+The roster lists the ids of the added, draining and removed brokers. Added brokers, which joined after the cluster was
+created, are observers: they do not vote in Raft.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Deci
         return _roster_decision(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
     remaining = len(image.brokers.keys() - roster.draining - {broker_id})
     for name in image.topics:
-        # `target` is the replica list after any running reassignment.
+        # `partition.target` is the replica list that the partition will have once any running reassignment is complete.
         needed = max(len(partition.target) for partition in image.topics_by_name[name].partitions)
         if needed > remaining:
             raise InvalidReplicationFactor(

@@ -20,9 +20,9 @@ OFFSETS_TOPIC = "__consumer_offsets"
 
 
 DELETED_TOPIC_COST = 320
-"""The estimated memory use, in bytes, of a group's record of a deleted topic.
+"""The estimated memory use, in bytes, of one entry in `GroupState.deleted_topics`.
 
-It is at most that of one committed offset, so deleting a topic never increases the size of the group state.
+It is at most the cost of one committed offset, so deleting a topic never increases the size of the group state.
 """
 
 PartitionKey: TypeAlias = tuple[int, int]
@@ -30,9 +30,11 @@ PartitionKey: TypeAlias = tuple[int, int]
 
 
 class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
-    """A committed offset, which is the newest record for its key in the offsets log, at `log_offset`.
+    """A committed offset.
 
-    `member` and `seq` identify the commit (O1), and are empty after a reset. `index` is the command's Raft index.
+    `member` (the committer's id) and `seq` (its sequence number) identify the commit (O1). Both are empty after an
+    offset reset. `index` is the Raft index of the command that stored the entry. `log_offset` is the offset of the
+    entry's record in `__consumer_offsets`.
     """
 
     offset: int
@@ -48,7 +50,8 @@ class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
 class KafkaMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The additional state of a KIP-848 member (O8).
 
-    `joined` is its first epoch. It distinguishes successive memberships, because Kafka clients reuse member ids.
+    `joined` is the member epoch with which the member joined. It distinguishes successive memberships, because Kafka
+    clients reuse member ids.
     """
 
     joined: int
@@ -88,10 +91,10 @@ class MemberState(msgspec.Struct, frozen=True):
     """Set for a member that uses the classic protocol. `epoch`, `assigned` and `topics` are then unused."""
 
     def resolve_epoch(self, short: int) -> int | None:
-        """Convert an epoch sent by this KIP-848 member back to the full epoch; the inverse of `kafka_member_epoch`.
+        """Convert the 32-bit epoch `short`, as sent by this KIP-848 member, back to the full member epoch.
 
-        Returns None if `short`, the epoch as sent, is not positive, if the epoch predates the join, or if this is not a
-        KIP-848 member.
+        This is the inverse of `kafka_member_epoch`. Returns None if `short` is not positive, if the epoch predates the
+        join, or if this is not a KIP-848 member.
         """
         epoch = self.epoch - (kafka_member_epoch(self.epoch) - short) % MAX_KAFKA_MEMBER_EPOCH
         return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
@@ -111,7 +114,7 @@ class GroupState(msgspec.Struct, frozen=True):
     Attributes:
         owners: The member id for each assigned partition; the inverse of the members' `assigned`.
         instances: The member id for each static member's instance id.
-        emptied_ms: When the last member left, or 0 if there never was one. See also `is_unused`.
+        emptied_ms: When the last member left, or 0 if the group never had members. See also `is_unused`.
         deleted_topics: Name -> (topic id, deletion time) of the topics that the group consumed and that have not been
             recreated.
     """
@@ -126,11 +129,14 @@ class GroupState(msgspec.Struct, frozen=True):
     classic: Generation | None = None
     """Set if the current or last members use the classic protocol."""
     classic_index: int = 0
-    """The Raft index of the last `set-classic-group`."""
+    """The Raft index of the last `SetClassicGroup` command that changed this group, or 0 if there was none."""
 
     @property
     def is_unused(self) -> bool:
-        """Whether the group has no members, offsets or deleted topics. If so, `emptied_ms` is when it last changed."""
+        """Whether the group has no members, offsets or deleted topics.
+
+        For such a group, `emptied_ms` is the time of the group's last change.
+        """
         return not (len(self.members) or len(self.offsets) or len(self.deleted_topics))
 
     def subscribes_to(self, topic: str) -> bool:
@@ -167,7 +173,7 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
 
 
 class GroupsImage(msgspec.Struct, frozen=True):
-    """All groups. `topic_id` is that of `__consumer_offsets`."""
+    """All groups. `topic_id` is the id of the topic `__consumer_offsets`."""
 
     topic_id: int
     partitions: tuple[OffsetsPartition, ...]

@@ -1,4 +1,7 @@
-"""The heartbeat with which a consumer joins, stays in and leaves a group (O4). Ids are arbitrary bytes."""
+"""The heartbeat with which a consumer joins, stays in and leaves a group (O4).
+
+Group, member and instance ids are arbitrary bytes.
+"""
 
 from __future__ import annotations
 
@@ -21,16 +24,20 @@ JOIN, LEAVE, LEAVE_STATIC = 0, -1, -2
 """Special member epochs in a heartbeat: join, leave, and leave temporarily as a static member."""
 
 ASSIGNING, AWAITING_RELEASE, ASSIGNED = 1, 2, 3
-"""Values of `progress`. `ASSIGNING`: more partitions may follow shortly. `AWAITING_RELEASE`: other members still own
-the missing partitions. `ASSIGNED`: the member has all its partitions."""
+"""Values of `GroupHeartbeatResponse.progress`.
+
+`ASSIGNING`: the member may be given more partitions shortly.
+`AWAITING_RELEASE`: other members still own some of the partitions that are meant for this member.
+`ASSIGNED`: the member has all its partitions.
+"""
 
 GroupId = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 STATIC_PREFIX = b"flyq-static-"
 """The member id prefix of a static member that honours `STATIC_LEASE_SECONDS`. Member ids are stored in the metadata,
 so a new coordinator also recognizes such members."""
 STATIC_LEASE_SECONDS = 6.0
-"""A member with `STATIC_PREFIX` delivers records only for this long after it sent its last acknowledged heartbeat (O4).
-Clients and brokers must agree on this value."""
+"""A member whose id starts with `STATIC_PREFIX` stops delivering records to the application this long after it sent
+its last acknowledged heartbeat (O4). Clients and brokers must agree on this value."""
 
 MemberId = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
 Partitions = Annotated[list[tuple[Id, Number]], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
@@ -49,14 +56,14 @@ def kafka_member_epoch(epoch: int) -> int:
 
 
 class Subscription(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a KIP-848 member subscribes to: topic names, and a regular expression unless it is empty."""
+    """What a KIP-848 member subscribes to: topic names, and a regular expression (empty for none)."""
 
     topics: Annotated[tuple[Name, ...], Meta(max_length=MAX_KAFKA_SUBSCRIBED_TOPICS)] = ()
     pattern: TopicPattern = b""
 
 
 class Generation(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The state of a classic group apart from its members (O6)."""
+    """The state of a group that uses Kafka's classic rebalance protocol, apart from its members (O6)."""
 
     number: Number = 0
     phase: Phase = "empty"
@@ -74,6 +81,7 @@ class GroupHeartbeatRequest(Message):
         leader_epoch: The newest coordinator epoch that the member knows, or 0.
         owned: The partitions that the member has not released.
         topics: The member's subscription, or None if it is unchanged.
+        instance: The group instance id of a static member, or None for a dynamic member.
     """
 
     group: GroupId
@@ -91,8 +99,8 @@ class GroupHeartbeatRequest(Message):
 class GroupHeartbeatResponse(Result):
     """The response to the heartbeat with the same `seq`.
 
-    On success, `epoch` and `assigned` are the member's current ones. `session_ms` counts from when the request was
-    sent, and the next heartbeat is due after `heartbeat_ms`.
+    On success, `epoch` and `assigned` are the member's current epoch and partitions. `session_ms` is the session
+    timeout, measured from when the request was sent. The next heartbeat is due after `heartbeat_ms`.
     """
 
     seq: Id = 0

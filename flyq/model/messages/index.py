@@ -11,12 +11,13 @@ from flyq.model.limits import GIB, MAX_PARTITIONS_PER_REQUEST, MIB
 from flyq.model.messages.core import Id, Message, Number, PartitionRef, PartitionResult
 
 MAX_GAPS = 100
+"""The most gaps (`IndexGap`) listed per index."""
 MAX_GAPS_PER_RESPONSE = 2_000
-"""The most gaps listed per index (`MAX_GAPS`) and per response. `gap_count` still counts all of them."""
+"""The most gaps listed per response. `IndexInfo.gap_count` also counts the gaps that are not listed."""
 MAX_INDEXES = 5_000
-"""The approximate limit on the number of indexes per response. Each takes about 400 bytes."""
+"""The approximate limit on the number of indexes per response. Each `IndexInfo` takes about 400 bytes."""
 OFFSETS_AND_TIMES = "offset,time"
-"""The `kind` of the offset and time indexes that every log has. A secondary index's kind is the indexed field."""
+"""The `kind` of the offset and time indexes that every log has. A secondary index's kind is the field's name."""
 
 Kind = Annotated[str, Meta(max_length=MAX_FIELD_TEXT)]
 Refs = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -36,13 +37,17 @@ class IndexGap(Message):
 class IndexInfo(PartitionResult):
     """One index of a replica.
 
+    `strategy` names the indexing method and its parameters. `entries` and `size` (in bytes) describe the index, while
+    `log_size`, `records` and `segments` describe the log.
+
     The `stale_*` fields measure how much data is written but not yet indexed as configured, and how long the index has
     been stale. `rebuilding` counts the segments whose indexes are still to be built. `built_ms` is the wall clock time
     of the last rebuild, or -1 if there was none since the broker started.
 
-    For a secondary index, `entries` counts values, `size` is the size of its `files`, `memory` is the part that is not
-    in files yet, and `failures` counts records that could not be read. All offsets below `indexed_to` are indexed.
-    `built_ms` and `build_ms` are when the last file was built, and how long that took.
+    For a secondary index, `entries` counts values, `files` counts the index files, and `size` is their total size.
+    `memory` is the size of the entries that are not in a file yet, and `failures` counts records that could not be
+    read. All offsets below `indexed_to` are indexed. `built_ms` is when the last file was built, and `build_ms` is how
+    long that took.
     """
 
     topic: str = ""
@@ -91,7 +96,8 @@ class VerifyIndexesRequest(Message):
     """Compares a partition's indexes with its log.
 
     The offset and time indexes are checked from the segment that holds `offset`, for up to `max_bytes` of log but at
-    least one segment. If `kind` names a field, its secondary index is checked from `offset` for a few seconds.
+    least one segment. If `kind` names an indexed field, that field's secondary index is checked instead, from `offset`
+    for a few seconds.
     """
 
     topic_id: Id
@@ -112,9 +118,9 @@ class VerifyIndexesResponse(Message):
 
 
 class RebuildIndexesRequest(Message):
-    """Rebuilds, in the background, the indexes of these partitions' sealed segments and their secondary indexes.
+    """Rebuilds, in the background, these partitions' secondary indexes and the indexes of their sealed segments.
 
-    If `kinds` is not empty, only those indexes are rebuilt.
+    If `kinds` is not empty, only the indexes of those kinds are rebuilt.
     """
 
     partitions: Refs

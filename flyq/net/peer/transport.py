@@ -40,9 +40,12 @@ class Hello(msgspec.Struct, frozen=True):
     rejoin: bool = False
     """Set by a Raft node that is not a full member yet, because it may have lost votes and log entries (RF18)."""
     voters: tuple[int, ...] = ()
-    """The Raft voter ids, or empty if no voter was ever added. Both sides must send the same value (RF21)."""
+    """The Raft voter ids, or empty if the cluster has only its initial voters. Both sides must agree (RF21)."""
     duplicate: bool = False
-    """Set in a reply to refuse the dialer because another process has its id. Older versions see a malformed hello."""
+    """Set in a reply to refuse the connecting node, because another process has the same node id.
+
+    Older FlyQ versions treat such a reply as a malformed hello.
+    """
 
 
 class Refusal(enum.Enum):
@@ -51,7 +54,7 @@ class Refusal(enum.Enum):
     TLS = "tls"
     """The handshake failed or timed out: the peer has no certificate of this cluster, or is other software."""
     IDENTITY = "identity"
-    """The certificate names no node of this cluster, or not the one that was dialed."""
+    """The certificate names no node of this cluster, or a node other than the one that was dialed."""
     HELLO = "hello"
     """The hello is malformed, late, or contradicts the certificate."""
     CLUSTER = "cluster"
@@ -74,7 +77,7 @@ class Receiver(Protocol):
         ...
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
-        """Handle a new link. For each peer, this alternates with `peer_lost`."""
+        """Handle a new link. For each peer, calls to this method and to `peer_lost` alternate."""
         ...
 
     def peer_message(self, peer: int, body: bytes) -> None:
@@ -155,13 +158,13 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     """The port's name in errors and logs."""
     protocol: int
-    """The number that both hellos must carry. It identifies the port and the version of its messages."""
+    """The number that both hellos must carry. It identifies the port's purpose and its message version."""
     max_frame: int
     """The largest frame that a peer may send, including its kind byte."""
     max_unsent: int
     """The send queue limit per peer. Further messages are dropped, as by a lossy network (RF15)."""
     control_reserve: int = 0
-    """Extra send queue room for messages of at most 16 KiB."""
+    """Send queue room beyond `max_unsent` that only small (control) messages, of at most 16 KiB, may use."""
     handshake_timeout: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
     """The timeout for the TLS handshake, and then again for the hello."""
     heartbeat_interval: float = RAFT_LINK_IDLE_MS / 1000

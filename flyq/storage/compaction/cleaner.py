@@ -1,5 +1,7 @@
 """One compaction pass: map the keys of the dirty section, then write replacement segments (S8).
 
+The dirty section is the part of the log that has not been compacted yet. The key map holds each key's latest offset.
+
 A pass runs in a worker without locks: sealed segments below the high watermark are never modified, only replaced.
 `Log.swap` installs the result if the source segments are unchanged. Memory use is the key map plus one batch.
 """
@@ -41,10 +43,12 @@ class PassSource(msgspec.Struct, frozen=True):
     Attributes:
         segments: The segments that may be compacted.
         generation: The log's generation, which changes when the log is truncated or reset.
+        compacted_to: The first offset that has not been compacted.
         tombstones_expired_below: Tombstones below this offset are removed.
         protected_offsets: The base offsets of each producer's last batches, whose headers must be kept (P2).
-        evicted_producers: The ids of producers that were evicted from the producer table. Their headers are kept too.
+        evicted_producers: The ids of producers evicted from the producer table. Their batch headers are kept too.
         min_free_bytes: The disk space that must remain free.
+        new_segment: Creates the segment object for a replacement with the given base offset.
     """
 
     fs: FileSystem
@@ -63,10 +67,10 @@ class PassSource(msgspec.Struct, frozen=True):
 
 
 class PreparedSwap(msgspec.Struct, eq=False):
-    """A segment that is durable under `.swap` names and ready to replace its `sources`.
+    """A new segment, written durably to files with the suffix `.swap`, that is ready to replace its `sources`.
 
     `horizon` is the offset after the last expired tombstone that was removed, or 0 if there was none. `swapped` is None
-    until the swap has been attempted.
+    until the swap has been attempted, and then says whether the segment was installed.
     """
 
     sources: tuple[Segment, ...]
@@ -212,7 +216,8 @@ class CompactionPass:
     def trim(self, kept_bytes: int) -> PreparedSwap | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).
 
-        The batch headers are kept, because producer state is derived from them. `kept_bytes` is the disk space needed.
+        The batch headers are kept, because producer state is derived from them. `kept_bytes` is the disk space that the
+        replacement segment needs.
         """
         source, segment = self.source, self.source.segments[0]
         self._check_disk_space(kept_bytes)
@@ -237,7 +242,7 @@ class CompactionPass:
         except OSError as error:
             with contextlib.suppress(OSError):
                 writer.abandon()
-            if first.retired:  # the partition and its directory may have been deleted
+            if first.retired:  # removed from the log; the partition's directory may have been deleted too
                 raise CompactionAborted from None
             raise storage_error(error, f"compacting {self.source.directory}") from error
         except BaseException:

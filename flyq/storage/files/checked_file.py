@@ -1,6 +1,9 @@
 """Small checksummed files: a 16-byte header (kind, version, length, CRC-32C of the content) and one CBOR item.
 
-They are replaced atomically with `write_durably`, so a checksum mismatch means corruption, not a crash.
+The `kind` is a four-byte tag that identifies the type of file.
+
+The files are replaced atomically with `write_durably`, so a checksum mismatch means corruption, not a write that a
+crash interrupted.
 """
 
 from __future__ import annotations

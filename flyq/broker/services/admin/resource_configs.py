@@ -27,7 +27,10 @@ _GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (de
 async def describe_resource_configs(
     context: ClusterContext, proposer: Proposer, request: ServiceRequest[ka.DescribeResourceConfigsRequest]
 ) -> Reply[ka.DescribeResourceConfigsResponse]:
-    """Describe configurations, including changes made through other brokers if there is a quorum."""
+    """Describe configurations.
+
+    If a Raft quorum is reachable, the metadata is refreshed first, to include changes made through other brokers.
+    """
     message = request.message
     with suppress(FlyqError):
         await proposer.refresh(asyncio.get_running_loop().time() + _REFRESH_SECONDS)
@@ -55,7 +58,8 @@ def _configs(context: ClusterContext, resource: ka.ConfigResource, defaults: boo
     topic = known_topic(image, resource.name)
     configs = _effective(context, topic.configs)
     minimum = configs["min.insync.replicas"]
-    # FlyQ caps an inherited value at the replication factor. Kafka's tools do not, and would report under-min-ISR.
+    # FlyQ caps an inherited min.insync.replicas at the replication factor. Report the capped value, because Kafka's
+    # tools do not apply the cap and would list the partitions as under-min-ISR.
     if minimum.origin != "topic":
         minimum.value = str(min(int(minimum.value), topic.replication_factor))
     return configs

@@ -4,8 +4,8 @@ CSV    group,topic,partition,offset,metadata      header row; `group` and `metad
        topic,partition,offset                     no header, as Kafka exports one group
 JSON   {"format": 1, "groups": [{"group", "offsets": [{"topic", "partition", "offset", "metadata"}]}]}
 
-A single element of `groups` is also a valid document. In IDs and metadata, unprintable bytes and backslashes are
-escaped as `\\xNN`.
+For a single group, "group" and "offsets" may be at the top level, next to "format". In IDs and metadata, unprintable
+bytes and backslashes are escaped as `\\xNN`.
 """
 
 from __future__ import annotations
@@ -132,7 +132,8 @@ def _parse_row(row: dict[str, str], line: int) -> FileOffset:
     if row["topic"] != row["topic"].strip():
         row = {name: cell.strip() for name, cell in row.items()}
     group = row.get("group", "")
-    # Trim the group ID unless the row has exactly the exported columns: older exports left spaces in IDs unescaped.
+    # Trim the group ID, unless the row has exactly the columns that an export writes. Older versions exported spaces in
+    # an ID unescaped, so in such a row they may be part of the ID.
     if tuple(row) != FIELDS:
         group = group.strip()
     try:

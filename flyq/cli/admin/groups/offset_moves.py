@@ -63,7 +63,10 @@ def committed_offsets(info: GroupInfo, topics: Topics) -> dict[TopicPartition, C
 async def fetch_bounds(
     client: Client, tps: Iterable[TopicPartition], reset_target: ResetTarget
 ) -> dict[TopicPartition, Bounds]:
-    """Fetch each partition's bounds. Raises if any lookup fails, so that no offset is reset unchecked."""
+    """Fetch each partition's start and end offsets and, for a reset to a time, the offset at that time.
+
+    Raises if any lookup fails, so that no offset is reset without a range check.
+    """
     wanted = list(dict.fromkeys(tps))
     starts = await client.admin.list_offsets(dict.fromkeys(wanted, "earliest"))
     ends = await client.admin.list_offsets(dict.fromkeys(wanted, "latest"))
@@ -88,7 +91,10 @@ async def plan_reset(
     reset_target: ResetTarget,
     topics: Topics,
 ) -> list[GroupPlan]:
-    """Plan each group's reset for the `selected` partitions or, if None, for those with a committed offset."""
+    """Plan each group's reset for the `selected` partitions.
+
+    If `selected` is None, use the partitions that have a committed offset, limited to `partition_numbers` if given.
+    """
     infos = await client.admin._groups.describe(groups)
     committed = {group: committed_offsets(info, topics) for group, info in infos.items()}
     partitions: dict[bytes, list[TopicPartition]] = {}
@@ -144,7 +150,7 @@ async def plan_from_file(
 
 
 def _blocking_error(info: GroupInfo, *, allow_missing: bool) -> FlyqError | None:
-    """Return the error that prevents a reset, if any. With `allow_missing`, the reset creates a missing group."""
+    """Return the error that prevents a reset, if any. With `allow_missing`, an unknown group is not an error."""
     if info.members:
         return GroupHasMembers(
             f"the group has {len(info.members)} members; stop them or use remove-members, then retry"
@@ -188,7 +194,7 @@ async def apply_plans(
                     move.tp.partition,
                     move.after,
                     metadata=move.metadata,
-                    expected=move.commit_index,  # identifies the commit on which the plan was based
+                    expected=move.commit_index,  # the Raft index of the commit on which the plan was based
                 )
                 for move in group_plan.moves
             ]
@@ -216,7 +222,7 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
             partition=move.tp.partition,
             before=move.before,
             after=move.after,
-            # The offset before it was clamped to the log's range.
+            # The requested offset. `after` is this offset, clamped to the log's range.
             asked=move.requested,
             lag=move.lag,
         )
