@@ -39,8 +39,8 @@ from flyq.model.messages.offset import (
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
-CREATE_SECONDS = 10.0
-SHORT_METADATA = 1_024
+CREATE_OFFSETS_TOPIC_SECONDS = 10.0
+SHORT_METADATA_BYTES = 1_024
 """The size limit, in bytes, of a committed offset's metadata until the cluster's feature level reaches `KAFKA_LEVEL`,
 the level that Kafka clients need."""
 
@@ -70,7 +70,7 @@ class GroupDirectory:
             self._creating = asyncio.Lock()
         async with self._creating:
             if self._context.image().groups is None:
-                deadline = asyncio.get_running_loop().time() + CREATE_SECONDS
+                deadline = asyncio.get_running_loop().time() + CREATE_OFFSETS_TOPIC_SECONDS
                 command = encode_command(CreateOffsetsTopic())
                 outcome = (await self._context.within(deadline).propose(command)).result
                 if isinstance(outcome, Outcome):
@@ -90,9 +90,9 @@ class GroupDirectory:
         return await self.groups()
 
     async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
-        """Like `groups`, but first raise the feature level if any offset's metadata exceeds `SHORT_METADATA`."""
+        """Like `groups`, but first raise the feature level if any offset's metadata exceeds `SHORT_METADATA_BYTES`."""
         if _has_long_metadata(offsets):
-            return await self.kafka_groups(f"offsets with more than {SHORT_METADATA} bytes of metadata")
+            return await self.kafka_groups(f"offsets with more than {SHORT_METADATA_BYTES} bytes of metadata")
         return await self.groups()
 
     def check_coordinator(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
@@ -110,7 +110,7 @@ class GroupDirectory:
 
 
 def _has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> bool:
-    return any(len(offset.metadata) > SHORT_METADATA for offset in offsets)
+    return any(len(offset.metadata) > SHORT_METADATA_BYTES for offset in offsets)
 
 
 def _address(context: ClusterContext, broker_id: int | None, request: ServiceRequest) -> dict[str, str | int]:
@@ -138,7 +138,7 @@ class GroupHandlers:
         partition = (await self._directory.groups()).partition_of(message.group)
         response = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
         if partition.coordinator is None:
-            error = NotAvailable("no broker can coordinate the group now: all are fenced")
+            error = NotAvailable("no broker can coordinate the group now: all brokers are fenced")
             return Reply(FindCoordinatorResponse(**error_fields(error)))
         response.coordinator = partition.coordinator
         address = _address(self._context, partition.coordinator, request)

@@ -38,7 +38,7 @@ no_password_option = click.option(
     "--no-password", is_flag=True, help="Authenticate by client certificate or token only."
 )
 
-NEW_PASSWORD = "FLYQ_NEW_PASSWORD"
+NEW_PASSWORD_ENV = "FLYQ_NEW_PASSWORD"
 _MAX_PASSWORD_LENGTH = 4 * KIB
 _MAX_PASSWORD_BYTES = 4 * _MAX_PASSWORD_LENGTH
 """Reading a password file stops after this many bytes. A character takes at most four bytes in UTF-8, so a line that
@@ -185,10 +185,10 @@ def new_password(path: str | None) -> str:
 def _read_password(path: str | None) -> str:
     if path is not None:
         return _check_password(_first_line(path), f"the file {path}" if path != "-" else "standard input")
-    if NEW_PASSWORD in os.environ:
-        return _check_password(os.environ[NEW_PASSWORD].rstrip("\r\n"), NEW_PASSWORD)
+    if NEW_PASSWORD_ENV in os.environ:
+        return _check_password(os.environ[NEW_PASSWORD_ENV].rstrip("\r\n"), NEW_PASSWORD_ENV)
     if not sys.stdin.isatty():
-        raise UsageError(f"no password: pass --password-file FILE (- for standard input) or set {NEW_PASSWORD}")
+        raise UsageError(f"no password: pass --password-file FILE (- for standard input) or set {NEW_PASSWORD_ENV}")
     return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
 
 

@@ -26,7 +26,7 @@ _ADVICE: Mapping[str, str] = {
     codes.UNDER_MIN_ISR: "start the brokers that are missing: acks=all is refused until then",
     codes.DATA_LOSS: "resend the missing records if you can, then run flyq admin partitions acknowledge-loss",
     codes.UNDER_REPLICATED: "start the brokers that are missing, or wait until they have caught up",
-    codes.FOLLOWER_LAG: "check the follower's disk and network: it is about to leave the ISR",
+    codes.FOLLOWER_LAG: "check the follower's disk and network: the follower is about to leave the ISR",
     codes.REASSIGNMENT_STUCK: "start the broker, or run flyq admin partitions reassign with --throttle or --cancel",
 }
 
@@ -54,7 +54,7 @@ def raft(facts: Facts) -> Iterator[Finding]:
     newest = max((status.commit for status in facts.raft.values()), default=0)
     for node, status in sorted(facts.raft.items()):
         if newest - status.applied > MAX_RAFT_LAG:
-            observation = f"it has applied {status.applied:,} of {newest:,} metadata commands"
+            observation = f"the broker has applied {status.applied:,} of {newest:,} metadata commands"
             advice = "wait if the broker has just started; otherwise check its disk and CPU"
             yield Finding(WARNING, codes.RAFT_BEHIND, f"broker {node}", observation, advice)
         if status.writer_stalled:
@@ -136,7 +136,9 @@ def indexes(facts: Facts) -> Iterator[Finding]:
         elif index.rebuilding:
             building.append(observation)
     if overdue:
-        advice = "check the broker's CPU and disk; see flyq admin indexes describe for gaps and rebuild to repair them"
+        advice = (
+            "check the broker's CPU and disk; list the gaps with flyq admin indexes describe, then rebuild the indexes"
+        )
         observation = f"not complete for {INDEX_STALE_SECONDS // 60} minutes: {abbreviate(overdue)}"
         yield Finding(WARNING, codes.INDEX_STALE, _count_text(overdue), observation, advice)
     if building:

@@ -87,7 +87,7 @@ class RestorePlan:
             state = "is partly restored from another backup" if existing.incomplete else "already exists"
             raise TopicExists(
                 f"topic {topic.name!r} {state}, and a restore never overwrites data; "
-                "select other topics, or delete it if its records are no longer needed"
+                "select other topics, or delete the existing topic if its records are no longer needed"
             )
         # `broker_configs` are the topic defaults in a broker's config file. Older brokers also report
         # min.insync.replicas, which has no effect in that file, so `broker_defaults` removes the setting.

@@ -33,7 +33,7 @@ from flyq.records.header import iter_headers
 
 _MAX_CONCURRENT_PARTITIONS = 8
 """The number of partitions queried concurrently. The limit bounds the memory used by responses in flight."""
-_BATCH_BYTES = 1 << 20
+_MAX_PAGE_BYTES = 1 << 20
 
 
 class LookupQuery(msgspec.Struct, frozen=True):
@@ -116,7 +116,7 @@ class _PartitionMatches:
         async def send_request(connection: Connection, leaders: list[LeaderRef]) -> list[LookupResult]:
             part = LookupPartition(leaders[0].topic_id, self._tp.partition, self._start, leaders[0].leader_epoch)
             request = LookupRequest(
-                [part], query.field, query.value, query.prefix, query.newest_first, limit, _BATCH_BYTES
+                [part], query.field, query.value, query.prefix, query.newest_first, limit, _MAX_PAGE_BYTES
             )
             response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
             payloads[0] = payload

@@ -90,14 +90,14 @@ class MemberState(msgspec.Struct, frozen=True):
     classic: ClassicMember | None = None
     """Set for a member that uses the classic protocol. `epoch`, `assigned` and `topics` are then unused."""
 
-    def resolve_epoch(self, short: int) -> int | None:
-        """Convert the 32-bit epoch `short`, as sent by this KIP-848 member, back to the full member epoch.
+    def resolve_epoch(self, short_epoch: int) -> int | None:
+        """Convert the 32-bit epoch `short_epoch`, as sent by this KIP-848 member, back to the full member epoch.
 
-        This is the inverse of `kafka_member_epoch`. Returns None if `short` is not positive, if the epoch predates the
-        join, or if this is not a KIP-848 member.
+        This is the inverse of `kafka_member_epoch`. Returns None if `short_epoch` is not positive, if the epoch
+        predates the join, or if this is not a KIP-848 member.
         """
-        epoch = self.epoch - (kafka_member_epoch(self.epoch) - short) % MAX_KAFKA_MEMBER_EPOCH
-        return epoch if short > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
+        epoch = self.epoch - (kafka_member_epoch(self.epoch) - short_epoch) % MAX_KAFKA_MEMBER_EPOCH
+        return epoch if short_epoch > 0 and self.kafka is not None and epoch >= self.kafka.joined else None
 
 
 NO_MEMBERS: PersistentMap[bytes, MemberState] = PersistentMap()

@@ -19,7 +19,7 @@ from flyq.model.errors import CorruptState, MalformedCbor
 
 _HEADER = struct.Struct(">4sIII")
 VERSION = 1
-_LIMIT = 64 * 1024 * 1024
+_MAX_FILE_BYTES = 64 * 1024 * 1024
 """The most bytes to read from a file. The largest expected file, with a million leader epochs, is far smaller."""
 
 
@@ -54,4 +54,4 @@ def write_checked(fs: FileSystem, path: str, kind: bytes, content: Any) -> None:
 
 def read_checked(fs: FileSystem, path: str, kind: bytes) -> Any:
     """Read and verify a file, and return its content. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
-    return decode_checked(fs.read_bytes(path, limit=_LIMIT), kind, path)
+    return decode_checked(fs.read_bytes(path, limit=_MAX_FILE_BYTES), kind, path)
