@@ -23,7 +23,8 @@ def lock_data_directory(
 ) -> tuple[str, LogManager]:
     """Lock the data directory, and return the cluster id and the log manager. Blocks.
 
-    On a full disk, release the disk reserve and retry: a broker that cannot start cannot delete anything (S7).
+    On a full disk, delete the file that reserves disk space and retry, because a broker that cannot start cannot delete
+    old data to free space (S7).
     """
     try:
         opened = _lock(fs, clock, settings)
@@ -52,7 +53,8 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
 def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
     """On a new broker's first start, record whether `cluster grow` copied its Raft log from another broker (RF22).
 
-    The copied files look like those of any follower, so this must precede the first lock, which writes `flyq.meta`.
+    The copied files look like those of any follower, and only the absence of `flyq.meta` shows that the broker is new.
+    Call this before locking the data directory, because the first lock creates that file.
     """
     raft_dir = f"{data_dir}/raft"
     # Damaged or missing files are ignored here, because Raft reports them when it starts and says how to repair them.

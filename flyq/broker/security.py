@@ -48,7 +48,8 @@ class SecurityServices:
             session_ms=settings.session_ms,
             observer=self._on_login,
             starting=starting,
-            # Hides metrics and health details while the broker is starting and has no ACLs yet.
+            # `private` hides metrics and health details while the broker is starting and has no ACLs yet.
+            # `reachable` means that some broker of the cluster listens on a non-loopback address.
             private=settings.reachable or bool(settings.first_user),
         )
         self.isolation = Isolation(settings.validation)
@@ -95,7 +96,10 @@ class SecurityServices:
     # -- event handlers -----------------------------------------------------------------------------------
 
     def _on_login(self, outcome: str, remote: str, name: str) -> None:
-        """Count and audit an outcome reported by `Logins`."""
+        """Count and audit an outcome reported by `Logins`.
+
+        The keys of `_LOGIN_METHODS` are the successful outcomes. `paused` means that the login was rate-limited.
+        """
         # This outcome is not a login: a client was denied access to the metrics.
         if outcome == "metrics":
             self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
@@ -120,7 +124,7 @@ class SecurityServices:
             self._apply_quotas(after)
 
     def _apply_quotas(self, image: MetadataImage) -> None:
-        """Apply the quotas. If there are none, remove the meter so that connections skip quota checks."""
+        """Apply the quotas. If there are none, unset `meter`, which connections use to enforce them."""
         assert self._registry is not None
         self.quotas.use(image.security.quotas)
         self._registry.meter = self.quotas if self.quotas.is_set else None

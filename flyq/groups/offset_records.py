@@ -1,11 +1,11 @@
 """The record format of `__consumer_offsets` (O5).
 
     key   = CBOR [1, group, topic_id, partition]
-    value = CBOR [1, offset, leader_epoch, metadata, time_ms, member, seq, index], or none: a tombstone
+    value = CBOR [1, offset, leader_epoch, metadata, time_ms, member, seq, index], or null for a tombstone
 
-`leader_epoch` is that of the record just before the committed offset, or -1 if unknown. `member` and `seq` identify the
-commit (O1), and are empty and 0 after an offset reset. `index` is the Raft index of the command that committed the
-offset.
+The leading 1 is the format version. `leader_epoch` is that of the record just before the committed offset, or -1 if
+unknown. `member` (the committing member's id) and `seq` (the commit's sequence number) identify the commit (O1), and
+are empty and 0 after an offset reset. `index` is the Raft index of the command that committed the offset.
 """
 
 from __future__ import annotations

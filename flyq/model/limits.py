@@ -53,18 +53,19 @@ STALL_TIMEOUT_MS = 10_000
 """Longest time that a client may pause in the middle of a frame. It may leave responses unread for six times as long.
 Both are limited because partial frames and unsent responses occupy memory that other connections need."""
 CONTENDED_STALL_TIMEOUT_MS = 1_000
-"""Replaces `STALL_TIMEOUT_MS` for a large frame once other connections have waited that long for memory. A sender that
-was queued has had time to fill its socket buffer, so it should not pause."""
+"""Replaces `STALL_TIMEOUT_MS` for a large frame once connections have been waiting for memory for a whole
+`STALL_TIMEOUT_MS`. A client that waited for memory has had time to fill its socket buffer, so it should not pause."""
 
 # -- records ----------------------------------------------------------------------------------------------
 MAX_BATCH_BYTES = 32 * MIB - KIB
-"""No configuration can allow a larger batch, because many reads must fit in memory at once."""
+"""No configuration can allow a larger batch, because batches are read whole and many reads must fit in memory."""
 MAX_RECORDS_PER_BATCH = 1_000_000
 """Bounds the work of one decode."""
 MAX_DECOMPRESSED_BYTES = 256 * MIB
 """The decompressed size of one batch body. It is enforced before the memory is allocated."""
 MEDIUM_BODY_BYTES = 8 * MIB
-"""A broker holds at most one decompressed batch body between `SMALL_BODY_BYTES` and this size, and one larger body."""
+"""At any time, a broker's memory holds at most one decompressed batch body between `SMALL_BODY_BYTES` and this size,
+and at most one larger body."""
 SMALL_BODY_BYTES = 2 * MIB
 """Any thread may decompress this much without waiting. It covers the batches of clients with default settings."""
 MAX_REWRITTEN_BYTES = 32 * MIB
@@ -76,7 +77,7 @@ MAX_HEADERS_PER_RECORD = 1_000
 
 # -- storage ----------------------------------------------------------------------------------------------
 MAX_SEGMENT_BYTES = GIB
-"""Positions in an index are 4 bytes; a GiB keeps recovery of the active segment near a second."""
+"""An index stores file positions in 4 bytes, and recovering an active segment of this size takes about a second."""
 MIN_SEGMENT_BYTES = 4 * KIB
 """With smaller segments, every batch would get its own segment."""
 MAX_OPEN_SEGMENT_FILES = 512
@@ -114,11 +115,11 @@ PRODUCER_ID_BLOCK = 1_000
 MAX_TOPIC_NAME = 249
 """Keeps a partition's directory name, with its number and suffix, under 255 bytes."""
 DEFAULT_REPLICATION_FACTOR = 3
-"""Capped by the number of brokers."""
+"""A cluster with fewer brokers uses its number of brokers as the default instead."""
 MAX_PARTITIONS_PER_TOPIC = 10_000
 """A topic's metadata must fit in one response page."""
 MAX_COMMAND_BYTES = MIB
-"""One metadata command; well below a Raft batch."""
+"""One metadata command, which is a Raft log entry that changes the metadata. It is half of `RAFT_BATCH_BYTES`."""
 MAX_PARTITIONS_PER_CLUSTER = 100_000
 """Every broker holds all the metadata in memory, about 0.5 KiB a partition, and snapshots it in one piece."""
 MAX_VOTERS = 5
@@ -153,13 +154,13 @@ MAX_GROUPS_PER_REQUEST = 1_000
 MAX_GROUP_MEMBERS = 1_000
 """Bounds the time to compute a group's assignment, which is done without yielding."""
 MAX_SUBSCRIBED_TOPICS = 256
-"""Topics that one native member subscribes to."""
+"""Topics that one group member subscribes to over FlyQ's native protocol."""
 MAX_KAFKA_SUBSCRIBED_TOPICS = 1_500
 """Topics of one KIP-848 member. Its subscription, the matching topic names and its assignment must fit one command."""
 MAX_TOPIC_PATTERN = 16 * KIB
 """A subscription's regular expression."""
 MAX_CLASSIC_PROTOCOLS = 32
-"""Assignors that one classic member offers."""
+"""Assignors that one member offers in Kafka's classic group protocol."""
 MAX_CLASSIC_MEMBER_BYTES = 448 * KIB
 """Applies separately to a classic member's metadata and to its assignment. Together they fit in one command."""
 MAX_ASSIGNED_PARTITIONS = 20_000
@@ -167,7 +168,7 @@ MAX_ASSIGNED_PARTITIONS = 20_000
 MAX_OFFSET_METADATA = 4_096
 """Bytes of metadata that a client may store with a committed offset."""
 MAX_COMMIT_ENTRIES = 5_000
-"""Offsets in one command, over all its groups."""
+"""Committed offsets in one metadata command, over all the groups in that command."""
 MAX_OFFSETS_PARTITIONS = 64
 """Partitions of `__consumer_offsets`; 16 by default, fixed at creation (O5)."""
 MAX_OFFSETS_PARTITION_BYTES = 16 * MIB
@@ -221,11 +222,11 @@ RAFT_CHUNK_BYTES = 512 * KIB
 MAX_RAFT_MESSAGE = 4 * MIB
 """One encoded message between nodes: a full append and its overhead. A larger one is refused before it is parsed."""
 MAX_RAFT_FRAME = MAX_RAFT_MESSAGE + 1
-"""A message and its kind byte."""
+"""A message, plus the byte that identifies the kind of frame."""
 RAFT_TAIL_BYTES = 4 * MIB
-"""Entries before a snapshot that stay in memory, so that a slightly lagging peer does not need the snapshot."""
+"""Bytes of entries kept in memory after a snapshot covers them, so that a slightly lagging peer needs no snapshot."""
 MAX_RAFT_UNFLUSHED_BYTES = 64 * MIB
-"""Entries accepted but not yet flushed; no more are accepted beyond it."""
+"""Bytes of entries that a node has accepted but not yet flushed. At the limit, it accepts no more entries."""
 
 # -- between brokers --------------------------------------------------------------------------------------
 MAX_PEER_HEAD = 5 * MIB

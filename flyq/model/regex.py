@@ -1,6 +1,6 @@
 """Compiles regular expressions with RE2, and translates between its syntax and that of Python's `re`.
 
-Kafka uses RE2 for subscription patterns. It matches in linear time.
+Kafka uses RE2 for subscription patterns. RE2 matches in linear time.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def compile_re2(pattern: str) -> Callable[[str], bool]:
 
 
 def compile_equivalent(pattern: re.Pattern[str]) -> Callable[[str], bool] | None:
-    """Compile a Python pattern with RE2, if that gives the same results for names in printable ASCII."""
+    """Compile a Python pattern with RE2, or return None if RE2 refuses it or may match printable ASCII differently."""
     text = pattern.pattern
     if (
         pattern.flags & re.VERBOSE

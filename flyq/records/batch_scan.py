@@ -1,4 +1,4 @@
-"""Finds runs of consecutive batches in a buffer. Callers diagnose the batch at which a run ends."""
+"""Finds runs of consecutive batches in a buffer. Callers must work out for themselves why a run ended."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _unpack = struct.Struct(">qiibI2xi30xi").unpack_from
 
 
 def python_scan_run(data: memoryview, offset: int, limit: int, epoch: int, check_crc: bool) -> tuple[int, int]:
-    """Return the size and the next offset of the run at the start of `data`.
+    """Return the size in bytes of the run at the start of `data`, and the offset that follows its last batch.
 
     A run consists of whole batches with valid headers and leader epoch `epoch`. It starts at `offset`, has no gaps, and
     its offsets are below `limit`. It may be empty.

@@ -9,7 +9,7 @@ from flyq.model.ids import PartitionId
 
 
 class IsrChanges:
-    """Counts ISR shrinks and expansions. Only a partition's leader counts them, so each is counted once."""
+    """Counts ISR shrinks and expansions. Only a partition's leader counts them, so the cluster counts each once."""
 
     def __init__(self, me: int) -> None:
         self._me = me
@@ -50,7 +50,7 @@ class FlushWatch:
         return cancel
 
     def flushed(self, partition: PartitionId, end: int) -> None:
-        """Notify the partition's watchers that wait for an offset of at most `end`."""
+        """Report that the partition's offsets below `end` are flushed, and run the callbacks that waited for them."""
         for number, (awaited_partition, awaited_offset, callback) in list(self._waiting.items()):
             if awaited_partition == partition and awaited_offset <= end:
                 del self._waiting[number]

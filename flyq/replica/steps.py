@@ -50,9 +50,10 @@ def perform(log: Log, markers: MarkerStore, step: Step, wall_ms: int) -> Any:
 
 
 def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tuple[Any, Any]:
-    """Read batches to send to a follower. If they begin at the log start, add the producer state before them (F6).
+    """Read batches to send to a follower. Return them and a producer state, which may be None.
 
-    Check the first batch's base offset, not the requested offset, because that batch may begin before the offset.
+    If the batches begin at a nonzero log start offset, the follower also needs the producer state as of that point
+    (F6). The test uses the first batch's base offset, because that batch may begin before the requested offset.
     """
     batches = log.read(step.offset, step.max_bytes, log.log_end_offset)
     if batches is None or not 0 < batches.start_offset <= log.log_start_offset:
@@ -63,9 +64,9 @@ def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tupl
 def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Truncate the log (F5).
 
-    The follower never requests a truncation below the high watermark. If a batch seems to span the high watermark, its
-    header may be corrupt, so the log is verified. Corruption only marks the replica as damaged (S5), whereas a real
-    attempt to truncate committed records stops the broker (I8).
+    The follower never requests a truncation below the high watermark. If the log refuses the truncation anyway, a
+    corrupt header may make a batch seem to span the high watermark, so the whole log is verified. Corruption only marks
+    the replica as damaged (S5), whereas a real attempt to truncate committed records stops the broker (I8).
     """
     try:
         log.truncate_to(step.offset)
@@ -76,6 +77,11 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 
 
 def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
+    """Discard the log and restart it empty at `step.offset` (F6).
+
+    `learned_in` is the current leader epoch, and `horizon` the offset below which the leader may have removed
+    tombstones. `restarted_for` saves the leader's epoch and compaction generation, so that the reset is not repeated.
+    """
     log.reset_to(
         step.offset,
         previous_epoch=step.previous_epoch,
@@ -87,6 +93,7 @@ def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 
 
 def _move_start(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
+    """Advance the log start offset and return the number of segments deleted. `learned_in` is the leader epoch."""
     log.advance_log_start(step.offset, step.learned_in)
     return log.delete_segments(log.deletable_segments()).count
 
@@ -98,7 +105,7 @@ def _roll(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
 
 
 def _swap(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> bool:
-    """Swap in a compacted segment (S8). On a full disk nothing changes, and the next pass retries."""
+    """Swap in a compacted segment (S8). On a full disk nothing changes, and the next compaction retries."""
     try:
         return log.swap(step.prepared)
     except StorageFull:
@@ -125,8 +132,8 @@ def _apply_config(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> in
 def _set_aside(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> Log:
     """Move the log to `set-aside/` and create an empty one (F5, S5).
 
-    After a crash between the two, the broker starts as if it had never had this replica. On a full disk the step is
-    retried.
+    After a crash between the move and the creation, the broker starts as if it had never had this replica. On a full
+    disk the step is retried.
     """
     identity, config = log.identity, log.config
     markers.set_aside(identity.partition_id)

@@ -3,6 +3,7 @@
 Methods may block, so call them from worker threads. `_lock` serializes changes; any thread may read `logs`. This module
 orders the updates to the manifest (B1), markers (B3) and clean-shutdown file (B4) in `datadir`. A marker is a
 file that lists partitions: `unflushed` (appends may not be on disk), `lossy` (records may have been lost) or `damaged`.
+The manifest is the file that lists every partition stored here. An incarnation is one numbered run of the broker.
 """
 
 from __future__ import annotations
@@ -159,7 +160,7 @@ class LogManager:
             found = [partition for partition in assigned if partition in self._directories]
             report.missing = [partition for partition in manifest if partition not in self._directories]
             report.not_created = [p for p in assigned if p not in self._directories and p not in manifest]
-            if not incarnation_tracker.was_clean:  # syncfs may have missed a write error
+            if not incarnation_tracker.was_clean:  # `sync_all` (syncfs) above may have missed a write error
                 sync_directory = partial(self._flush_after_crash, self._fs.sync_dir)
                 parallel_map(
                     sync_directory, [self._data_dir, *(self._directories[partition] for partition in found)], threads
@@ -170,7 +171,7 @@ class LogManager:
                 incarnation_tracker.unflushed,
                 incarnation_tracker.lossy,
                 incarnation_tracker.damaged,
-            ):  # a crash in `remove` may leave stale entries
+            ):  # a crash in `remove` may leave a marker listing partitions that are no longer in the manifest
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._recovery_points.load(manifest):
                 report.notes.append(note)
@@ -386,7 +387,7 @@ class LogManager:
         with self._lock:
             if (directory := self._directories.get(partition)) is None:
                 raise PartitionOffline(f"the directory of {topic}-{partition.partition} is missing")
-            if (log := self._logs.pop(partition, None)) is not None:  # it is open if recovery missed the damage
+            if (log := self._logs.pop(partition, None)) is not None:  # the log is open if recovery missed the damage
                 self._recovery_points.save_point(partition, log)
                 log.close(clean=False)
         open_log = partial(self._open_log, partition, topic, config, RecoveryPoint(), directory_synced=False)
@@ -423,7 +424,7 @@ class LogManager:
             self._state().incarnation_tracker.unflushed.discard(partitions)
 
     def clear_lossy(self) -> None:
-        """Clear the `lossy` marker, once the registration that reported it has been applied (B3)."""
+        """Clear the `lossy` marker. Call this once the broker registration that reported it is in the metadata (B3)."""
         with self._lock, translate_os_errors("writing the lossy marker", self._data_dir):
             self._state().incarnation_tracker.lossy.replace(frozenset())
 
@@ -433,7 +434,7 @@ class LogManager:
             self._state().incarnation_tracker.raise_incarnation(above)
 
     def mark_registered(self) -> None:
-        """Record that the registration of this incarnation has been applied (B1)."""
+        """Record that the cluster metadata now has the broker registered with this incarnation (B1)."""
         with self._lock, translate_os_errors("writing the incarnation", self._data_dir):
             self._state().incarnation_tracker.registered()
 
@@ -445,7 +446,8 @@ class LogManager:
     def mark_damaged(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions in which a read found corruption (S5).
 
-        The broker's registrations report each of them until its replica is moved to `set-aside/` or removed.
+        Whenever the broker registers with the controller, it reports these partitions as damaged, until their logs are
+        moved to `set-aside/` or removed.
         """
         with self._lock, translate_os_errors("writing the damaged marker", self._data_dir):
             self._state().incarnation_tracker.damaged.add(partitions)

@@ -1,7 +1,7 @@
 """Write the local `__consumer_offsets` logs from the metadata (O5).
 
-A log that lags, is corrupt or has grown too large is rebuilt from the metadata. Commits do not wait for these logs,
-because they are durable in the Raft journal.
+A log that lags, is corrupt or has grown too large is rebuilt from the metadata. Offset commits do not wait for
+these logs, because a commit is already durable in the Raft journal.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ REBUILD_MIN_BYTES = 8 * MIB
 """A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 MAX_QUEUED = 10_000
-"""The limit on changes queued while the disk is full or hung. Past it, they are dropped and their logs are rebuilt."""
+"""The limit on changes queued while the disk is full or hung. Beyond it, all are dropped and their logs rebuilt."""
 
 
 class OffsetsLogs:
@@ -54,6 +54,7 @@ class OffsetsLogs:
         self._recovered_logs: Mapping[PartitionId, Log] = {}
         self._queue: deque[GroupsChanged] = deque()
         self._stale: set[int] = set()
+        """The numbers of the partitions whose logs must be rebuilt."""
         self._size_after_rebuild: dict[int, int] = {}
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -66,7 +67,7 @@ class OffsetsLogs:
         if image.groups is not None:
             try:
                 await self._open(image.groups)
-            except (StorageFull, PartitionOffline) as error:  # retried; other partitions are served meanwhile
+            except (StorageFull, PartitionOffline) as error:  # `_write_loop` retries; other topics are served
                 _log.warning("the offsets logs cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
@@ -139,11 +140,11 @@ class OffsetsLogs:
     def _create_logs(
         self, missing: list[PartitionId], identities: list[tuple[PartitionIdentity, TopicConfig]]
     ) -> list[Log]:
-        """Create logs, in a worker. A damaged or incomplete replica is quarantined, as the metadata can replace it."""
+        """Create logs, in a worker. A damaged log is moved to `set-aside/`, as it can be rebuilt from the metadata."""
         manager = self._context.logs
         try:
             for partition_id in missing:
-                # The manifest lists this log, but it could not be opened at startup.
+                # The broker has stored this log before, but could not open it at startup.
                 if partition_id in manager.owned:
                     manager.set_aside(partition_id)
             created = manager.create_many(identities)

@@ -1,4 +1,7 @@
-"""Define the exporter's FlyQ and kafka_exporter metrics and compute them from a snapshot, without I/O."""
+"""Define the exporter's metrics and compute them from one poll of the cluster, without I/O.
+
+The `kafka_*` metrics use the names of kafka_exporter, a widely used Prometheus exporter for Kafka.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +88,7 @@ NamedSamples = Iterator[tuple[str, Samples]]
 
 
 def snapshots(snapshot: ClusterSnapshot | None, seconds: float) -> list[Snapshot]:
-    """Compute all metrics for a poll that took `seconds`. `snapshot` is None if the poll failed."""
+    """Return a `Snapshot` of each metric for a poll that took `seconds`. `snapshot` is None if the poll failed."""
     named_samples: list[tuple[str, Samples]] = [
         ("flyq_up", [((), int(snapshot is not None))]),
         ("flyq_exporter_look_duration_seconds", [((), seconds)]),

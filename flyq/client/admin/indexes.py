@@ -18,9 +18,9 @@ from flyq.model.messages.core import PartitionRef
 from flyq.protocol import apis
 
 VERIFY_BYTES = 64 * MIB
-"""Log bytes verified per request."""
+"""Bytes of the log that one request checks an index against."""
 VERIFY_SECONDS = 60.0
-"""The request timeout, which allows for a slow disk."""
+"""The timeout of one verification request, which allows for a slow disk."""
 
 
 class BrokerIndex(msgspec.Struct, frozen=True):

@@ -55,7 +55,7 @@ class RestCluster:
         return json_response(message_to_dict(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
-        """Report the problems that `flyq admin cluster health` does. `?lag=1` also checks consumer groups."""
+        """Report the same problems as `flyq admin cluster health`. `?lag=1` also checks consumer groups."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = request.query.get("lag") in ("1", "true")
@@ -86,7 +86,7 @@ class RestCluster:
         return await self._groups.lagging(request) if enabled else []
 
     async def _unhealthy_partitions(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
-        """Return the unhealthy partitions that `leader` leads. With None, return all that this broker knows of."""
+        """Return the unhealthy partitions that `leader` leads. With None, ask this broker about all partitions."""
         message = c.DescribePartitionsRequest(led_only=leader is not None, unhealthy_only=True)
         found: list[c.PartitionDescription] = []
         while True:
@@ -100,7 +100,7 @@ class RestCluster:
             message.after = page.next_page
 
     async def brokers(self, request: web.Request) -> web.Response:
-        """List the brokers, each with the process and Raft state that it reports, or with the error if it does not."""
+        """List the brokers, each with its process and Raft state, or with an error if it could not be queried."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         responses, nodes = await asyncio.gather(

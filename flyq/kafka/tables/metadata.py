@@ -1,4 +1,7 @@
-"""Metadata."""
+"""The wire layouts of Kafka's Metadata request and response.
+
+`V(first, last)` gives the API versions that have a field. `nullable` is the first version in which it may be null.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Annotated
 from flyq.kafka.codec import NO_UUID, Int16, Int32, Message, Uuid, V
 
 NOT_REQUESTED = -(2**31)
-"""The value of authorized operations that the client did not ask for."""
+"""The value of an `*_authorized_operations` field if the client did not ask for that field."""
 
 
 class MetadataRequestTopic(Message):

@@ -1,8 +1,9 @@
-"""The marker file: records that the directory has joined a cluster, so its journal must exist (RF18).
+"""The marker file in a Raft directory. It shows that the node has joined a cluster, so a journal must exist (RF18).
 
     file = "FLYQMARK" version:u16 cluster_size:u16 node_id:u64 cluster_id crc:u32
 
-Big-endian, CRC-32C. It is written last during initialization, so an interrupted initialization can be repeated.
+`cluster_size` is the length of `cluster_id` in bytes. Integers are big-endian, and `crc` is a CRC-32C. The marker is
+written last during initialization, so an interrupted initialization can be repeated.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 class ReplicationState:
-    """The state shared by all replicas in one incarnation of a broker."""
+    """The state shared by all replicas in one incarnation (run) of a broker. `me` is that broker's id."""
 
     def __init__(self, me: int, incarnation: int, image: MetadataImage, *, limits: Limits | None = None) -> None:
         self.me = me
@@ -54,6 +54,7 @@ class ReplicationState:
     def set_image(self, image: MetadataImage) -> None:
         """Apply newer metadata."""
         self.image = image
+        # `level` is the highest feature level that a broker supports.
         self.may_evict_producers = all(broker.level >= EVICTION_LEVEL for broker in image.brokers.values())
 
     def incarnation_of(self, broker: int) -> int:

@@ -4,7 +4,8 @@ The hash chain reveals changed, removed and inserted lines. Lines removed from t
 hash is also stored elsewhere.
 
 Fields: `n` (sequence number), `at_ms`, `event`, `who`, `remote`, `about`, `outcome` (empty on success), `times`
-(occurrences within a minute, omitted if 1) and `prev`. Payloads and secrets are never logged.
+(occurrences within a minute, omitted if 1) and `prev` (the previous line's hash). Payloads and secrets are never
+logged.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ MAX_TEXT = 1_000
 DEDUPLICATION_MS = 60_000
 """Repeats of an event within this window are logged as one count."""
 MAX_REPEATED = 5_000
-"""The most events tracked for repeats. Beyond that, the count of the oldest is logged early."""
+"""The most events tracked for repeats. Beyond that, the oldest event's repeat count is logged early."""
 MAX_DISTINCT_REFUSALS = 100
 """The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
 and principal for denials. Further refusals are logged as one count. Otherwise an attacker could try new names
@@ -88,7 +89,7 @@ class Chain:
 
 
 class EventDeduplicator:
-    """Logs a repeated login or denial once, and the number of repeats a minute later.
+    """Logs the first occurrence of a login or denial at once, and the number of its repeats a minute later.
 
     A flood of refusals therefore cannot rotate earlier lines out of the log, even if each refusal has a different name.
     """

@@ -1,8 +1,8 @@
 """SCRAM (RFC 5802, RFC 7677) with SASLprep (RFC 4013); SHA-512 is server-side only. No I/O, clock or randomness.
 
-Use each object for one login, call its methods in order, and pass a fresh random nonce. The password never leaves the
-client. An unknown user gets the same response as a wrong password, at the same cost, with a stable salt derived from a
-cluster secret. Downgrades of channel binding are detected.
+Use each `ScramClient` or `ScramServer` for one login, call its methods in order, and pass a fresh random nonce. The
+password never leaves the client. A login as an unknown user gets the same response, and takes as long, as one with a
+wrong password: the server derives a stable fake salt from a cluster secret. Downgrades of channel binding are detected.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Validator chains that every batch produced to a topic must pass. A missing or failing rule rejects the batch.
+"""Validator chains that every batch produced to a topic must pass.
 
-A rule is `NAME` or `NAME:ARGUMENT`. Chains never run on the event loop. Those with JSON Schemas, Python files or
-plugins (entry point group `flyq.validator`) run in a worker process; see `isolation`.
+A chain is a list of rules, each written `NAME` or `NAME:ARGUMENT`. A rule that cannot be loaded, or that raises an
+error, rejects the batch. Chains never run on the event loop. Those with JSON Schemas, Python files or plugins (entry
+point group `flyq.validator`) run in a worker process; see the `isolation` module.
 """
 
 from __future__ import annotations
@@ -195,7 +196,7 @@ class ValidatorChain:
                 self._check_slices(topic, batch)
 
     def _check_slices(self, topic: str, batch: ProducedBatch) -> None:
-        """Validate a batch in slices, which works because built-in rules check each record independently."""
+        """Decode and validate a slice of the records at a time. Built-in rules check each record independently."""
         try:
             with open_slices(batch.data, batch.header) as slices:
                 for header, columns, _ in slices:

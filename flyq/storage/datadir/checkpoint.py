@@ -1,7 +1,7 @@
 """The broker's checkpoint file: the recovery point and high watermark of every log, open or not.
 
-Each log also has a `log.state` file, so a missing, damaged or stale checkpoint only lengthens recovery. A log ignores a
-recovery point from another generation, that is, from before a truncation.
+Each log also has a `log.state` file, so a missing, damaged or stale checkpoint only lengthens recovery. A truncation
+starts a new `generation` of a log, and the log ignores a recovery point that was saved in another generation.
 """
 
 from __future__ import annotations
@@ -64,8 +64,8 @@ class RecoveryPoints:
         self._fs = fs
         self._data_dir = data_dir
         self._unopened: dict[PartitionId, RecoveryPoint] = {}
-        """The recovery points of logs that are in the manifest but not open. Without them, a restart could mistake
-        corruption for a torn write (S4)."""
+        """The recovery points of logs that this broker stores (see `Manifest`) but that are not open. Without them,
+        a restart could mistake corruption for a torn write (S4)."""
         self._written: frozenset[PartitionId] = frozenset()
         """The partitions listed in the file."""
 

@@ -30,7 +30,7 @@ from flyq.storage.segment.timestamps import first_at_or_after
 POSITION_CACHE_SIZE = 64
 """Number of file positions cached for sequential readers."""
 READ_ATTEMPTS = 5
-"""The number of attempts for a read whose segment is replaced by truncation, compaction or deletion."""
+"""The number of attempts for a read if truncation, compaction or deletion replaces its segment meanwhile."""
 _MIN_READ = 4 * KIB
 """Read at least a page, which often holds the first batch."""
 _MAX_READ_AHEAD = 256 * KIB
@@ -38,7 +38,7 @@ _MAX_READ_AHEAD = 256 * KIB
 
 
 class SegmentChanged(Exception):
-    """The segment was replaced during the read."""
+    """The segment was replaced or deleted during the read, which its `retired` flag usually shows."""
 
 
 class LogReader:
@@ -54,6 +54,7 @@ class LogReader:
         self.clear_position_cache()
 
     def clear_position_cache(self) -> None:
+        # An entry is (offset, segment, file position), stored at index `offset % POSITION_CACHE_SIZE`.
         self._position_cache: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
 
     def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
@@ -255,7 +256,7 @@ class LogReader:
             except FileNotFoundError:
                 if segment.retired:
                     raise SegmentChanged from None
-                continue  # deleted meanwhile
+                continue  # the segment was deleted during the search
             except OSError as error:
                 self._status.raise_read_error(error)
             if found is not None:

@@ -21,10 +21,10 @@ def restore_from_file(
     below: int = NO_END,
     check: Callable[[Fields], str] | None = None,
 ) -> Damage | None:
-    """Scan an active segment from its last index entry, restoring its end, largest timestamp and missing entries.
+    """Restore an active segment's size, next offset, largest timestamp and missing index entries.
 
-    Stops at the end of the file, before the batch that contains the offset `below`, or at damage, which is returned.
-    `check` returns the reason why a batch is invalid, or "".
+    The scan starts at the last index entry. It stops at the end of the file, before the batch that contains the offset
+    `below`, or at damage, which is returned. `check` returns the reason why a batch is invalid, or "".
     """
     index = segment.index
     scan_start = index.locate(MAX_RELATIVE)  # the last index entry
@@ -48,5 +48,5 @@ def restore_from_file(
     except Damage as damage:
         return damage
     finally:
-        index.drop_from(segment.size)  # the batch at the last entry may itself have been excluded
+        index.drop_from(segment.size)  # the scan may have stopped before the batch of the last index entry
     return None

@@ -2,7 +2,8 @@
 
 All partitions are read first. If there is too little data, each leader gets a long poll whose response omits the
 records. The first leader with data or an error ends the wait, and all partitions are read again. An idle consumer
-therefore uses no memory for records, reads per leader are bounded, and an idle partition never delays a response.
+therefore uses no memory for records, an idle partition never delays a response, and reads are short enough to limit
+how many are in flight to one leader.
 """
 
 from __future__ import annotations
@@ -43,14 +44,15 @@ _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 
 RunLocal = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
 RunRemote = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
-"""Runs part of a request on another broker, as `RunLocal` does locally. Neither raises `FlyqError`.
+"""Runs a request for some of its partitions on another broker, as `RunLocal` does locally. Neither raises `FlyqError`.
 
-The arguments are the request, the broker, the partitions' positions in the request, the body, payload and timeout.
+The arguments are the request, the broker id, the partitions' positions in the request's list, the encoded message to
+forward, its payload, and the timeout in seconds.
 """
 
 
 class ForwardedFetches:
-    """The state shared by all forwarded fetches. `response_size_limit` returns the current limit in bytes."""
+    """The state shared by all forwarded fetches. `response_size_limit` returns how large a response may now be."""
 
     def __init__(
         self, broker_id: int, run_local: RunLocal, run_remote: RunRemote, response_size_limit: Callable[[], int]
@@ -62,7 +64,7 @@ class ForwardedFetches:
         self.fetch_ids = itertools.count(1)
         self.stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.abandoned_polls: set[asyncio.Task[PartialResponse]] = set()
-        """Abandoned long polls on other brokers. Their tasks are referenced here until they finish."""
+        """Long polls on other brokers that no fetch awaits any more, kept here so they are not garbage-collected."""
         self._read_semaphores: dict[int, asyncio.Semaphore] = {}
 
     def read_semaphore(self, broker: int) -> asyncio.Semaphore:
@@ -152,7 +154,7 @@ class ForwardedFetch:
                 self._poll_ids.pop(broker, None)
             elif broker == self._shared.broker_id:
                 task.cancel()
-            else:  # the next read cancels the wait on that broker, which then responds
+            else:  # the next read from that broker carries `cancel_fetch_id`, which ends this long poll
                 self._shared.abandoned_polls.add(task)
                 task.add_done_callback(self._shared.abandoned_polls.discard)
         return not stopped.done()
