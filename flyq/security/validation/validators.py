@@ -96,7 +96,7 @@ def require_header(name: str) -> Validator:
     return check
 
 
-def limit_records(size: str) -> Validator:
+def limit_record_size(size: str) -> Validator:
     """`record-size:SIZE`: a record's key, value and headers total at most SIZE bytes."""
     try:
         limit = parse_stored_size(size)
@@ -131,7 +131,7 @@ RULES: dict[str, Find] = {
     "utf8-keys": _without_argument("utf8-keys", require_utf8_keys),
     "record-count": _without_argument("record-count", check_record_count),
     "header-required": require_header,
-    "record-size": limit_records,
+    "record-size": limit_record_size,
 }
 """The built-in rules by name. Each value builds a validator from the rule's argument."""
 JSON_SCHEMA, PYTHON = "json-schema", "python"

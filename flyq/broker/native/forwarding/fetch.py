@@ -164,11 +164,11 @@ class ForwardedFetch:
     ) -> asyncio.Task[PartialResponse]:
         shared, request = self._shared, self._request
         if broker == shared.broker_id:
-            return asyncio.ensure_future(_as_task(shared.run_local(replace(request, message=message), positions)))
+            return asyncio.ensure_future(_as_coroutine(shared.run_local(replace(request, message=message), positions)))
         fetch_id = self._poll_ids[broker] = next(shared.fetch_ids)
         body = encode_forwarded(request, select_partitions(message, positions), fetch_id=fetch_id, wait_only=True)
         call = shared.run_remote(request, broker, positions, body, (), remaining_seconds + WAIT_GRACE_SECONDS)
-        return asyncio.ensure_future(_as_task(call))
+        return asyncio.ensure_future(_as_coroutine(call))
 
 
 def _apply_size_limits(
@@ -192,5 +192,5 @@ def _apply_size_limits(
     return Reply(m.FetchResponse(results), kept_buffers)
 
 
-async def _as_task(awaitable: Awaitable[PartialResponse]) -> PartialResponse:
+async def _as_coroutine(awaitable: Awaitable[PartialResponse]) -> PartialResponse:
     return await awaitable
