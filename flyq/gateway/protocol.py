@@ -1,7 +1,8 @@
 """aiohttp's HTTP protocol with the client port's request timeout and `max_connections` limit.
 
-A client that sends native frames without first requesting the upgrade gets an error frame. A Kafka client is
-disconnected, with a warning in the log. Other input that is not HTTP gets a JSON error.
+A native client first upgrades its connection from HTTP to FlyQ's binary frames, with `GET /v1/binary`. A client that
+sends frames without requesting that upgrade gets an error frame. A Kafka client is disconnected, with a warning in the
+log. Other input that is not HTTP gets a JSON error.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _UPGRADE_START = f"GET {_UPGRADE_PATH} ".encode()
 _PRODUCE_PATH = re.compile(r"/v1/topics/[^/]+/records(\?|$)")
 _HEAD_END = b"\r\n\r\n"
 _KAFKA_START = re.compile(rb"\0\0..\0[\x03\x11\x12]\0", re.DOTALL)
-"""The size, key and version of a Kafka client's first request: Metadata, SaslHandshake or ApiVersions."""
+"""The size, API key and version of a Kafka client's first request: Metadata, SaslHandshake or ApiVersions."""
 _KAFKA_WARNING_SECONDS = 10.0
 
 
@@ -163,7 +164,7 @@ class GatewayProtocol(RequestHandler):
             self._unread_response = None
 
     def data_received(self, data: bytes) -> None:
-        """Pass HTTP to aiohttp, but buffer the bytes after an upgrade request, which it would discard or misparse."""
+        """Pass HTTP to aiohttp, but buffer the bytes after an upgrade request: aiohttp would drop or misparse them."""
         if self._state is _State.HTTP:
             self._find_upgrade(data)
         elif self._state is _State.EARLY:
@@ -236,7 +237,7 @@ class GatewayProtocol(RequestHandler):
         length = end + len(_HEAD_END) - len(self._previous_tail)
         self._previous_tail = b""
         self._pass_http(data[:length])
-        # Confirm the upgrade with aiohttp's parser: its request line can occur in another request's header or body.
+        # Ask aiohttp's parser to confirm: the upgrade's request line can also occur in a header or body of any request.
         if self._messages and getattr(self._messages[-1][0], "path", "") == _UPGRADE_PATH:
             self._state = _State.EARLY
             self._buffer_early_bytes(data[length:])

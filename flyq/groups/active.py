@@ -26,7 +26,8 @@ REBALANCE_HEARTBEAT_MS = 300
 class ActiveGroup:
     """A group with members. `state` is its latest state in the metadata, and `live` its members' in-memory state.
 
-    A group with pending work adds its id to the shared `pending_groups` set, so that ticks skip idle groups.
+    A group with pending work adds its id to the shared `pending_groups` set, so that the coordinator's periodic check
+    can skip idle groups.
     """
 
     def __init__(self, group_id: bytes, state: GroupState, pending_groups: set[bytes]) -> None:
@@ -36,7 +37,7 @@ class ActiveGroup:
         self.target: Assignment | None = None
         self.rebalance_at: float | None = None
         self.to_reconcile: set[bytes] = set()
-        """Members whose stored assignment or subscription may have to change, with a `SetMember` command."""
+        """Ids of the members that may need a `SetMember` command to change their stored assignment or subscription."""
         self._pending_groups = pending_groups
 
     def schedule_rebalance(self, now: float) -> None:
@@ -60,7 +61,7 @@ class ActiveGroup:
     def recompute_target(self, image: MetadataImage) -> bool:
         """Recompute the target, and return whether any member's target changed.
 
-        Fenced and leaving members get no partitions, except static members that have left temporarily.
+        Fenced and leaving members get no partitions, but static members that have left temporarily still do.
         """
         self.rebalance_at = None
         before = {member.member_id: self.target_of(member) for member in self.state.members.values()}
@@ -106,7 +107,7 @@ class ActiveGroup:
     # -- reconciliation -------------------------------------------------------------------------------------
 
     def reconcile(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
-        """Yield the `SetMember` that moves each member towards its target, unless one was proposed recently."""
+        """Yield a `SetMember` that moves each member towards its target. Skip members with a recent proposal."""
         if self.target is None:
             return
         for member_id in sorted(members):

@@ -35,10 +35,10 @@ class Api:
 
     Attributes:
         versions: The lowest and highest advertised version.
-        flexible: The first flexible version, if any.
+        flexible: The first version that uses Kafka's flexible encoding (KIP-482), if any.
         serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
-        throttled: Requests are delayed while the client exceeds a rate quota.
-        pipelined: A request may start while earlier requests of this API are in flight on its connection.
+        throttled: Whether requests are delayed while the client exceeds a rate quota.
+        pipelined: Whether a request may start while earlier requests of this API are in flight on its connection.
         errors: Overrides for the error codes that `error_response` sends. If None, errors close the connection.
     """
 
@@ -55,7 +55,7 @@ class Api:
 
     @cached_property
     def name(self) -> str:
-        """The label in metrics: the title in snake case. A native API of the same name has the same label."""
+        """The API's label in metrics: `title` in snake case. An API of FlyQ's own protocol may share the label."""
         return re.sub(r"(?<=.)(?=[A-Z])", "_", self.title).lower()
 
     def is_flexible(self, version: int) -> bool:
@@ -88,8 +88,8 @@ def api(
 ) -> Api:
     """Declare an API whose handler takes and returns decoded messages. See `Api` for the arguments.
 
-    With `large`, the response of an asynchronous handler is encoded in a worker thread. Use it if the response can be
-    far larger than the request. It has no effect on a handler that returns its response directly.
+    With `large`, the response of an asynchronous handler is encoded in a worker thread. Set `large` if the response
+    can be far larger than the request. It has no effect on a handler that returns its response directly.
     """
 
     def serve(call: Call, reader: Reader) -> Result:

@@ -1,6 +1,6 @@
 """The interfaces between the broker, Raft and the replicated state machine.
 
-One conformance suite tests them on a standalone node and on a three-node cluster.
+One conformance suite tests these interfaces on a standalone node and on a three-node cluster.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class Consensus(Protocol):
             StorageFull: Nothing was written.
             BrokerShuttingDown: The node is stopping.
             StorageFailed: The node had already failed. Nothing was changed.
-            OutcomeUnknown: The command may have taken effect; read the state again (R6, RF13).
+            OutcomeUnknown: The command may have taken effect; read the state to find out (R6, RF13).
         """
         ...
 
@@ -114,8 +114,8 @@ class Consensus(Protocol):
     def subscribe(self, applied: AppliedCallback, restored: RestoredCallback | None = None) -> None:
         """Register callbacks for the commands applied and snapshots restored from now on (RF14).
 
-        Subscribe before `start` to see its replay too. Callbacks may raise only `NodeMustEnd`. Any other exception is
-        a fatal error, because the subscriber has missed a change.
+        Subscribe before `start` to also see the stored state that `start` replays. Callbacks may raise only
+        `NodeMustEnd`. Any other exception is a fatal error, because the subscriber has missed a change.
         """
         ...
 

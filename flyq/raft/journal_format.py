@@ -1,4 +1,4 @@
-"""The journal format (RF3). A group holds the records of one fdatasync.
+"""The format of the journal, the file that stores the Raft log (RF3). A group holds the records of one fdatasync.
 
 Integers are big-endian and checksums are CRC-32C.
 
@@ -7,11 +7,13 @@ Integers are big-endian and checksums are CRC-32C.
     group  = "\\xf1GRP" durable:u64 crc:u32 record*
     record = "\\xf1REC" kind:u8 size:u32 index:u64 term:u64 crc:u32 command
 
-`base` is the entry before the first record (the snapshot index, or 0). `durable` is the last index on disk before the
-group was written, so corruption before a valid group header is never a torn write. A group's checksum covers the salt,
-the header's file position and its first 12 bytes. A record's covers the salt, its first 25 bytes and the command. The
-salt is random and never leaves the node, so neither command bytes nor blocks of an older journal can be mistaken for a
-group.
+`cluster_size` is the length of `cluster_id` in bytes. `base_index` (the snapshot index, or 0) and `base_term` identify
+the entry before the first record. `durable` is the last index on disk before the group was written, so corruption
+before a valid group header is never a torn write.
+
+A group's checksum covers the salt, the group's file position and the group's first 12 bytes. A record's checksum covers
+the salt, the record's first 25 bytes and the command. The salt is random and never leaves the node, so neither command
+bytes nor blocks of an older journal can be mistaken for a group.
 """
 
 from __future__ import annotations

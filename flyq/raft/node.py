@@ -1,4 +1,7 @@
-"""A Raft cluster node: connects the Raft machine, writer thread, transport and replicated state machine."""
+"""A Raft cluster node: connects the Raft machine, writer thread, transport and replicated state machine.
+
+The *Raft machine* (`engine.machine`) implements the Raft protocol. The *state machine* applies the committed commands.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +50,8 @@ class ClusterNode:
         directory: `<data>/raft`. If it has no marker file, the node assumes that it has lost its state and rejoins: it
             does not vote until it has caught up (RF18). `MemberStore.initialise` creates a new cluster's directories.
         on_failure: Called once after a fatal error. The node is then unusable, but `stop` still shuts it down.
-        incarnation: The broker's incarnation, which must be higher than in every earlier run. A peer that has seen an
-            earlier run with the same or a higher one makes this node rejoin (RF19).
+        incarnation: A number that identifies this run of the broker, and must be higher than in every earlier run. A
+            peer that has seen an earlier run with the same or a higher number makes this node rejoin (RF19).
         proposal_seconds: How long a proposal may wait to commit before it fails with `OutcomeUnknown`.
     """
 
@@ -213,7 +216,7 @@ class ClusterNode:
         if self._driver is not None and self._failure is None:
             if seconds is not None:
                 self.disk.record_sync(seconds)
-            # Only the write of a commit index hint has no duration, because it is not synced.
+            # A hint is a write that records only the commit index. It is not synced, so its `seconds` is None.
             self._driver.step_done(done, hint=seconds is None)
 
     def _disk_full(self) -> None:
@@ -236,7 +239,7 @@ class ClusterNode:
         return leader if leader != self.node_id or self.is_leader() else None
 
     def is_leader(self) -> bool:
-        """See `Consensus.is_leader`. Checks the lease at every call (RF10)."""
+        """See `Consensus.is_leader`. Checks the leader lease at every call (RF10)."""
         if not self._is_running() or not self._accepts_proposals:
             return False
         engine = self._require_driver().engine
@@ -271,12 +274,12 @@ class ClusterNode:
         eligible = [
             node
             for node, progress in machine.progress.items()
-            if not progress.rejoin and machine.peers[node].process_id
+            if not progress.rejoin and machine.peers[node].process_id  # the id is None while the peer is disconnected
         ]
         return sorted(eligible, key=lambda node: (-machine.progress[node].match, node))
 
     def begin_transfer(self, target: int) -> None:
-        """Start to transfer leadership, without waiting for the result."""
+        """Start to transfer leadership to the node `target`, without waiting for the result."""
         self._require_driver().handle(TransferRequest(target))
 
     def set_incarnation(self, incarnation: int) -> None:
@@ -366,7 +369,9 @@ class ClusterNode:
             return
         try:
             body = self._serialize_state(driver)
-        except FlyqError:  # a disk problem: retry after another `snapshot_bytes`; the applier reports its own failures
+        except FlyqError:
+            # If the disk check failed, retry once the journal has grown by another `snapshot_bytes`. If the state
+            # machine failed, the applier has already called `_fail`.
             self._snapshot_due = driver.appended_bytes + self._snapshot_bytes
         else:
             self._snapshot_due = self._snapshot_bytes

@@ -44,7 +44,7 @@ PREFIX_BYTES = MIB + 4
 """How much of a long key or value is copied. No secondary index, lookup or page of records in a response needs more."""
 _MAX_UNBUDGETED_BYTES = 32 * KIB
 _MAX_UNSLICED_HEADERS = 65_536
-_PAIR = 0x82
+_PAIR = 0x82  # the first byte of a CBOR array with two items, such as a record header's name and value
 
 
 class Prefix(bytes):
@@ -54,12 +54,12 @@ class Prefix(bytes):
 
 
 def full_bytes(field: bytes) -> bytes | memoryview:
-    """Return the complete key or value of a possible `Prefix`. The result is valid only inside `open_slices`."""
+    """Return the complete key or value, even if `field` is a `Prefix`. Use the result only inside `open_slices`."""
     return field.view if isinstance(field, Prefix) else field
 
 
 class LazyHeaders:
-    """The headers of a large record, decoded on each iteration. Names are limited to `PREFIX_BYTES`."""
+    """The headers of a large record, decoded on each iteration. Names are truncated to `PREFIX_BYTES`."""
 
     def __init__(self, record: RawRecord) -> None:
         self.raw = record.headers
@@ -73,7 +73,11 @@ class LazyHeaders:
 
 
 class Slice(NamedTuple):
-    """Consecutive records, and the batch header with their `record_count`. `raw` is set for a large record."""
+    """Consecutive records of a batch.
+
+    `header` is the batch header, with `record_count` changed to the number of records in the slice. `raw` is the
+    undecoded record if the slice is a single record larger than `SLICE_BYTES`.
+    """
 
     header: BatchHeader
     columns: Columns
@@ -81,7 +85,7 @@ class Slice(NamedTuple):
 
 
 class Slices:
-    """The slices of a valid body. `layout` is None if the body was decoded whole."""
+    """The slices of a batch's body (its uncompressed records). `layout` is None if the body was decoded whole."""
 
     def __init__(self, header: BatchHeader, body: Buffer) -> None:
         """Validate the whole body, so that no caller acts on part of a malformed batch. Raises `CorruptBatch`."""
@@ -165,8 +169,8 @@ class Slices:
 def open_slices(batch: Buffer, header: BatchHeader) -> Iterator[Slices]:
     """Decode a non-empty, CRC-verified batch, waiting for the memory budget if necessary; see `budget.hold`.
 
-    Anything that the caller keeps after the `with` block is not covered by the budget. Raises as `decode_columns`, and
-    only on entering the block.
+    Anything that the caller keeps after the `with` block is not covered by the budget. Raises the same errors as
+    `reader.decode_columns`, and only on entering the block.
     """
     with ExitStack() as stack:
         try:
@@ -190,7 +194,8 @@ def slice_body(header: BatchHeader, body: Buffer) -> Iterator[Slices]:
 def first_timestamp(data: Buffer, offset: int) -> tuple[int | None, int]:
     """Find the first record at or after `offset` in the batches in `data`. May wait for the memory budget.
 
-    Returns its timestamp and the following offset, or None and the offset after the batches. Raises `CorruptBatch`.
+    Returns (the record's timestamp, its offset + 1). If there is no such record, returns (None, the offset at which
+    to continue after these batches). Raises `CorruptBatch`.
     """
     position = 0
     while position < len(data):
@@ -231,7 +236,7 @@ def _decode_whole(header: BatchHeader, body: Buffer) -> Columns | None:
     elif accelerator.ENABLED:
         native = _transcode.to_native(body, count, header.last_offset_delta, 0)
         columns = None if native is None else _decode_if_few_headers(native, count)
-    elif len(body) <= MIB:  # the Kafka decoder needs less than half as much memory per header as the CBOR one
+    elif len(body) <= MIB:  # a header takes under half as much memory to decode in Kafka's format as in CBOR
         columns = kafka_body.decode_body(body, count, header.last_offset_delta)
     if columns is not None:
         check_offsets(header, columns.offsets)

@@ -1,6 +1,9 @@
 """A memory-mapped file that holds the secondary index of one range of offsets.
 
-The footer and tables are verified when the file is mapped, and each block is verified when it is read.
+A *term* is a value of the indexed record field. An *entry* is a term with offsets of records that have it. Entries are
+sorted by term and stored in *blocks*; a block's *postings* are its decoded entries.
+
+Each block is verified when it is read. The rest of the file is verified when the file is mapped.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ class _Mapped:
         return Block(self.view[start:end], self.footer.base)
 
     def entries_with_mark(self, number: int, mark: bytes) -> Iterator[int]:
-        """Yield the entries of a block whose term has the CRC-16 `mark`."""
+        """Yield the index within block `number` of each entry whose term has the CRC-16 `mark`."""
         first = ROW.unpack_from(self.table, number * ROW.size)[2]
         last = number + 1 == self.footer.blocks
         end = self.footer.entries if last else ROW.unpack_from(self.table, (number + 1) * ROW.size)[2]
@@ -65,7 +68,7 @@ class _Mapped:
 
 
 class IndexFile:
-    """An `IndexPart` stored in a file. If `field` is given, the file must belong to that field."""
+    """An `IndexPart` stored in a file. If `field` is given, the file must index that record field."""
 
     def __init__(self, fs: FileSystem, cache: FileCache, path: str, field: str | None = None) -> None:
         self.path = path
@@ -93,7 +96,7 @@ class IndexFile:
         return self.footer.epoch
 
     def find(self, term: bytes, *, prefix: bool, low: int, high: int) -> Sequence[int] | None:
-        """See `IndexPart`."""
+        """See `IndexPart.find`. Returns None if the matches span more than `MAX_LOOKUP_BLOCKS` blocks."""
         mapped = self._mapped()
         footer = mapped.footer
         found: list[int] = []
@@ -153,6 +156,7 @@ class IndexFile:
         if footer is None:
             raise IndexDamaged(f"{self.path} has no valid footer")
         tables = view[footer.blocks_size : footer.blocks_size + footer.tables_size]
+        # `decode_footer` knows only the length of the field name. The name itself is at the end of the tables.
         footer = footer._replace(field=bytes(tables[footer.tables_size - len(footer.field) :]))
         if crc32c(tables) != footer.table_crc or self._field not in (None, footer.field):
             raise IndexDamaged(f"{self.path} is damaged or belongs to another field")

@@ -28,7 +28,7 @@ class DaemonExecutor(ThreadPoolExecutor):
         self._thread_count = 0
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run `fn` in a worker thread. Only the loop's thread may call this."""
+        """Run `fn` in a worker thread. Only the event loop's thread may call this."""
         future: Future[T] = Future()
 
         def run() -> None:
@@ -60,7 +60,10 @@ class DaemonExecutor(ThreadPoolExecutor):
 
 
 def _safe_for_event_loop(error: BaseException) -> BaseException:
-    """Wrap exceptions unsafe for an event loop: `SystemExit` and the like stop it; futures reject `StopIteration`."""
+    """Wrap `error` in a `RuntimeError` if an event loop could not handle it.
+
+    `SystemExit` and the like would stop the loop, and asyncio futures reject `StopIteration`.
+    """
     if isinstance(error, Exception) and not isinstance(error, StopIteration):
         return error
     wrapper = RuntimeError(f"a call in a worker thread raised {error!r}")

@@ -94,7 +94,7 @@ class AsyncClusterHelpers(AsyncHelpers):
         await self._wait_until_rejoined()
 
     async def restart(self, broker_id: int) -> None:
-        """Kill a broker if necessary and start it. If a majority is then running, wait until they are in sync.
+        """Kill a broker if necessary and start it. If a majority of brokers then runs, wait until they are in sync.
 
         Args:
             broker_id: 1, 2 or 3.

@@ -16,7 +16,7 @@ from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceRes
 from flyq.security.quotas import Quotas
 
 Count = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
-"""Returns the amount of quota that each item of a request needs."""
+"""A function that returns how many partitions or producer ids each item (such as a topic) of a request creates."""
 
 
 def _partitions_created(request: ServiceRequest[CreateTopicsRequest], image: MetadataImage) -> list[int]:
@@ -41,7 +41,7 @@ def _producer_ids_needed(request: ServiceRequest[InitProducerIdRequest], image: 
         return [1]
     # `number` is the id without the part that identifies its owner, or None if the caller is not that owner.
     number = number_of(message.producer_id, request.peer.principal, image)
-    # A new id is allocated if this one belongs to another principal or has no further epoch.
+    # A new id is allocated if the request's id belongs to another principal or has used up its epochs.
     return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]
 
 
@@ -49,7 +49,8 @@ class QuotaPolicy(NamedTuple):
     """The quotas of an operation. Every request counts against the rate quotas.
 
     Attributes:
-        hourly: The name of the hourly limit that the operation is charged to, and a function for each item's charge.
+        hourly: The name of the hourly limit that the operation is charged to, and the function that computes the
+            charge for each item of a request.
         membership: The operation counts against the client's limit on groups. It is never throttled, so that a
             throttled consumer keeps its partitions.
     """
@@ -68,7 +69,10 @@ MEMBERSHIP = QuotaPolicy(membership=True)
 def charge_rates(
     policy: QuotaPolicy, handler: ServiceHandler, quotas: Quotas, request: ServiceRequest, now: Callable[[], float]
 ) -> ServiceResult:
-    """Call `handler`, charging the request and the payloads in both directions. Raises `BrokerBusy` over quota."""
+    """Call `handler`, charging the request, its payload and the reply's payload to the client's rate quotas.
+
+    Raises `BrokerBusy` if the client is over quota, unless `policy.membership` is set.
+    """
     client_quota = quotas.client_quota(request.peer)
     if not policy.membership and (wait := client_quota.wait(now())) > 0:
         raise BrokerBusy(f"rate quota exceeded; retry in {wait:.1f} s", {"throttle_ms": math.ceil(wait * 1000)})

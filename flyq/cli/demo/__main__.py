@@ -1,8 +1,9 @@
 """`make demo`: send the Python standard library through a cluster while brokers are killed.
 
 Each line of each `.py` file is produced with acks=all to six partitions on three local brokers. A consumer
-rebuilds the files and compares them by SHA-256. A leader is killed and restarted during each phase. The demo
-fails on lost, duplicated or reordered records, and reports how long partitions were unavailable.
+rebuilds the files and compares them by SHA-256. A leader is killed and restarted while producing, and another
+while consuming. The demo fails on lost, duplicated or reordered records, and reports how long partitions were
+unavailable.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ MIN_FILES = 500
 KILL_AT_FRACTION = 0.35
 """Fraction of a phase (producing or consuming) after which a leader is killed."""
 WAIT_FOR_KILL_FRACTION = 0.6
-"""Fraction at which a phase waits for the kill, so that even a fast machine cannot finish first."""
+"""Fraction at which a phase pauses until the leader is dead, so that a fast machine cannot finish before the kill."""
 _IDLE_TIMEOUT_SECONDS = 30
 _DELIVERY_TIMEOUT_MS = 60_000
 _REPORT_EVERY_RECORDS = 200_000
@@ -50,7 +51,7 @@ _SIGNALS = {signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)}
 async def produce(client: Client, files: Sequence[SourceFile], progress: Progress, kill: LeaderKill) -> int:
     """Send every line of every file, and return the record count once all are acknowledged.
 
-    Files are sent concurrently, each in one call to keep its lines in order.
+    Files are sent concurrently. Each file is sent in one `send_many` call, which keeps its lines in order.
     """
     unsent = iter(files)
     size = sum(len(file.data) for file in files)
@@ -114,7 +115,7 @@ async def consume(client: Client, count: int, progress: Progress, kill: LeaderKi
 
 
 def note(text: str) -> None:
-    """Print a progress line if there is no terminal for the live display."""
+    """Print a progress line, unless stderr is a terminal, where `Progress` already shows live counts."""
     if not sys.stderr.isatty():
         print(text, flush=True)
 
@@ -139,7 +140,7 @@ async def round_trip(cluster: LocalCluster, files: Sequence[SourceFile]) -> int:
 
 
 def verify(files: Sequence[SourceFile], received: ReceivedFiles, sent: int, read: int) -> int:
-    """Print the comparison's result and return the exit code."""
+    """Compare the received files with the originals, print the result and return the exit code."""
     mismatches, missing = received.mismatches(files), received.missing(files)
     print_line(f"records missing: {missing}, duplicates: {received.duplicates}, out of order: {received.out_of_order}")
     for name in mismatches[:20]:

@@ -44,7 +44,7 @@ class Connection(Protocol):
     def start_call(
         self, api: Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
     ) -> asyncio.Future[tuple[Message, memoryview]]:
-        """Send a request and return a future for the response. Without `expect_reply`, it completes immediately."""
+        """Send a request and return a future for the response. If no reply is expected, it is already done."""
         ...
 
     async def drain(self) -> None:

@@ -1,4 +1,4 @@
-"""Adaptive batching: how long batches wait when `linger_ms` is not set. No I/O; time is an argument."""
+"""Adaptive batching: how long batches wait when `linger_ms` is not set. Does no I/O and reads no clock."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class AdaptiveLinger:
         return self._round_end
 
     def observe(self, records: int, total_bytes: int) -> bool:
-        """Update `busy`, and return whether the current round must end early.
+        """Update `busy`, and return whether to end the round early: the producer is not busy or the round is full.
 
         `records` counts the records sent since the last call, and `total_bytes` all bytes ever buffered.
         """

@@ -111,7 +111,7 @@ class Sender:
         """Run `_send_ready` no later than `when`. If it is already scheduled earlier, nothing changes."""
         if when >= self.next_send_at or self._stopped:
             return
-        if when <= self._loop.time():  # keep the existing timer, to avoid creating a new one after every single record
+        if when <= self._loop.time():  # leave any timer running, or a new timer would be needed after every record
             self.next_send_at = -_NEVER
             self._scheduled_send = self._loop.call_soon(self._run_scheduled_send)
             return
@@ -164,7 +164,7 @@ class Sender:
             self._abort_timed_out(now)
             if self._failover.check_overdue(now):
                 self._resume_paused_queues()
-        if self._accumulator.recreated:
+        if self._accumulator.recreated:  # topics that were deleted and created again while records were buffered
             self._report(self._accumulator.reroute())
             self._on_done()
         if expired := self._accumulator.expire(now):
@@ -200,9 +200,9 @@ class Sender:
         self._send_ready()
 
     def _resume_paused_queues(self) -> None:
-        """Resume the queues that wait for an in-flight slot, so that their leader is looked up again.
+        """Resume the queues that were paused at a broker's in-flight limit, so that their leader is looked up again.
 
-        The requests that occupy the slots may never complete.
+        The requests in flight to that broker may never complete, and so might never resume these queues.
         """
         for broker_requests in self._requests_by_broker.values():
             broker_requests.resume()
@@ -217,6 +217,7 @@ class Sender:
         self._send_ready()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
+        """Fail the batches of partitions with no request in flight, because the client reached a different cluster."""
         self._report(self._accumulator.drop_waiting(error))
         self._on_done()
 
@@ -312,8 +313,8 @@ class Sender:
             if not batches:
                 if included or not queue.batches:
                     if queue.batches:
-                        break  # the next request has room for it
-                else:  # should not happen: `append` rejects records that do not fit into a request
+                        break  # this request is full; the queue's batch goes into the next request
+                else:  # should not happen: the accumulator rejects records that do not fit into a request
                     self._drop(queue, ClientClosed("a batch exceeds the broker's request size limit"))
                 index += 1
                 continue

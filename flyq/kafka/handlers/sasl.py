@@ -1,6 +1,6 @@
 """SASL authentication with SCRAM-SHA-256, SCRAM-SHA-512 and PLAIN. Every failure closes the connection.
 
-Kafka clients treat any error response as fatal. An attempt made while logins are in backoff after earlier failures
+Kafka clients treat any error response as fatal. A login attempt made during the backoff that follows failed logins
 therefore gets no response: the connection closes, and the client reconnects.
 """
 
@@ -24,6 +24,7 @@ _MAX_TOKEN = 4096
 
 def handshake(call: Call, request: t.SaslHandshakeRequest) -> t.SaslHandshakeResponse:
     session = call.session
+    # PLAIN sends the password itself, so it is offered only on a confidential connection: TLS or loopback.
     offered = [*_SCRAM, PLAIN] if session.confidential else [*_SCRAM]
     if session.mechanism or request.mechanism not in offered:
         session.closing = True
@@ -39,6 +40,7 @@ async def authenticate(call: Call, request: t.SaslAuthenticateRequest) -> t.Sasl
         session.closing = True
         return t.SaslAuthenticateResponse(Code.ILLEGAL_SASL_STATE, "send SaslHandshake first")
     challenge = await _step(session, request.auth_bytes)
+    # `mechanism` is cleared when the login completes. Only that last response has a session lifetime.
     return t.SaslAuthenticateResponse(0, None, challenge, 0 if session.mechanism else call.broker.logins.session_ms)
 
 

@@ -82,8 +82,8 @@ def _change(call: Call, item: t.Deletion | t.Upsertion) -> s.UserChange:
         else:
             change.scram_sha512 = s.ScramSha512(*fields)
         new = call.broker.image.security.user(item.name) is None
-        # Without the permission to create users, keep ALTER: a refused CREATE would reveal that the user does not
-        # exist.
+        # If the client may not create this user, the change stays an ALTER: a refused CREATE would reveal that the
+        # user does not exist.
         if new and call.allows(Operation.CREATE, ResourceKind.USER, item.name):
             change.change = s.Change.CREATE
     return change

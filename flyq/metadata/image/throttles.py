@@ -11,7 +11,7 @@ from flyq.model.ids import PartitionId
 
 
 class Rates(NamedTuple):
-    """Limits in bytes per second: on the throttled data that the leader sends, and that a follower receives."""
+    """How many bytes per second of throttled data the leader may send and a follower may receive. None is unlimited."""
 
     leader: int | None
     follower: int | None

@@ -16,9 +16,10 @@ SEARCH_COMPLETE = -1
 
 
 class LookupPartition(PartitionRef):
-    """`start` is the first offset to search or, with `newest_first`, the exclusive end of the search.
+    """The partition to search.
 
-    To continue a search, set it to the previous result's `next`.
+    `start` is the first offset to search. With `newest_first`, the search goes backwards from just below `start`. To
+    continue a search, set `start` to the previous result's `next`.
     """
 
     start: Annotated[int, Meta(ge=DEFAULT_START, le=2**63 - 1)] = DEFAULT_START
@@ -45,10 +46,11 @@ class LookupResult(PartitionResult):
     """The matching records.
 
     Attributes:
-        size: Bytes of the payload. It holds the batches that contain matches, each once, in the order of `offsets`.
+        size: The payload's size in bytes. The payload holds each batch that has a match once, in the order of
+            `offsets`.
         offsets: The offsets of the matches, in the requested order.
         next: The `start` with which to continue, or `SEARCH_COMPLETE`.
-        indexed_to: All offsets below this are indexed.
+        indexed_to: The secondary index covers all offsets below this offset.
         scanned: Bytes that were read to find the matches.
     """
 

@@ -19,7 +19,7 @@ class SecondaryIndexes:
     """Describes, searches, verifies and rebuilds the secondary indexes of local partitions.
 
     Methods that take a partition id raise the errors of `PartitionDirectory.local` if this broker does not serve the
-    partition. `look_up` also requires it to be the leader, and raises the errors of `PartitionDirectory.get`.
+    partition. `look_up` also requires this broker to be the leader, and raises the errors of `PartitionDirectory.get`.
     """
 
     def __init__(self, partitions: PartitionDirectory, lookups: Lookups) -> None:
@@ -31,7 +31,7 @@ class SecondaryIndexes:
         return self._describe(self._partitions.local(partition_id))
 
     def describe_all(self) -> Iterator[tuple[Partition, list[FieldDescription]]]:
-        """Describe every local replica that has indexed fields. Partitions may be added or removed between items."""
+        """Describe every local replica that has indexed fields. Partitions may come and go during the iteration."""
         for partition in list(self._partitions.partitions):
             if partition.config.index_secondary:
                 yield partition, self._describe(partition)
@@ -51,7 +51,8 @@ class SecondaryIndexes:
     async def verify(self, partition_id: PartitionId, field: IndexField, offset: int) -> tuple[list[IndexGap], int]:
         """Compare a field's index with the log for a few seconds, starting at `offset`.
 
-        Return the mismatches and the offset to resume at, or -1 at the end. Raises the errors of `Lookups.verify`.
+        Returns the mismatches and the offset to resume at. That offset is -1 once the comparison is complete. Raises
+        the errors of `Lookups.verify`.
         """
         partition = self._partitions.local(partition_id)
         try:

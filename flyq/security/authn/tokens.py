@@ -1,4 +1,7 @@
-"""API tokens, `flyq_ID_SECRET`. Only the secret's SHA-256 is stored; 32 random bytes need no slower hash."""
+"""API tokens, which have the form `flyq_ID_SECRET`.
+
+Only the secret's SHA-256 is stored. The secret is 32 random bytes and cannot be guessed, so it needs no slow hash.
+"""
 
 from __future__ import annotations
 

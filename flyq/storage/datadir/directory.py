@@ -1,6 +1,6 @@
 """Locks and opens the data directory and its `flyq.meta` file.
 
-See docs/reference/file-formats.md for the layout. Unknown entries are ignored.
+See docs/reference/file-formats.md for the layout. Unknown files and subdirectories are ignored.
 """
 
 from __future__ import annotations
@@ -25,15 +25,18 @@ SET_ASIDE_DIRECTORY = "set-aside"
 FORMAT_VERSION = 1
 """The format of the whole data directory. An unsupported newer format is refused before any data is changed."""
 GROWN_FORMAT_VERSION = 2
-"""Set by `flyq admin cluster grow`, so that older FlyQ versions, which would ignore the `voters` file, refuse to open
-the directory (RF21)."""
+"""The format after `flyq admin cluster grow` has added Raft voters. Older FlyQ versions would ignore the `voters` file
+that lists them, so this version number makes them refuse to open the directory (RF21)."""
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
 
 
 class DirectoryMeta(msgspec.Struct, frozen=True):
-    """The owner of a data directory. Fields may be added; raise `format_version` if older releases must refuse it."""
+    """The content of `flyq.meta`: the broker and cluster that a data directory belongs to.
+
+    Fields may be added. Increase `format_version` if older releases must refuse to open the directory.
+    """
 
     format_version: int
     cluster_id: str
@@ -132,7 +135,8 @@ def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
 def discard_directories(fs: FileSystem, data_dir: str, directories: Iterable[tuple[str, int]]) -> None:
     """Delete partition directories, given as (name, topic id), ignoring missing ones. Raises `OSError`.
 
-    They are durably renamed first, so a partly deleted one is never opened. `purge_removed` cleans up after a crash.
+    Each directory is durably renamed first, so that it is never opened when partly deleted. `purge_removed` cleans up
+    after a crash.
     """
     renamed = []
     for name, topic_id in directories:
@@ -157,7 +161,7 @@ def purge_removed(fs: FileSystem, data_dir: str) -> int:
     for name in filter(TEMPORARY_NAME.match, fs.list_dir(data_dir)):
         path = f"{data_dir}/{name}"
         try:
-            # The broker never writes records to a `.new` directory, so one with records is an operator's: keep it.
+            # The broker never writes records to a `.new` directory, so if it has any, an operator made it: keep it.
             if fs.is_dir(path) and not (name.endswith(NEW_SUFFIX) and contains_records(fs, path)):
                 fs.remove_tree(path)
                 count += 1

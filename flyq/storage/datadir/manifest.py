@@ -31,7 +31,7 @@ class Manifest:
 
     @classmethod
     def create(cls, fs: FileSystem, data_dir: str, topic_names: Mapping[PartitionId, str]) -> Manifest:
-        """Write a new manifest that lists `topic_names`."""
+        """Write a new manifest. `topic_names` maps each partition to be listed to its topic's name."""
         manifest = cls(fs, data_dir, topic_names)
         manifest._write(manifest._topic_names)
         return manifest

@@ -1,8 +1,8 @@
 """Producer snapshots: `<offset>.psnap` holds the producer state at that log end offset (P2).
 
-A snapshot is written on roll and clean close, after the data it covers is durable. State is restored from the latest
-usable snapshot by replaying later batches. One snapshot is kept per segment, because a follower may need the state at
-the log start offset (F6), which can be in any segment.
+A snapshot is written when a segment rolls and when the log is closed cleanly, after the data it covers is durable.
+State is restored from the latest usable snapshot by replaying later batches. One snapshot is kept per segment, because
+a follower may need the state at the log start offset (F6), which can be in any segment.
 
 A *reset* discards a follower's log and restarts it empty at a given offset, with the leader's producer state.
 `reset.psnap` preserves that state across a crash during the reset.
@@ -127,9 +127,10 @@ def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int
 
 
 def drop_snapshots(fs: FileSystem, directory: str, *, above: int = -1, below: int = 0) -> bool:
-    """Delete the snapshots above or below an offset, and return whether there were any. Raises `OSError`.
+    """Delete the snapshots past the offset `above` if it is given, or else those before the offset `below`.
 
-    The caller must sync the directory to make this durable. A crash that restores snapshots below `below` is harmless.
+    Returns whether there were any. The caller must sync the directory to make the deletion durable, but it is harmless
+    if snapshots before `below` reappear after a crash. Raises `OSError`.
     """
     found = [o for o in snapshot_offsets(fs.list_dir(directory)) if (o > above if above >= 0 else o < below)]
     for offset in found:

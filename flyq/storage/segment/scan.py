@@ -12,7 +12,8 @@ from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
 
 Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
-"""An unpacked batch header. The constants below are indexes into it."""
+"""An unpacked batch header. The constants below are indexes into it. `EPOCH` is the leader epoch, and `F_MAGIC` is
+the field that holds the batch format's magic number."""
 BASE_OFFSET, LENGTH, EPOCH, F_MAGIC, CRC, LAST_OFFSET_DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
 PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, RECORD_COUNT = 9, 10, 11, 12
 

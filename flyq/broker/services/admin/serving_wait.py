@@ -1,7 +1,7 @@
 """Waits until a topic is online on every live broker that has one of its replicas.
 
-The body of a WAIT_SERVING call is `[1, timeout ms, topic id, partitions]`. The broker returns an empty body once it has
-opened its replicas and can write to those that it leads.
+Other brokers are asked with a WAIT_SERVING call, whose body is `[VERSION, timeout ms, topic id, partition count]`. The
+called broker returns an empty body once it has opened its replicas and can write to those that it leads.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ MAX_TIMEOUT_MS = 600_000
 MAX_CONCURRENT_WAITS = 16
 """The limit on concurrent local waits, each of which is rechecked at every partition change.
 
-Partitions are opened in creation order, so a wait that is queued behind earlier ones is not delayed by them.
+Partitions are opened in creation order, so the limit adds no delay: a queued wait is for partitions that are opened
+after those of the running waits anyway.
 """
 
 _RETRIABLE_ERRORS = (
@@ -56,7 +57,7 @@ class LocalPartitions(Protocol):
 
 
 class ServingWait:
-    """The caller and the handler of WAIT_SERVING. `calls` is None on a standalone broker."""
+    """Makes and handles WAIT_SERVING calls. `calls` reaches the other brokers, and is None on a standalone broker."""
 
     def __init__(
         self,
@@ -88,7 +89,7 @@ class ServingWait:
         """Wait until every live broker serves its replicas of partitions 0 to `count` - 1.
 
         At `deadline` (event loop time) it raises `RequestTimedOut`: the topic exists, but is not yet served
-        everywhere. If a partition is offline on its leader, it raises the reason.
+        everywhere. If a partition is offline on its leader, it raises the error that took it offline.
         """
         remaining_seconds = max(0.0, deadline - asyncio.get_running_loop().time())
         local_wait = self._wait_local(topic_id, count, remaining_seconds)
