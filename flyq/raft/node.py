@@ -87,8 +87,8 @@ class ClusterNode:
         self._tickets = TicketTable(config.max_pending_bytes)
         self._applier = Applier(machine, self._clock, self._tickets.applied, self._fail)
         self._applier.on_progress = self._on_applied
-        self._proposal_us = int(proposal_seconds * 1_000_000)
-        self._snapshot_bytes = self._snapshot_due = snapshot_bytes
+        self._proposal_timeout_us = int(proposal_seconds * 1_000_000)
+        self._snapshot_bytes = self._snapshot_due_bytes = snapshot_bytes
         self._driver: Driver | None = None
         self._writer: ClusterWriter | None = None
         self._failure: FlyqError | None = None
@@ -330,7 +330,7 @@ class ClusterNode:
         driver = self._admit(len(command) + ENTRY_COST)
         ticket, result = self._tickets.take(command)
         engine = driver.engine
-        engine.propose(ticket, kind, command, engine.now() + self._proposal_us)
+        engine.propose(ticket, kind, command, engine.now() + self._proposal_timeout_us)
         driver.wake()
         return await result
 
@@ -364,7 +364,7 @@ class ClusterNode:
             driver is None
             or not self._accepts_proposals
             or driver.is_snapshot_pending
-            or driver.appended_bytes < self._snapshot_due
+            or driver.appended_bytes < self._snapshot_due_bytes
         ):
             return
         try:
@@ -372,9 +372,9 @@ class ClusterNode:
         except FlyqError:
             # If the disk check failed, retry once the journal has grown by another `snapshot_bytes`. If the state
             # machine failed, the applier has already called `_fail`.
-            self._snapshot_due = driver.appended_bytes + self._snapshot_bytes
+            self._snapshot_due_bytes = driver.appended_bytes + self._snapshot_bytes
         else:
-            self._snapshot_due = self._snapshot_bytes
+            self._snapshot_due_bytes = self._snapshot_bytes
             driver.save_snapshot(body)
 
     # -- failure --------------------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
 from flyq.security.quotas import Quotas
 
-Count = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
+ItemCharges = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
 """A function that returns how many partitions or producer ids each item (such as a topic) of a request creates."""
 
 
@@ -55,7 +55,7 @@ class QuotaPolicy(NamedTuple):
             throttled consumer keeps its partitions.
     """
 
-    hourly: tuple[str, Count] | None = None
+    hourly: tuple[str, ItemCharges] | None = None
     membership: bool = False
 
 

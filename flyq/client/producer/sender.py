@@ -87,7 +87,7 @@ class Sender:
         self._accumulator = accumulator
         self._acks = settings.acks_number
         self._max_in_flight = settings.max_in_flight
-        self._max_request = settings.max_request_bytes
+        self._max_request_bytes = settings.max_request_bytes
         self._timeout_ms = cluster.settings.request_timeout_ms
         self._on_done = on_done
         sequencer = accumulator.sequencer
@@ -298,7 +298,7 @@ class Sender:
         now: float,
     ) -> int:
         """Send one request with as many of `queues[index:]` as fit. Returns the index of the first remaining queue."""
-        room = min(self._max_request, connection.hello.max_payload)
+        room = min(self._max_request_bytes, connection.hello.max_payload)
         partitions: list[ProducePartition] = []
         payload: list[Buffer] = []
         included: list[PartitionQueue] = []

@@ -104,7 +104,7 @@ def _refusal(call: Call, item: t.Deletion | t.Upsertion) -> tuple[Code, str] | N
     if not 8 <= len(item.salt) <= 64 or len(item.salted_password) != algorithm.size:
         return (
             Code.UNACCEPTABLE_CREDENTIAL,
-            f"the salt must have 8 to 64 bytes, and the salted password {algorithm.size}",
+            f"the salt must have 8 to 64 bytes, and the salted password must have {algorithm.size} bytes",
         )
     return None
 

@@ -25,8 +25,8 @@ from flyq.storage.segment.segment import Segment, corrupt
 SNAPSHOT_SUFFIX = ".psnap"
 RESET_FILE = "reset.psnap"
 _KIND = b"FQPS"
-_DIGITS = 20
-_LIMIT = 64 * MIB
+_OFFSET_DIGITS = 20
+_MAX_READ_BYTES = 64 * MIB
 """The read limit, far above the largest snapshot: 30,000 rows of about 110 bytes each."""
 
 Rows = Sequence[tuple[int, int, int, bytes]]
@@ -42,13 +42,13 @@ class _Content(msgspec.Struct, forbid_unknown_fields=True):
 
 def snapshot_path(directory: str, offset: int) -> str:
     """Path of the snapshot at `offset`."""
-    return f"{directory}/{offset:0{_DIGITS}d}{SNAPSHOT_SUFFIX}"
+    return f"{directory}/{offset:0{_OFFSET_DIGITS}d}{SNAPSHOT_SUFFIX}"
 
 
 def snapshot_offsets(names: Iterable[str]) -> list[int]:
     """Return the sorted offsets of the snapshots among the file names."""
     stems = [name.removesuffix(SNAPSHOT_SUFFIX) for name in names if name.endswith(SNAPSHOT_SUFFIX)]
-    return sorted(int(stem) for stem in stems if len(stem) == _DIGITS and stem.isascii() and stem.isdigit())
+    return sorted(int(stem) for stem in stems if len(stem) == _OFFSET_DIGITS and stem.isascii() and stem.isdigit())
 
 
 def encode_snapshot(offset: int, rows: Rows) -> bytes:
@@ -63,7 +63,7 @@ def write_snapshot(fs: FileSystem, path: str, offset: int, rows: Rows) -> None:
 
 def read_snapshot(fs: FileSystem, path: str, offset: int) -> Rows:
     """Return the rows of a snapshot file. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
-    return decode_snapshot(fs.read_bytes(path, limit=_LIMIT), path, offset)
+    return decode_snapshot(fs.read_bytes(path, limit=_MAX_READ_BYTES), path, offset)
 
 
 def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
