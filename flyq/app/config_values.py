@@ -84,7 +84,7 @@ def text(max_length: int = 4096) -> Parser:
 
 
 def address(value: object) -> str:
-    """Parse `host` or `host:port`, which may be empty."""
+    """Parse `host` or `host:port`. An empty value is allowed."""
     raw = text(300)(value)
     if not raw:
         return ""
@@ -93,7 +93,7 @@ def address(value: object) -> str:
 
 
 def bind_host(value: object) -> str:
-    """Parse a host name or IP address without a port, which may be empty."""
+    """Parse a host name or IP address without a port. An empty value is allowed."""
     raw: str = text(255)(value)
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(raw.strip("[]"))
@@ -146,7 +146,10 @@ def boolean(value: object) -> bool:
 
 
 def certificate_rules(value: object) -> tuple[str, ...]:
-    """Parse rules from a list or comma-separated text; see `flyq.security.authn.principal_rules`."""
+    """Parse the rules that map a client certificate to a user, from a list or comma-separated text.
+
+    See `flyq.security.authn.principal_rules` for their syntax.
+    """
     if isinstance(value, str):
         value = [part for part in (part.strip() for part in value.split(",")) if part]
     if not isinstance(value, list | tuple) or not all(isinstance(entry, str) for entry in value):
@@ -198,7 +201,7 @@ def topic_default_keys() -> dict[str, Key]:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach the address. Any name but `localhost` counts as reachable."""
+    """Return whether only this machine can reach the address. The only host name that qualifies is `localhost`."""
     if host == "localhost":
         return True
     try:

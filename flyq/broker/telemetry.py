@@ -1,4 +1,4 @@
-"""The broker's counters. Each labelled series (cell) is cached, so that the hot path avoids lookups."""
+"""The broker's counters. A cell is one labelled series of a metric. Cells are cached to speed up the hot path."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class TopicCells:
 
 
 class BrokerMetrics:
-    """Metrics that are counted as events occur. `flyq.broker.monitoring` reads existing state at scrape time."""
+    """Metrics that are counted as events occur. Those computed at scrape time are in `flyq.broker.monitoring`."""
 
     def __init__(self, metrics: Metrics) -> None:
         self.metrics = metrics
@@ -64,7 +64,7 @@ class BrokerMetrics:
         return cells
 
     def expired_on_arrival(self) -> list[ExpiredInfo]:
-        """The topics that have received expired records, latest first."""
+        """Return the topics that have received records older than their `retention.ms`, most recent arrival first."""
         found = [
             ExpiredInfo(name, cells.expired_records, cells.expired_at_ms)
             for name, cells in self._topics.items()
@@ -86,7 +86,7 @@ class BrokerMetrics:
             self.forget_topic(name)
 
     def request(self, api: str, seconds: float, error: int, stages: StageTimer | None = None) -> None:
-        """Count a finished request. `error` is 0 on success."""
+        """Count a finished request. `error` is its error code, or 0 on success."""
         cells = self._by_api.get((api, error))
         if cells is None:
             cells = self._requests.cell(api, str(error)), self._durations.cell(api, "total")
@@ -99,6 +99,7 @@ class BrokerMetrics:
                 self._durations.cell(api, stage).observe(spent)
 
     def item_error(self, api: str, error: int) -> None:
+        """Count an error that a response reports for one item, such as a topic or partition."""
         self._item_errors.cell(api, str(error)).value += 1
 
     def forwarded(self, api: str, error: int) -> None:
@@ -110,10 +111,12 @@ class BrokerMetrics:
         self.logins.cell(outcome).value += 1
 
     def refused_by(self, topic: str, rule: str) -> None:
+        """Count a batch that the topic's validator `rule` rejected."""
         self.topic(topic)  # registers the topic, so that `keep_topics` drops this counter when the topic is deleted
         self._validator_refusals.cell(topic, rule).value += 1
 
     def audit_lost(self, count: int) -> None:
+        """Count events that were dropped from the audit log."""
         self._audit_lost.value += count
 
     def errors(self) -> Counter[int]:

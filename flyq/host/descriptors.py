@@ -20,6 +20,7 @@ class DescriptorBudget(NamedTuple):
     """For active segment files, which are open for appending."""
     connections: int
     handshakes: int
+    """For connections that are still in their TLS handshake, per port."""
     accept_batch: int
     """The most connections to accept per event loop iteration. It is limited because even a rejected connection uses a
     descriptor for about four iterations."""

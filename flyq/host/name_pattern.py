@@ -33,7 +33,7 @@ class NamePattern:
         return not self._is_simple and self._re2 is None
 
     def select(self, names: Iterable[str]) -> list[str]:
-        """Return the names that match in full. May block on names that were not passed to the previous call."""
+        """Return the names that match in full. Only the last call's results are cached; other names may block."""
         previous_results = self._results
         results = {
             name: previous_results[name] if name in previous_results else self._match_in_process(name) for name in names
@@ -43,6 +43,7 @@ class NamePattern:
         return [name for name, result in results.items() if result or name in isolated]
 
     def _match_in_process(self, name: str) -> bool | None:
+        """Match a name in this process. Return None if it must be matched in the helper process instead."""
         if self._is_simple:
             return self._pattern.fullmatch(name) is not None
         return self._re2(name) if self._re2 is not None and name.isascii() and name.isprintable() else None
@@ -63,7 +64,7 @@ class NamePattern:
                         *(names[position + index], pattern.pattern, NAME_SECONDS),
                     )
                 position += progress.done
-        except (OSError, EOFError) as error:  # an embedded interpreter may be unable to start another
+        except (OSError, EOFError) as error:  # an embedded Python may be unable to start the helper process
             _log.warning("matching %r without a time limit: the helper process failed: %r", pattern.pattern, error)
         finally:
             process.end()

@@ -42,7 +42,7 @@ _JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
-"""How often an idle connection sends a heartbeat. It closes if nothing arrives before the next one is due."""
+"""How often an idle connection sends a heartbeat. The connection closes if nothing arrives within the next interval."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
@@ -146,7 +146,7 @@ class ClientConnection(FrameConnection):
     ) -> asyncio.Future[Response]:
         """Send a request and return a future of (response, payload), without creating a task or a timer.
 
-        The future fails with the broker's error or `ConnectionLost`. If `expect_reply` is False, it is already done.
+        The future fails with the broker's error or `ConnectionLost`. With `expect_reply=False`, it completes at once.
         """
         future: asyncio.Future[Response] = self._loop.create_future()
         if self._close_error is not None or self.is_closed or self.is_closing:
@@ -206,7 +206,7 @@ class ClientConnection(FrameConnection):
 
     @property
     def address(self) -> str:
-        """host:port."""
+        """The broker's address as `host:port`."""
         return _format_address(self.host, self.port)
 
     @property
@@ -238,7 +238,7 @@ class ClientConnection(FrameConnection):
                 self._read_upgrade_response(self._handshake, nbytes)
                 return
             for frame in self._assembler.received(nbytes):
-                self._budget.release(frame.cost)  # the caller now owns this memory
+                self._budget.release(frame.cost)  # the request's caller now owns the frame's memory
                 self._handle_frame(frame)
         except FlyqError as error:
             self._fail(error)
@@ -282,7 +282,7 @@ class ClientConnection(FrameConnection):
     # -- upgrade ------------------------------------------------------------------------------------------
 
     async def _upgrade(self, token: str) -> None:
-        """Upgrade to the frame protocol. No frame may be sent before the 101 response: the gateway would drop it."""
+        """Upgrade to the frame protocol. The broker's HTTP server drops any frame sent before its 101 response."""
         authorization = f"Authorization: Bearer {token}\r\n" if token else ""
         request = (
             f"GET {UPGRADE_PATH} HTTP/1.1\r\nHost: {self.address}\r\n{authorization}"

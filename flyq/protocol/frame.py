@@ -1,4 +1,4 @@
-"""The frame: 26 bytes of header, CBOR metadata, raw payload. All numbers big-endian.
+"""A frame of FlyQ's native protocol: a 26-byte header, CBOR metadata, then a raw payload. Numbers are big-endian.
 
     0  magic          2 bytes "FQ"
     2  version        u8, 1

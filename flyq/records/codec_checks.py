@@ -1,4 +1,4 @@
-"""Detects values that would not survive encoding and decoding, and makes pydantic accept its own output aliases."""
+"""Detects values that would not survive encoding and decoding, and lets pydantic read serialization aliases."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _SCALARS = frozenset((str, int, bool, bytes, type(None)))
 
 def has_non_finite(value: Any) -> bool:
     """Whether a value contains NaN or an infinity."""
-    with suppress(TypeError, OverflowError, ValueError):  # searching MessagePack is much faster than a traversal
+    with suppress(TypeError, OverflowError, ValueError):  # searching the encoded bytes is much faster than a traversal
         if not _MSGPACK_NON_FINITE.search(msgspec.msgpack.encode(value)):
             return False
     return _contains_non_finite(value)
@@ -52,8 +52,9 @@ def _parts(value: Any) -> Mapping[Any, Any] | None:
 def check_round_trip(value: Any, data: bytes, decode: Callable[[bytes], Any], aliased: Collection[str] | None) -> None:
     """Raise `ValueError` if decoding `data` changes a secret, a non-finite number or an aliased field of `value`.
 
-    `aliased` names the aliased fields; None means that any field may be one. Other differences are assumed to be
-    conversions that the model makes on purpose. Error messages name the field but not its value.
+    `data` is the encoding of `value`. `aliased` names the fields that have an alias; None means that any field may have
+    an alias. Other differences are assumed to be conversions that the value's class makes on purpose. Error messages
+    name the field but not its value.
     """
     non_finite = "JSON has no NaN or infinity; use None or codecs.cbor"
     try:

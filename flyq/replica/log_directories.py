@@ -31,11 +31,12 @@ from flyq.storage.log.log import Log
 _log = logging.getLogger("flyq.replica")
 
 NO_INTACT_RECORDS_ERRORS = (CorruptLog, CorruptState, ForeignFolder, PartitionOffline)
+"""The errors of `LogDirectories.accept_loss` which mean that no part of the damaged log can be opened."""
 LogSpecs = Sequence[tuple[PartitionIdentity, TopicConfig]]
 
 
 CREATE_BATCH_SIZE = 64
-"""Batch size for creating directories. A batch needs fewer flushes than single creations, but fails as a whole."""
+"""Directories to create per batch. A batch needs fewer fsyncs than one-by-one creation, but fails as a whole."""
 
 
 def split_in_half(partitions: Sequence[PartitionId]) -> tuple[Sequence[PartitionId], Sequence[PartitionId]]:
@@ -53,6 +54,7 @@ class LogDirectories:
         """Partitions whose removal failed, with the reason."""
         self._purge_error = ""
         self.quarantined: list[str] = []
+        """The partition directories that are in `quarantine/` or still have to be moved there."""
 
     @property
     def removal_errors(self) -> list[str]:
@@ -89,7 +91,10 @@ class LogDirectories:
         return created
 
     async def mark_unflushed(self, opened: Mapping[PartitionId, Log]) -> None:
-        """Add the logs with flush.policy `interval` or `os` to the `unflushed` marker file, before any append (B3)."""
+        """Add the logs with flush.policy `interval` or `os` to the `unflushed` marker file, before any append (B3).
+
+        The file lists the logs that may lose acknowledged records in a power failure.
+        """
         marked = [p for p, log in opened.items() if needs_unflushed_marker(log.config.flush_policy)]
         if marked:
             await self._context.run(self._context.logs.mark_unflushed, marked)
@@ -133,7 +138,7 @@ class LogDirectories:
             self._to_remove.pop(partition, None)
 
     async def purge(self) -> None:
-        """Finish deletions that an earlier process began. Raises `StorageFailed`."""
+        """Finish the directory deletions that an earlier run of the broker began. Raises `StorageFailed`."""
         error = await self._attempt(self._context.logs.purge)
         self._purge_error = error.message if error else ""
 
@@ -156,7 +161,10 @@ class LogDirectories:
             await self.quarantine(())
 
     async def record_creation_times(self, created_ms: Mapping[int, int]) -> None:
-        """See `LogManager.record_creation_times`. After an error, the next start retries. Raises `StorageFailed`."""
+        """Add the topic's creation time to each `partition.meta` that lacks it. `created_ms` is keyed by topic id.
+
+        Raises `StorageFailed`. Other errors are only logged, and the broker tries again when it next starts.
+        """
         if error := await self._attempt(partial(self._context.logs.record_creation_times, created_ms)):
             _log.warning("cannot update partition.meta: %s", error.message)
 

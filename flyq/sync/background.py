@@ -35,13 +35,13 @@ class Closable(Protocol):
     """An object that is closed at interpreter exit."""
 
     @property
-    def close_seconds(self) -> float: ...
+    def close_seconds(self) -> float: ...  # how long `finish` may take
 
-    async def finish(self) -> None: ...
+    async def finish(self) -> None: ...  # flushes and closes the object
 
 
 class Background:
-    """The background event loop and its thread; get it from `current`.
+    """The background event loop and its thread. `current()` returns the process's instance.
 
     Any thread may call `run`, `run_function` and `call_soon`.
     """

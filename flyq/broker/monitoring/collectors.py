@@ -33,7 +33,7 @@ LIMITS: dict[type[FlyqError], str] = {
     TooManyProducers: "producers",
     GroupFull: "group-members",
 }
-"""The errors that indicate a reached limit, with their metric labels."""
+"""The errors that mean a limit was reached, each with its label in `flyq_limit_refusals_total`."""
 
 
 class BrokerCollector:
@@ -83,6 +83,7 @@ class BrokerCollector:
         )
         refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
         yield metric_snapshot("flyq_limit_refusals_total", refused)
+        # `peer`: no valid broker certificate; `login`: wrong password or token; `principal`: not authorized.
         failures = [
             (("peer",), connection_counts.refused),
             (("login",), self._context.metrics.logins.cell("refused").value),

@@ -16,9 +16,9 @@ _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+"|["{}]', re.DOTALL)
 
 
 class JsonSplitter(LineSplitter):
-    """Yields lines, or objects if the input starts with an array or an indented object.
+    """Yields one record per line, or one per JSON object if the input starts with `[` or with `{` alone on a line.
 
-    `count` is the line on which the latest record starts.
+    The inherited `count` attribute is the number of the line on which the latest record starts.
     """
 
     def __init__(self, limit: int = MAX_LINE) -> None:
@@ -56,7 +56,7 @@ class JsonSplitter(LineSplitter):
             raise UsageError(f"line {self._line} is not a valid JSON record: the input ends inside an object or array")
 
     def _find_object(self) -> bool:
-        """Skip to the start of the next record. Return whether it is in the buffer."""
+        """Skip to the start of the next record. Return whether its opening brace is in the buffer."""
         while True:
             separators = _SEPARATORS.match(self._buffer)
             assert separators is not None

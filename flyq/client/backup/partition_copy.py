@@ -44,7 +44,7 @@ class PartitionCopy:
         """Whether the cluster has lost records that were already copied."""
 
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
-        """Continue from `previous` if possible, and otherwise copy the whole partition."""
+        """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
         try:
             return await self._copy(previous, on_progress)
         finally:
@@ -78,7 +78,8 @@ class PartitionCopy:
     async def _extend(self, backup: PartitionBackup, on_progress: Callable[[int], None]) -> bool:
         """Copy up to the log end. Return False if `backup` must be discarded.
 
-        The log's `tombstone_horizon` is the offset below which tombstones may have expired.
+        The log's `tombstone_horizon` is the offset below which tombstones may have expired. The reused files are those
+        that `backup` keeps from an earlier backup.
         """
         target, horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:
@@ -99,7 +100,7 @@ class PartitionCopy:
             if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
             horizon = min(horizon, log.tombstone_horizon)
-            # Compaction may have removed records in favour of newer ones, so copy far enough to include the newer ones.
+            # Compaction may have removed a record in favour of a newer one below `compactable_to`, so copy that far.
             target = max(min(target, log.log_end_offset), log.compactable_to)
             if data:
                 await self._append(backup, data)

@@ -1,4 +1,4 @@
-"""Metadata, including automatic topic creation."""
+"""The Kafka Metadata request, including automatic topic creation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords."""
+"""The Kafka requests CreateTopics, DeleteTopics, CreatePartitions and DeleteRecords."""
 
 from __future__ import annotations
 
@@ -90,6 +90,7 @@ async def _add_configs(
         result = results[topic.name]
         result.topic_config_error_code = kafka_code(found.error)
         if not found.error:
+            # A dry run creates no topic, so `found` has only the defaults. Apply the requested values on top.
             overrides = {key: m.ConfigValue(value, "topic") for key, value in topic.configs.items() if dry_run}
             entries = config_entries(TOPIC, found.configs | overrides)
             result.configs = [t.CreatedConfig(entry.name, entry.value, False, entry.config_source) for entry in entries]

@@ -44,10 +44,11 @@ def place_on_usable(
 ) -> list[list[int]]:
     """Like `place`, but avoid brokers that are fenced or impaired (their disk is full or stalled).
 
-    Such brokers are used only as followers, and only if there are too few others.
+    Such brokers are used only as followers, and only if there are too few others. As an exception, impaired brokers
+    are not avoided if every unfenced broker is impaired.
 
-    `last_leader` is the preferred leader of the last partition of a topic that grows. Returns an empty list if no
-    broker has to be avoided, or if the partitions cannot be placed at all.
+    When partitions are added to a topic, `last_leader` is the preferred leader of its last existing partition. Returns
+    an empty list if no broker has to be avoided, or if the partitions cannot be placed at all.
     """
     brokers = image.assignable_brokers
     live = [broker for broker in brokers if not broker.fenced]

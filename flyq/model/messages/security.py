@@ -18,7 +18,7 @@ TokenId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
 Principal = Annotated[str, Meta(max_length=600)]
 Scopes = Annotated[list[Operation], Meta(max_length=20)]
 MAX_CHANGES = 100
-"""Users or tokens that one request may change. Each change is a separate command."""
+"""The most users or tokens that one request may change. Each change is a separate entry in the metadata log."""
 
 
 class Change(StrEnum):
@@ -39,7 +39,7 @@ class DescribeUsersRequest(Message):
 
 
 class UserInfo(Message):
-    """A user. `password` is true if it can log in with a password."""
+    """A user. `password` is true if the user can log in with a password. `tokens` counts the user's tokens."""
 
     name: str
     password: bool = False
@@ -73,7 +73,7 @@ class ScramSha512(Message):
 
 
 class UserChange(Message):
-    """Creates, alters or deletes a user. Altering replaces both credentials, and removes one that is None."""
+    """Creates, alters or deletes a user. Altering sets both SCRAM credentials: a field left as None is removed."""
 
     change: Change
     name: Name
@@ -105,7 +105,7 @@ class AlterUsersResponse(Message):
 
 
 class DescribeTokensRequest(Message):
-    """Lists tokens in pages, by id."""
+    """Lists tokens in pages, by id. `after` is the previous response's `next_page`."""
 
     after: Name = ""
 
@@ -129,7 +129,10 @@ class DescribeTokensResponse(Message):
 
 
 class TokenChange(Message):
-    """A change to a token of `user`. Fields that are None stay unchanged. A new token needs `hash`."""
+    """A change to a token of `user`. Fields that are None stay unchanged.
+
+    A new token needs `hash`, the SHA-256 hash of its secret.
+    """
 
     change: Change
     user: Name
@@ -210,7 +213,7 @@ class AlterAclsRequest(Message):
 
 
 class AlterAclsResponse(Message):
-    """The numbers of ACLs that were actually added and removed (with `validate_only`, that would be)."""
+    """How many ACLs were actually added and removed. With `validate_only`, how many would have been."""
 
     added: int = 0
     removed: int = 0
@@ -237,7 +240,7 @@ class CheckAccessResponse(Message):
 
 
 class DescribeQuotasRequest(Message):
-    """Lists quotas in pages, by subject."""
+    """Lists quotas in pages, by subject (whom a quota applies to). `after` is the previous response's `next_page`."""
 
     after: Principal = ""
 

@@ -1,4 +1,8 @@
-"""Becoming a full member again after losing the disk (RF18) or starting from an older copy of it (RF19)."""
+"""How a Raft node rejoins after losing its disk (RF18) or starting from an older copy of the disk (RF19).
+
+A full member is a node that is not rejoining: it may vote, and its acknowledgements count. A peer that is itself
+rejoining sets `rejoin` in its `TermReply`.
+"""
 
 from __future__ import annotations
 
@@ -71,13 +75,13 @@ class Rejoin:
         self._vote_seq = self._state.vote_seq
 
     def on_leader_message(self, last_index: int) -> None:
-        """Record the index to reach (step 3). The first message from a later term's leader sets a new one."""
+        """Record the leader's last index as the target (step 3). The target is replaced only in a later term."""
         stored = self._vote_seq is not None and self._vote_seq <= self._state.done_seq
         if stored and (self._target is None or self._target[0] != self._state.term):
             self._target = self._state.term, last_index
 
     def on_match(self, match: int) -> None:
-        """Write the marker once the durable log has reached the target index (step 4)."""
+        """Write the marker file once the durable log matches the leader's up to the target index (steps 4 and 5)."""
         if self._target is not None and self.marker_seq is None:
             term, index = self._target
             if term == self._state.term and match >= index:

@@ -16,9 +16,9 @@ from flyq.model.token_bucket import Throttle
 STALLED_SECONDS = 60.0
 """A new replica is reported as stuck when none of the new replicas has reduced its lag for this long."""
 BURST_SECONDS = 0.06
-"""A throttle accumulates unused rate for at most this long, which covers the time between two attempts to push."""
+"""A throttle saves up unused bytes for at most this long, which is enough to span two attempts to push."""
 THROTTLED_PUSH_BYTES = 128 * KIB
-"""Small pushes keep the event loop and the peer connection free for producers."""
+"""The size limit of a throttled push. Small pushes keep the event loop and the peer connection free for producers."""
 
 
 class NewReplicaTracker:
@@ -30,7 +30,7 @@ class NewReplicaTracker:
 
     def __init__(self) -> None:
         self.last_progress_at = float("-inf")
-        """When a new replica last reached its lowest lag so far."""
+        """The last time that any new replica's lag fell below that replica's previous minimum."""
         self._throttles: WeakValueDictionary[tuple[object, int], Throttle] = WeakValueDictionary()
         self._rates: dict[tuple[PartitionId, int], Rates] = {}
         self._last_inputs: tuple[object, object] = None, None
@@ -60,7 +60,7 @@ class NewReplicaTracker:
 
 
 class NewReplica:
-    """The leader's state for one new replica, in addition to its `Progress`."""
+    """What a leader tracks for one new replica, in addition to the `Progress` that it keeps for every follower."""
 
     def __init__(self, tracker: NewReplicaTracker, log_end: int, now: float) -> None:
         self.flush_target = log_end

@@ -16,8 +16,9 @@ from flyq.storage.producers.sequence_check import NEW
 class DuplicateBatches(NamedTuple):
     """The batches of a request that contains duplicates.
 
-    For each batch, `log_offsets` has its base offset in the log, or `NEW`.
-    `end` is the offset after the last duplicate.
+    `batches` has each batch's byte position in the request's data, and its header.
+    `log_offsets` has each batch's base offset in the log, or `NEW` if the batch is not in the log yet.
+    `end` is the log offset after the last duplicate.
     """
 
     batches: Sequence[tuple[int, BatchHeader]]
@@ -45,7 +46,7 @@ class DuplicateBatches(NamedTuple):
     def response_offsets(self, base: int) -> tuple[int, int, tuple[int, ...]]:
         """Return the request's (base offset, next offset, batch offsets), with new batches appended from `base`.
 
-        The batch offsets are empty if the batches are contiguous.
+        The batch offsets are the base offsets of all batches. That tuple is empty if they are contiguous in the log.
         """
         offsets: list[int] = []
         contiguous, next_offset = True, -1

@@ -1,6 +1,6 @@
 """Create and check a cluster's CA, broker and client certificates (RF15). The caller supplies PEM data and the time.
 
-Import this module only when needed: `cryptography` takes 8 MiB, which a standalone broker can avoid.
+Import this module only when needed: `cryptography` takes 8 MiB of memory, which a standalone broker can avoid.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def create_authority(cluster_id: str, now: datetime.datetime) -> KeyPair:
 def issue_node(
     authority: KeyPair, identity: Identity, now: datetime.datetime, hosts: Iterable[str] = (), days: int = NODE_DAYS
 ) -> KeyPair:
-    """Issue a broker's certificate, for both ends of a connection. Raises `ConfigError`.
+    """Issue a broker's certificate, which is valid for a TLS server and for a TLS client. Raises `ConfigError`.
 
     `hosts` are the names and addresses under which clients reach the broker.
     """
@@ -71,7 +71,7 @@ def issue_node(
 
 
 def issue_client(authority: KeyPair, user: str, now: datetime.datetime, days: int = CLIENT_DAYS) -> KeyPair:
-    """Issue a certificate with `user` as its common name. It cannot identify a broker. Raises `FlyqError`."""
+    """Issue a certificate with `user` as its common name. It is not valid for a broker. Raises `FlyqError`."""
     if len(check_user_name(user)) > _MAX_COMMON_NAME:
         raise ConfigError(f"a certificate can name a user of at most {_MAX_COMMON_NAME} characters")
     return _issue(authority, user, now, days, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
@@ -144,7 +144,10 @@ def _issue(
 
 
 def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
-    """Return whether a PEM certificate in `trusted` has the CA's public key. The key is unchanged by a renewal."""
+    """Return whether a PEM certificate in `trusted` has the public key of `authority`.
+
+    Keys are compared instead of certificates, because renewing the CA certificate keeps its key.
+    """
     try:
         key = x509.load_pem_x509_certificate(authority.certificate).public_key()
         return any(certificate.public_key() == key for certificate in x509.load_pem_x509_certificates(trusted))

@@ -1,6 +1,6 @@
 """A broker's identity: the URI SAN `flyq://<cluster id>/node/<node id>` in its certificate (RF15).
 
-It distinguishes clusters and brokers that share a CA. It contains no address, so a broker can move.
+The URI distinguishes clusters and brokers that share a CA. It contains no address, so a broker's address may change.
 """
 
 from __future__ import annotations

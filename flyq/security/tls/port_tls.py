@@ -41,6 +41,7 @@ class PortTls(NamedTuple):
 
     context: ssl.SSLContext
     binding: ChannelBinding
+    """Ties a SCRAM login to this certificate; see `endpoint_binding`."""
     handshake_cpu_seconds: float
     """The CPU time of one handshake, in seconds."""
     names: frozenset[str] = frozenset()
@@ -129,8 +130,8 @@ def _load_authority(context: ssl.SSLContext, path: str) -> None:
 def endpoint_binding(certificate: bytes) -> ChannelBinding:
     """Return the RFC 5929 channel binding of a DER certificate, which stops a proxy from relaying a login.
 
-    The certificate is hashed with its signature's hash function, or with SHA-256 if that is weak or absent. This
-    binding type is used because Python does not offer `tls-exporter`, the one defined for TLS 1.3.
+    The certificate is hashed with its signature's hash function, or with SHA-256 if that is weak or absent. The binding
+    type is `tls-server-end-point`, because Python does not offer `tls-exporter`, the type defined for TLS 1.3.
     """
     return ChannelBinding(
         _CHANNEL_BINDING,

@@ -1,7 +1,7 @@
 """Records when each sealed segment was last verified, and selects those due for a scrub (S5).
 
-The times are saved so that scrubbing resumes after a restart. A segment without a saved time counts as verified when
-its file was last modified.
+A segment is sealed once it takes no more appends. A scrub rereads it to detect corruption. The times are saved so that
+scrubbing resumes after a restart. For a segment without a saved time, the file's modification time is used instead.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from flyq.model.ids import PartitionId
 from flyq.storage.files.checked_file import read_checked, write_checked
 
 SCRUB_FILE = "scrubbed"
-_KIND = b"FQSC"
-_FIELDS = 4
+_KIND = b"FQSC"  # identifies the file type
+_FIELDS = 4  # per entry: topic id, partition, base offset, verification time
 
 
 class SealedSegment(NamedTuple):
@@ -37,7 +37,7 @@ def due(times: ScrubTimes, now_ms: int, interval_ms: int) -> list[SealedSegment]
 
 
 def write_scrub_times(fs: FileSystem, data_dir: str, times: ScrubTimes) -> None:
-    """Replace the file durably. Raises `OSError`."""
+    """Durably replace `SCRUB_FILE` in `data_dir`. Raises `OSError`."""
     content = [
         [*segment.partition_id, segment.base_offset, verified_ms] for segment, verified_ms in sorted(times.items())
     ]

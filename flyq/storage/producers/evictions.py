@@ -1,11 +1,11 @@
 """The ids of the producers that a partition has evicted.
 
-Without its state, a retry of a producer's first batch looks like a new producer and would be appended twice. The
-partition therefore keeps one bit per evicted id until the state would have expired, and fences that id. Ids are
-allocated consecutively, so the bits are kept in pages: bitmaps that each cover `PAGE_IDS` ids.
+Evicting a producer drops its sequence state. A retry of its first batch would then seem to come from a new producer,
+and would be appended again. The partition therefore keeps one bit per evicted id until the state would have expired,
+and fences that id. Ids are allocated consecutively, so the bits are kept in pages: bitmaps of `PAGE_IDS` ids each.
 
-A snapshot stores each page as a producer row, with an id too large for any real producer. Older FlyQ versions read such
-a row as an idle producer.
+A producer state snapshot has one row per producer. Each page is stored as an extra row, with an id too large for any
+real producer. Older FlyQ versions read such a row as an idle producer.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _NUMBER_MASK = 2**PRODUCER_NUMBER_BITS - 1
 
 
 class EvictedProducers:
-    """An exact set of producer ids. One thread changes it; workers may read it."""
+    """An exact set of producer ids. One thread changes it; worker threads may read it."""
 
     def __init__(self, max_pages: int = MAX_EVICTED_PAGES) -> None:
         self._max_pages = max_pages
@@ -57,7 +57,7 @@ class EvictedProducers:
             self._pages.popitem(last=False)
 
     def rows(self, now_ms: int) -> list[tuple[int, int, int, bytes]]:
-        """Return the pages as snapshot rows, oldest first."""
+        """Return the pages as snapshot rows (producer id, epoch, idle time in ms, window), oldest first."""
         return [
             (FIRST_PAGE_ROW + page, 0, max(0, now_ms - seen_ms), bitmap.to_bytes(_PAGE_BYTES, "big") + _PADDING)
             for page, (bitmap, seen_ms) in list(self._pages.items())
