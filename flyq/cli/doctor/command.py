@@ -84,8 +84,8 @@ def _codes(text: str | None) -> Iterable[str]:
 
 COLUMNS = (
     Column("SEVERITY", "severity"),
-    Column("WHAT", "what"),
-    Column("SEEN", "seen"),
+    Column("SUBJECT", "what"),
+    Column("OBSERVATION", "seen"),
     Column("WHAT TO DO", "advice", lambda text: text or "-"),
     Column("RUNBOOK", "entry"),
 )

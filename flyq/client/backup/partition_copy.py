@@ -81,7 +81,7 @@ class PartitionCopy:
         The log's `tombstone_horizon` is the offset below which tombstones may have expired. The reused files are those
         that `backup` keeps from an earlier backup.
         """
-        target, horizon, reused_bytes = MAX_OFFSET, 0, backup.size
+        target, harmless_horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)
             if log.log_start_offset < backup.start_offset:  # a new leader still has records that the old one deleted
@@ -91,15 +91,15 @@ class PartitionCopy:
                 reused_bytes -= backup.files.pop(0).size
             if not backup.files:
                 await self._close_file()
-                horizon = log.tombstone_horizon
+                harmless_horizon = log.tombstone_horizon
             # A tombstone that expired before it was copied would leave its key's older value in the backup. Tombstones
-            # that had expired when the copy began (below `horizon`) are harmless: their older values were gone too.
-            if log.tombstone_horizon > max(horizon, backup.end_offset):
+            # that had expired when the copy began (below `harmless_horizon`) had no older values left to copy.
+            if log.tombstone_horizon > max(harmless_horizon, backup.end_offset):
                 return False
             # If compaction has removed most records of the reused files, start again to get a much smaller backup.
             if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
-            horizon = min(horizon, log.tombstone_horizon)
+            harmless_horizon = min(harmless_horizon, log.tombstone_horizon)
             # Compaction may have removed a record in favour of a newer one below `compactable_to`, so copy that far.
             target = max(min(target, log.log_end_offset), log.compactable_to)
             if data:
