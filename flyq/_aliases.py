@@ -63,13 +63,14 @@ class AliasImporter:
 def forward_released_names(package: str) -> None:
     """Resolve, as attributes of `package`, its moved submodules and the classes it had when it was a module.
 
-    This installs the package's `__getattr__` at run time, because a visible one would let typos pass type checking.
+    This installs the package's `__getattr__` at run time. If the package defined it in its source, type checkers would
+    accept any attribute name, including typos.
     """
 
     def find(name: str) -> Any:
         if f"{package}.{name}" in ALIASES:
             return import_module(f"{package}.{name}")
-        # The import system also looks up submodule names here, and those are lowercase.
+        # Forward only class names. The import system also looks up submodules here, and their names are lowercase.
         if package in ALIASES and name[:1].isupper():
             return getattr(import_module(ALIASES[package]), name)
         raise AttributeError(f"module {package!r} has no attribute {name!r}")

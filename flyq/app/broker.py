@@ -68,7 +68,7 @@ class Broker:
 
     @property
     def address(self) -> str:
-        """`host:port` for clients on this machine, or as advertised."""
+        """The advertised `host:port` if one is configured, otherwise an address for clients on this machine."""
         host = self._config.listen.host
         if self._advertised is not None:
             host = self._advertised[0]
@@ -190,6 +190,7 @@ class Broker:
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
             certificates=partial(_certificates, self._peer_check, self._tls),
+            # `encrypted`: connections between brokers use TLS. `reachable`: clients on other machines can connect.
             encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),
             # "Exposed" means that other machines can connect without TLS.
@@ -232,7 +233,7 @@ class Broker:
         )
 
     async def _listen_for_kafka(self, core: BrokerCore, counts: GatewayCounts, host: str) -> dict[str, BrokerEndpoint]:
-        """Open the Kafka port and return the endpoint to register. `host` is the native port's advertised host."""
+        """Open the Kafka port and return the endpoint to register. `host` is the default host to advertise."""
         from flyq.kafka.listener import KafkaListener
         from flyq.kafka.session import ENDPOINT, KafkaBroker, KafkaSettings
 

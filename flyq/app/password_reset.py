@@ -33,6 +33,7 @@ async def reset_password(config: BrokerConfig, user: str, password: str, *, vali
     """Have the running broker with this configuration change a user's password. Raises `FlyqError`."""
     directory = config.broker.data_dir
     path = f"{directory}/{reset.REQUEST_FILE}"
+    # The verifier is text with the user name and the SCRAM credentials, so the password itself is never written.
     verifier = write_verifier(check_user_name(user), *new_credentials(password))
     key = b"".join(read_tls_files(_FS, [signing_key_file(config)]))
     request = reset.encode_request(
@@ -70,6 +71,7 @@ async def _wait_for_result(path: str, signature: bytes) -> reset.ResetResult:
 
 
 def _operator() -> str:
+    """Return the name of the OS user who runs this command, escaped to ASCII."""
     try:
         return ascii(getpass.getuser())[1:-1][:200]
     except (KeyError, OSError):  # a container's user may have no name

@@ -1,8 +1,9 @@
 """The order in which a broker starts and stops (B1, B4, S3).
 
-Startup locks the data directory, loads the metadata, recovers the logs, registers this incarnation and validates the
-partition directories. Until then every request fails with `NotReady`. Shutdown transfers leadership, refuses new
-connections, completes requests in flight, stops Raft, flushes the logs, and writes the clean-shutdown file last.
+Startup locks the data directory, loads the metadata, recovers the logs, registers this run of the broker (its
+incarnation) in the metadata, and validates the partition directories. Until startup ends, every request fails with
+`NotReady`. Shutdown transfers leadership, refuses new connections, completes requests in flight, stops Raft, flushes
+the logs, and writes the clean-shutdown file last.
 A disk failure stops the broker without retries and counts as a crash.
 
 A standalone broker and a cluster member differ only in their `ControlPlane`.
@@ -61,8 +62,9 @@ _log = logging.getLogger("flyq.broker")
 _WORKERS = 2
 """Threads for CPU-bound work (validators, rendering). Disk I/O has its own threads."""
 _RESIGN_SECONDS = 5.0
+"""How long a clean shutdown waits for the partitions that this broker leads to get new leaders (B4)."""
 _LEAVE_SECONDS = 2.0
-"""How long a clean shutdown waits for new partition leaders, and then for this broker to be fenced (B4)."""
+"""How long a clean shutdown then waits for this broker to be fenced (B4)."""
 _POLL_SECONDS = 0.1
 
 
@@ -188,7 +190,8 @@ class BrokerCore:
         report = await self._partitions.open(control_plane.machine.image)
         control_plane.follow(self._partitions)
         self._security.start(self.registry, control_plane, self.facts)
-        # Refuse to register if the metadata is older than this broker's partitions, as after restoring an old `raft/`.
+        # Refuse to register if the metadata is older than this broker's partitions, as happens after the `raft/`
+        # directory is restored from an old backup.
         async with rollback_check(
             self._fs, self._logs, settings.broker_id, control_plane.consensus, lambda: self.image
         ):
@@ -199,7 +202,7 @@ class BrokerCore:
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
         await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
-        # The registration has reported the partitions that may have lost data, so their `lossy` marker can go (B3).
+        # `join` has reported the partitions that may have lost data, so they need no longer be marked as lossy (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
@@ -328,7 +331,10 @@ class BrokerCore:
         await self.registry.close(self._settings.shutdown_seconds)
 
     async def _transfer_leadership(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
-        """Resign all partitions and fence this broker (B4). Stop waiting once no other broker can lead."""
+        """Give up the leadership of all partitions, then fence this broker (B4).
+
+        Returns early if no other broker is left that could take over.
+        """
 
         async def work() -> None:
             await partitions.resign_all(min(_RESIGN_SECONDS, self._settings.shutdown_seconds))
@@ -345,7 +351,7 @@ class BrokerCore:
             await asyncio.gather(task, return_exceptions=True)
 
     async def stop(self, clean: bool) -> None:
-        """Stop Raft, then close the logs. An error that prevents a clean shutdown is raised after all is closed."""
+        """Stop Raft, then close the logs. If closing one component fails, the rest are closed before raising."""
         self.stopping = True
         services = self._services
         self._services = self._pipeline = None
@@ -393,11 +399,13 @@ class BrokerCore:
         return [f"{p.topic}-{p.id.partition}: {p.damage}" for p in self._partitions.partitions if p.damage]
 
     def _producer_limits(self) -> list[str]:
+        """Return the partitions' warnings about the limit on the number of idempotent producers that they track."""
         partitions = () if self._partitions is None else self._partitions.partitions
         return [f"{p.topic}-{p.id.partition}: {problem}" for p in partitions if (problem := p.producer_limit_problem)]
 
     @property
     def leader(self) -> int | None:
+        """The broker id of the Raft leader, or None if it is not known."""
         return self._control_plane.consensus.leader() if self._control_plane is not None else None
 
     def facts(self) -> HealthFacts:
@@ -418,6 +426,8 @@ class BrokerCore:
             disk_total=total,
             disk_full=self._partitions is not None and self._partitions.disk_full,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
+            # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
+            # `peers_exposed`: brokers on other machines can connect without TLS.
             warnings=warnings(
                 reachable=self._settings.reachable,
                 exposed=self._settings.exposed,

@@ -41,14 +41,20 @@ class Batch(NamedTuple):
 
 
 class PartitionOutcome(NamedTuple):
-    """The result for one partition of a commit: its error, if any, and the index of the stored entry (0 if none)."""
+    """The result for one partition of a commit.
+
+    `entry_index` is the Raft index at which the partition's current offset was committed, or 0 if there is none.
+    """
 
     error: FlyqError | None
     entry_index: int
 
 
 class CommitResult(NamedTuple):
-    """The result of one commit: an outcome per partition, or an error for the whole commit."""
+    """The result of one commit: an outcome per partition, or an error for the whole commit.
+
+    `token` is the caller's identifier for the request, as passed to `CommitQueue.add`.
+    """
 
     token: Token
     outcomes: tuple[PartitionOutcome, ...]
@@ -56,7 +62,7 @@ class CommitResult(NamedTuple):
 
 
 class CommitQueue:
-    """Batches either native or Kafka commits. `command` builds the metadata command from a list of them."""
+    """Batches commits from either FlyQ clients or Kafka clients. `command` builds a metadata command from a batch."""
 
     def __init__(self, command: Callable[[list[Any]], CommitOffsets | CommitKafkaOffsets] = CommitOffsets) -> None:
         self._command = command
@@ -124,7 +130,10 @@ class CommitQueue:
         return Batch(self._number, self._command([commit for _, commit in commits]))
 
     def done(self, number: int, results: Sequence[Sequence[Sequence[int]]]) -> list[CommitResult]:
-        """Complete the commits of an applied command, using the `results` from its reply."""
+        """Complete the commits of an applied command, using the `results` from its reply.
+
+        `results` has a list for each commit, with a pair of error code and `entry_index` for each partition.
+        """
         commits, size = self._in_flight.pop(number)
         self._pending_bytes -= size
         return [
@@ -150,7 +159,7 @@ class CommitQueue:
 
 
 def _check(commit: AnyCommit) -> None:
-    """Reject out-of-range values early: one would invalidate the whole command, including other clients' commits."""
+    """Reject an out-of-range value before it can invalidate a whole command, which also has other clients' commits."""
     try:
         msgspec.convert(msgspec.to_builtins(commit, builtin_types=(bytes,)), type(commit))
     except msgspec.ValidationError as error:

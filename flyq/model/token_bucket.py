@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 MAX_WAIT_SECONDS = 3600.0
-"""The longest wait that is reported, in seconds, even for a rate of 0."""
+"""The longest wait that `TokenBucket.wait` returns. It is also the wait for a rate of 0."""
 
 
 class TokenBucket:
@@ -54,6 +54,6 @@ class Throttle:
         return self._bucket is not None and not self._bucket.has(1, now)
 
     def take(self, size: int) -> None:
-        """Charge `size` bytes at the time of the last `wait_until`. A negative size is a refund."""
+        """Charge `size` bytes, as of the `now` that was last passed to `wait_until`. A negative size is a refund."""
         if self._bucket is not None:
             self._bucket.take(size, self._last_checked_at)

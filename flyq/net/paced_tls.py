@@ -1,7 +1,8 @@
 """Flow control for writes to a TLS connection.
 
-The event loop encrypts each write at once into a buffer that it does not count, so a peer that does not read could make
-this process buffer unlimited data. Data that the socket cannot accept is therefore queued and counted here.
+The event loop encrypts each write immediately, into a buffer that `get_write_buffer_size` does not count. A peer that
+does not read could thus make this process buffer unlimited data, so data that the socket cannot accept is queued and
+counted here.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from flyq.host.filesystem import Buffer
 from flyq.model.limits import KIB
 
 CHUNK_BYTES = 64 * KIB
-"""The largest single write, and the loop's default buffer limit. The loop may buffer about twice this, encrypted."""
+"""The largest single write to the wrapped transport. It equals the event loop's default write buffer limit. The loop
+may hold about twice this many encrypted bytes."""
 
 
 def paced(transport: asyncio.Transport) -> PacedTls | None:

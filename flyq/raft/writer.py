@@ -1,9 +1,11 @@
-"""The thread that executes a Raft node's blocking steps in order (RF1).
+"""The thread that executes a Raft node's blocking disk operations ("steps") in order (RF1).
 
-Queued appends share one fdatasync, and of the commit index hints queued between them only the newest is written (RF1b).
+Queued appends share one fdatasync. A commit hint (`NoteCommit`) records the commit index without a sync. If several
+hints are queued between those appends, only the newest is written (RF1b).
+
 On a full disk a step waits for space, which the Raft state machine sees as a stalled writer (RF1c). The exception is a
-snapshot that this node took itself, which is skipped. Any other error stops the node without a retry or further writes
-(RF2).
+snapshot that this node took itself (`SaveSnapshot`), which is skipped. Any other error stops the node without a retry
+or further writes (RF2).
 """
 
 from __future__ import annotations
@@ -91,7 +93,7 @@ class ClusterWriter:
         self._stop_waiting.set()
 
     def resume(self) -> None:
-        """After a step was dropped on a full disk, write the steps that are queued from now on."""
+        """Resume writing after a step was dropped on a full disk. Only steps queued after this call are written."""
 
         def clear_disk_full_error() -> None:
             if isinstance(self._failure, StorageFull):
@@ -173,7 +175,7 @@ class ClusterWriter:
     def _execute_when_space_allows(self, step: Step) -> bool:
         """Execute a step, retrying while the disk is full. Return False if dropped after `stop_waiting_for_space`.
 
-        A local snapshot is not retried: it raises `StorageFull`, and the node continues without it.
+        A `SaveSnapshot` step is not retried: it raises `StorageFull`, and the node continues without the snapshot.
         """
         warn_at, notified = 0.0, False
         while True:

@@ -1,7 +1,10 @@
 """The secondary indexes of one partition. One thread builds them incrementally while others search.
 
 Only offsets below the high watermark are indexed. Lookups scan unindexed ranges, so a lagging index never hides a
-record. Indexing is not on the append path. An index consists of parts, each of which covers an offset range.
+record. Indexing is not on the append path.
+
+Each indexed field has one index, which maps the field's values ("terms") to offsets ("postings"). An index consists of
+parts, in memory or in files. Each part covers the offsets from its `base` up to its `next_offset`.
 """
 
 from __future__ import annotations
@@ -33,8 +36,8 @@ from flyq.storage.log.log import Log
 READ_BYTES = 256 * 1024
 """The approximate number of bytes that one indexing step reads."""
 MIN_FILE_PART_BYTES = MIB
-"""An in-memory part of at least this size is written to a file at the end of a sealed segment. A smaller one continues
-into the next segment, if that is also sealed and below the high watermark."""
+"""An in-memory part of at least this size is written to a file at the end of a sealed segment. A smaller part
+continues into the next segment if that segment is also sealed and below the high watermark."""
 
 Pace = Callable[[int], None]
 """A throttling callback. It receives the number of bytes read or written, and may block, or raise to cancel."""
@@ -59,7 +62,7 @@ class PartitionIndex:
         self._pending_rebuilds: set[str] = set()
         """Fields whose rebuild was requested before the directory was opened."""
         self._discarded: list[AnyPart] = []
-        """Discarded parts. The indexing thread deletes their files before it builds others with the same names."""
+        """Discarded parts. The indexing thread deletes their files before it writes new files with the same names."""
 
     # -- any thread ---------------------------------------------------------------------------------------
 
@@ -69,7 +72,7 @@ class PartitionIndex:
         return tuple(self._fields)
 
     def parts(self, field: str) -> tuple[AnyPart, ...]:
-        """Return the usable parts of a field's index, which are empty if the field is not indexed."""
+        """Return the usable parts of a field's index, or an empty tuple if the field is not indexed."""
         field_index = self._fields.get(field)
         return () if field_index is None else field_index.valid_parts(self.log)
 
@@ -96,7 +99,10 @@ class PartitionIndex:
                 self.changes += 1
 
     def rebuild(self, fields: Collection[str]) -> int:
-        """Discard the indexes of `fields` and return their number. Lookups scan until they are rebuilt. No I/O."""
+        """Discard the indexes of `fields` without I/O, and return how many were discarded.
+
+        Lookups scan the log until the indexes are rebuilt.
+        """
         with self._lock:
             if not self._opened:
                 self._pending_rebuilds.update(fields)
@@ -121,7 +127,10 @@ class PartitionIndex:
         return sum(part.size for _, part in self._memory_parts())
 
     def describe(self, fields: Iterable[IndexField]) -> list[FieldDescription]:
-        """Return the statistics of `fields`. A field not configured yet is reported as one gap. No I/O, no lock."""
+        """Return the statistics of `fields`. This does no I/O and takes no lock.
+
+        A field that has not been passed to `configure` yet is reported as entirely unindexed.
+        """
         now = self._clock.monotonic()
         return [describe(self._fields.get(field.text) or FieldIndex(field, (), now), self.log, now) for field in fields]
 
@@ -321,7 +330,7 @@ class PartitionIndex:
             raise
 
     def merge(self, pace: Pace) -> bool:
-        """Merge one run of files, or return False if no merge is needed. Raises `OSError`."""
+        """Merge one group of adjacent index files, or return False if no merge is needed. Raises `OSError`."""
         for field_index in self._fields.values():
             for run in runs_of_files(field_index.valid_parts(self.log)):
                 merge_range = files_to_merge([file.footer.size for file in run])

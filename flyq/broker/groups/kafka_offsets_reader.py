@@ -19,7 +19,7 @@ _READ_BYTES = 64 * KIB
 
 
 class KafkaOffsetsReader:
-    """Translates one read at a time, in a worker.
+    """Translates stored offset records to Kafka's format in a worker thread, for one read at a time.
 
     To limit memory use, a request waits for its turn before it reads any records from the log.
     """
@@ -42,7 +42,10 @@ class KafkaOffsetsReader:
     async def read(
         self, source: Callable[[int], ReadResult | asyncio.Future[ReadResult]], max_bytes: int
     ) -> ReadResult:
-        """Call `source` with a size, and return the translated batches that fit into `max_bytes`, at least one."""
+        """Return the translated batches that fit into `max_bytes`. The first batch is returned even if it is larger.
+
+        `source` reads the stored batches from the log. Its argument is the maximum number of bytes to read.
+        """
         async with self._one_at_a_time:
             result = source(min(max_bytes, _READ_BYTES))
             stored = await result if isinstance(result, asyncio.Future) else result

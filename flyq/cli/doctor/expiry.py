@@ -1,4 +1,4 @@
-"""The doctor check for records that are expired on arrival, without I/O."""
+"""The `flyq doctor` check for records that are already older than `retention.ms` when they arrive. It does no I/O."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
     records: Counter[str] = Counter()
     # `about` holds the diagnostics that a broker reported, or None if the request failed.
     for about in (broker.about for broker in facts.brokers.values() if broker.about is not None):
-        for info in about.expired:
+        for info in about.expired:  # `last_ms` is when the latest expired batch arrived
             if about.wall_ms - info.last_ms < RECENT_MS:
                 records[info.topic] += info.records
     for topic, count in sorted(records.items()):

@@ -1,7 +1,8 @@
 """Sends the fetch requests that `FetchState` plans and applies their responses.
 
 Responses are handled in callbacks, so the next fetch is in flight while the application processes records.
-Failed leaders are reported to `LeaderWatch`. Once a new leader is known, overdue fetches to the old one are abandoned.
+Leaders that fail or are slow are reported to `LeaderWatch` (`cluster.watch`), which polls other brokers for a new
+leader. Once a new leader is known, overdue fetches to the old one are abandoned.
 A seek or reset increments a partition's `generation`; responses to fetches of an earlier generation are ignored.
 """
 
@@ -73,7 +74,7 @@ class Fetcher:
         self._timer_at = _NEVER  # uvloop's timer handles do not expose their deadline
         self._waiters: list[asyncio.Future[None]] = []
         self._awaiting_leader: dict[PartitionState, int] = {}
-        """Partitions that wait for a new leader, with the leader epoch that failed."""
+        """Maps each partition waiting for a new leader to the epoch of the leader that failed or is not connected."""
         self._awaiting_connection: dict[PartitionState, int] = {}
         """Partitions that wait for a connection, with the broker's id."""
         self._new_leader_backoff = NewLeaderBackoff()
@@ -86,7 +87,7 @@ class Fetcher:
 
     @property
     def topics(self) -> tuple[str, ...]:
-        """Topics of which all partitions are consumed, also those added later."""
+        """The topics that are consumed in full, including partitions that are added later."""
         return self.resolver.topics
 
     @topics.setter
@@ -235,8 +236,8 @@ class Fetcher:
     def _set_timer(self, now: float) -> None:
         """Set the timer for the next retry or deadline.
 
-        A timer that is due earlier is not cancelled. It only causes one extra `send_fetches`, whereas cancelled timers
-        would pile up in the event loop.
+        An existing timer that is due earlier is kept. Firing early only causes one extra `send_fetches`, whereas
+        cancelled timers would pile up in the event loop.
         """
         deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
         when = min(self.state.next_retry(now), deadline)
@@ -249,7 +250,8 @@ class Fetcher:
             self._timer, self._timer_at = self._loop.call_at(when, self._on_timer), when
 
     def _on_timer(self) -> None:
-        """Clear the timer first, since the event loop may round its deadline and fire it slightly early."""
+        # Clear the timer first: the event loop may fire it slightly early, and `_set_timer` would then take it for
+        # a timer that is still pending.
         self._timer = None
         self.send_fetches()
 
@@ -262,7 +264,10 @@ class Fetcher:
         future.add_done_callback(functools.partial(self._on_response, fetch))
 
     def _connect(self, broker: int, entries: list[FetchEntry]) -> None:
-        """Connect to the broker, and do not fetch these partitions until the attempt ends."""
+        """Connect to the broker. These partitions are not fetched until the attempt ends or they get a new leader.
+
+        The broker is reported as failed in advance, so that polling for a new leader starts if connecting is slow.
+        """
         for entry in entries:
             state = entry.state
             state.retry_at = _NEVER
@@ -354,6 +359,7 @@ class Fetcher:
             return
         if isinstance(error, OffsetOutOfRange | LogTruncated):
             state.high_watermark = -1
+        # The "divergence" detail is the first lost offset, if the log was truncated below the consumer's position.
         if isinstance(error, OffsetOutOfRange | LogTruncated) and "divergence" in error.details:
             self.resolver.truncated(state, error)
         elif isinstance(error, OffsetOutOfRange):
@@ -378,9 +384,12 @@ class Fetcher:
     def _postpone(
         self, state: PartitionState, error: FlyqError, now: float, broker: int | None = None, epoch: int = -1
     ) -> None:
-        """Retry after a backoff, or as soon as a leader newer than `epoch` is known. Report only the first failure."""
+        """Retry the partition after a backoff, or as soon as a leader with an epoch above `epoch` is known.
+
+        Only the first of the partition's consecutive failures emits a `fetch_failed` event.
+        """
         if state.last_retriable_error is None:
-            # Log a lost broker once, not for each partition.
+            # Warn about a lost broker once, not for each partition. A `quiet` event is logged at a lower level.
             quiet = now - self._failure_logged_at < _FAILURE_LOG_INTERVAL
             self._failure_logged_at = self._failure_logged_at if quiet else now
             self._cluster.events.emit(

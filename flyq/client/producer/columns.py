@@ -1,4 +1,7 @@
-"""Encodes the columns of a producer's batch. Headers are encoded when a record is sent, which also copies them."""
+"""Encodes a producer's batch, whose body has one CBOR column each for timestamps, keys, values, headers and offsets.
+
+A record's headers are encoded as soon as the record is added, so later changes by the application do not affect them.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
 class _HeaderNameCache(dict[str, tuple[bytes, int]]):
-    """Caches, by name, the CBOR encoding of a header up to its value, and the bytes it adds to `record_size`."""
+    """Maps a header name to the CBOR bytes before the header's value, and to their share of `record_size`."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
         size = 11 + len(name.encode())  # 11: the overhead that `record_size` counts for each header
@@ -78,7 +81,12 @@ def python_encode_columns(
     values: list[bytes | None],
     headers: bytearray,
 ) -> tuple[bytearray, int]:
-    """Return an uncompressed batch with a zeroed header, and its largest timestamp. See `Batch` for the arguments."""
+    """Return an uncompressed batch with a zeroed header, and the batch's largest timestamp.
+
+    Consecutive records with the same timestamp form a run. `run_starts` has the index of each run's first record, and
+    `timestamps` has each run's timestamp. `keys` may be shorter than `values`; the missing keys are None. `headers` is
+    the encoded entries of the headers column, or is empty if no record has headers.
+    """
     count = len(values)
     deltas = None
     if len(timestamps) > 1:

@@ -26,7 +26,7 @@ _MAX_BYTES_PER_THREAD = 4096 * KIB
 
 
 def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], None]) -> list[PartitionQueue]:
-    """Return the queues that can be sent now. Pass the first batch of the others to `submit` for compression.
+    """Return the queues that can be sent now. Pass the first batch of each other queue to `submit` for compression.
 
     Nothing is submitted if the uncompressed first batches are small enough in total to be compressed while sending.
     """
@@ -37,7 +37,7 @@ def defer_compression(queues: list[PartitionQueue], submit: Callable[[Batch], No
         if not inline and not batch.compressing:
             submit(batch)
             if batch is queue.open:
-                queue.open = None
+                queue.open = None  # later records must go to a new batch
     return [queue for queue in queues if queue.batches and not queue.batches[0].compressing]
 
 

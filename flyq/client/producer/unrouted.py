@@ -1,4 +1,7 @@
-"""Holds a producer's records, in order, while the metadata of their topic is fetched."""
+"""Holds a producer's records, in order, while the metadata of their topic is fetched.
+
+Once the metadata arrives, the records are routed: each is assigned a partition and appended to a batch.
+"""
 
 from __future__ import annotations
 
@@ -73,8 +76,9 @@ class Unrouted:
             message = Message(message.value, message.key, copy_headers(message.headers), message.timestamp)
         queues = self._sender.topics.cached(topic)
         if queues is not None and len(last.records) >= queues.count:
-            # `size` includes a whole batch header, but the earlier records have already reserved one per partition.
-            # Further batches are at least half full on average, so reserve only a proportional fraction of a header.
+            # `size` includes the overhead of a whole batch (`EMPTY_SIZE`), but the earlier records have already
+            # reserved that once for each of the `queues.count` partitions. Further batches are at least half full on
+            # average, so reserve only this record's share of the overhead of a half-full batch.
             size -= max(0, EMPTY_SIZE - 1 - 2 * size * EMPTY_SIZE // queues.batch_limit)
         delivery = Delivery(last.placeholder, 0)
         last.records.append((delivery, message, partition))
@@ -83,7 +87,11 @@ class Unrouted:
         return delivery
 
     def queues(self, topic: str) -> asyncio.Future[TopicQueues | FlyqError]:
-        """Look up a topic. A task awaiting the result resumes after earlier records are routed, before later ones."""
+        """Look up a topic, and return a future for its queues or for the lookup's error.
+
+        A task that awaits the future resumes after the records added before this call are routed, and before the
+        records added after it.
+        """
         future: asyncio.Future[TopicQueues | FlyqError] = self._loop.create_future()
         self._entries(topic).append(future)
         return future
@@ -101,7 +109,8 @@ class Unrouted:
 
     def _entries(self, topic: str) -> list[_Entry]:
         if topic not in self._pending:
-            self._sender.topics.close(topic)  # later records must wait here too, to stay in order
+            # Make the producer pass the topic's later records to this class too, so that they stay in order.
+            self._sender.topics.close(topic)
             self._pending[topic] = []
             self._tasks[topic] = self._cluster.spawn(self._route(topic), f"flyq-route-{topic}")
         return self._pending[topic]

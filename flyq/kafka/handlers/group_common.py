@@ -37,7 +37,7 @@ GROUP_ERRORS: Overrides = {
 
 
 def group_id(name: str) -> bytes:
-    """Return the id of a group. Raises `InvalidName`."""
+    """Return a group id from a Kafka request as UTF-8 bytes. Raises `InvalidName` if it is empty or too long."""
     data = name.encode()
     if not 0 < len(data) <= MAX_GROUP_ID:
         raise e.InvalidName(f"a group id must have 1 to {MAX_GROUP_ID} bytes, not {len(data)}")
@@ -45,7 +45,7 @@ def group_id(name: str) -> bytes:
 
 
 def text(data: bytes) -> str:
-    """Decode a name or metadata. Native clients can store bytes that are not UTF-8."""
+    """Decode a stored name or metadata string, escaping invalid UTF-8, which FlyQ's own clients can store."""
     return data.decode(errors="backslashreplace")
 
 
@@ -67,7 +67,7 @@ def by_topic(items: Iterable[tuple[K, T]]) -> dict[K, list[T]]:
 
 
 async def with_loop_yields(groups: Iterable[T]) -> AsyncIterator[T]:
-    """Let other requests run between the groups of a batched request."""
+    """Iterate over the consumer groups of one request, and let other requests run between them."""
     for index, group in enumerate(groups):
         if index:
             await asyncio.sleep(0)

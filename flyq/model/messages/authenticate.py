@@ -25,8 +25,8 @@ class AuthenticateRequest(Message):
 class AuthenticateResponse(Message):
     """One SCRAM message from the broker.
 
-    The last one authenticates the client as `principal` for `session_ms`. The client must log in again on the same
-    connection before that time is over.
+    The final response of a login authenticates the client as `principal` for `session_ms` milliseconds. The client must
+    log in again on the same connection before that time is over.
     """
 
     data: bytes = b""

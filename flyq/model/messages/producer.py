@@ -19,7 +19,10 @@ class InitProducerIdRequest(Message):
 
 
 class InitProducerIdResponse(Message):
-    """The id and epoch for all further batches; sequences restart at 0. The id is new if the epochs are exhausted."""
+    """The producer id and epoch for all further batches, whose sequence numbers restart at 0.
+
+    An existing producer gets a new id if its epoch cannot be incremented any further.
+    """
 
     producer_id: int
     producer_epoch: int

@@ -12,13 +12,13 @@ from flyq.raft.journal_format import Entry
 from flyq.raft.messages import AppendReply
 
 MAX_UNACKNOWLEDGED_PROBES = 4
-"""A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After this many probes without any
-response, the leader streams entries anyway, so that the follower's broker still learns that its partitions have new
-leaders."""
+"""A follower with a hung disk cannot store a new term, so it cannot respond (RF1b). After this many probes (appends
+that test where the logs match) without any response, the leader streams entries anyway, so that the follower's broker
+still learns that its partitions have new leaders."""
 
 
 class Progress:
-    """Replication to one follower. PySyncObj holds the match and next indexes.
+    """Replication to one follower. `library` wraps PySyncObj, which holds Raft's matchIndex and nextIndex.
 
     Probes with one append at a time until the logs match, then streams within a window. Sends a snapshot if the next
     entry has been compacted.
@@ -84,6 +84,8 @@ class Progress:
             self._library.reset_match(self._peer)
         elif response.matched > self.match:
             self._library.acknowledge(self._peer, response)
+        # `received` is the last matching index on the follower, and `matched` is the last that is also durable. In a
+        # rejection, `hint` is the last index at which the logs may match.
         if response.ok:
             self._accept(min(max(response.received, response.matched), self._state.log.last_index))
         elif self.sender is None and response.prev_index > self.match:
@@ -92,8 +94,8 @@ class Progress:
     def note_response(self, now: int) -> None:
         """Update `responded_at` and `caught_up_at`.
 
-        Under constant writes a follower never reaches the log end. Once it has everything that the log held at its
-        previous response, it counts as caught up at that time.
+        Under constant writes a follower never reaches the log end. Once the follower has every entry that the leader
+        had when the previous response arrived, it counts as caught up as of that previous response.
         """
         last_index = self._state.log.last_index
         if self.match >= last_index:

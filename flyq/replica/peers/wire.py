@@ -1,9 +1,11 @@
 """The wire format of inter-broker messages: replication frames, calls and responses.
 
+A frame is a one-way replication message. A call is a request, which gets a response or an error.
+
 A message is `kind:u8 correlation:u32 method:u16 head_size:u32 head payload`, big-endian. `messages.encode_frame`
-defines the head and payload of a frame; the method defines those of a call or response. An error has the client
-protocol's error head and no payload. For any input, `decode_message` returns a message whose payload is a slice of the
-input, or raises `MalformedFrame`.
+defines the head and payload of a frame; the method defines those of a call or response. An error has no payload,
+and its head is encoded like an error in the client protocol. For any input, `decode_message` returns a message whose
+payload is a slice of the input, or raises `MalformedFrame`.
 """
 
 from __future__ import annotations

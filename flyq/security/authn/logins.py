@@ -1,8 +1,8 @@
 """Authenticate SCRAM passwords, tokens and client certificates for all listeners, without blocking.
 
 A session ends when its user is deleted, its password changes, or its token is deleted or expires. To detect a changed
-credential, `Session.proof` holds a value from the time of login: the token's hash, or the user's `changed_index` (for a
-password) or `created_ms` (for a certificate).
+credential, `Session.proof` holds a value from the time of login: the token's hash, the user's `changed_index` (for a
+password; it changes with the password), or the user's `created_ms` (for a certificate).
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ class Logins:
             `certificate`, `refused` or `paused` (rate-limited). It is also called with the outcome `metrics` when a
             request for metrics is denied.
         starting: Returns whether the security metadata may not be loaded yet.
-        private: Hide metrics and health details from all clients while the broker is starting and has no ACLs yet.
+        private: Hide metrics and health details from all clients during startup, while the metadata loaded so far shows
+            access control as disabled.
     """
 
     def __init__(
@@ -215,7 +216,7 @@ class Logins:
     # -- session expiry -----------------------------------------------------------------------------------
 
     def needs_reauthentication(self, session: Session) -> bool:
-        """Return whether a session has expired although its password is still valid."""
+        """Return whether a session has expired although the password that it logged in with is still valid."""
         if session.credential is not Credential.PASSWORD or not 0 < session.ends_ms <= self._wall_ms():
             return False
         return not self.end_reason(msgspec.structs.replace(session, ends_ms=0))
@@ -238,12 +239,15 @@ class Logins:
 
 
 def _truncate_name(name: str) -> str:
-    """Truncate an attempted user name, because thousands are stored. A name that was too long stays too long."""
+    """Truncate a user name to save memory, because `LoginBackoff` stores the names of thousands of failed logins.
+
+    One character more than the limit is kept, so that a name that is too long cannot become a valid user's name.
+    """
     return name[: MAX_USER_NAME + 1]
 
 
 def _bytes(text: str) -> bytes:
-    """Encode header text, which may contain lone surrogates, without raising."""
+    """Encode text from an HTTP header, which may contain lone surrogates, without raising."""
     return text.encode(errors="surrogatepass")
 
 

@@ -1,7 +1,8 @@
 """The worker process in which `isolation.py` runs third-party validators. Their files are reloaded when they change.
 
-`python:NAME` calls `validate(topic, record)` in NAME.py; any exception rejects the batch with its message.
-`json-schema:NAME` checks values, except tombstones, against NAME.json, which cannot have external references.
+A rule is a string that names a validator. The rule `python:NAME` calls `validate(topic, record)` in NAME.py; if that
+raises, the batch is rejected with the exception's message. The rule `json-schema:NAME` checks record values, except
+tombstones, against the schema in NAME.json, which must not have external references.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class Library:
     def find(self, rule: str) -> Validator:
         """Return the validator for a rule such as `python:NAME`. Raises `InvalidConfig`, or any error from loading."""
         name, _, argument = rule.partition(":")
-        if name in FILES:
+        if name in FILES:  # maps each kind of file-based validator to its file extension
             return self._file(rule, argument + FILES[name], _load_schema if name == JSON_SCHEMA else _load_function)
         if name in RULES:
             return built_in(rule)
@@ -161,6 +162,7 @@ def handle_request(library: Library, data: bytes) -> bytes:
 
 
 def main(directory: str, seconds: str, memory: str) -> None:
+    """Serve validation requests. `seconds` is the time limit per request, and `memory` limits growth, in bytes."""
     serve_requests(partial(handle_request, Library(directory)), float(seconds), int(memory))
 
 

@@ -1,4 +1,4 @@
-"""Writes a compacted segment and its index under `.swap` names.
+"""Writes a compacted segment and its index under temporary `.swap` names, until they replace the source.
 
 Writing starts only when the output differs from the source, so an unchanged segment is not rewritten.
 """
@@ -16,14 +16,14 @@ from flyq.storage.segment.segment import LOG_SUFFIX, Segment
 
 _CHUNK_BYTES = MIB
 _SYNC_INTERVAL_BYTES = 32 * MIB
-"""Sync in small steps, because one large sync would delay the syncs of appends."""
+"""Sync in small steps, because one large sync would delay the syncs of newly produced records."""
 
 
 class SwapWriter:
     """Writes the batches of one or more source segments to `target`, an empty segment with the base offset of `source`.
 
-    Call `add` for each batch, `start_writing` before each further segment, and finally `finish` or `abandon`.
-    Methods raise `OSError`.
+    `source` is the first source segment. Call `add` for each batch, `start_writing` before each later source segment,
+    and finally `finish` or `abandon`. `on_write` is called with the size of each write. Methods raise `OSError`.
     """
 
     def __init__(

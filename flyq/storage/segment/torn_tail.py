@@ -1,4 +1,7 @@
-"""Preserves data that follows the first invalid batch of the last segment, for inspection."""
+"""Saves the tail of a log's last segment for inspection, before recovery truncates it.
+
+The tail starts at the first invalid batch, at position `segment.size`, and ends at the end of the file, at `size`.
+"""
 
 from __future__ import annotations
 
