@@ -5,7 +5,8 @@ In memory, the coordinator keeps only deadlines, target assignments and the part
 as owned. It keeps no member state for empty groups.
 
 Below, `live` is a member's in-memory state (`ActiveMember`), as opposed to its state in the metadata (`MemberState`).
-`token` is the caller's identifier for a request. `moment` has the current time and whether this broker holds its lease.
+`token` is the caller's identifier for a request. `moment` has the current time and whether this broker holds its lease,
+without which another broker may already have become the coordinator.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ JOIN_TIMEOUT_SECONDS = 10.0
 MemberKey = tuple[bytes, bytes]
 """(group, member)"""
 JOIN_BURST = 1_000.0
-"""Large enough for a whole group to start at once."""
+"""The number of joins that a group may make in a burst: enough for all its members to start at once."""
 JOINS_PER_SECOND = 20.0
 MAX_RATE_LIMITED_GROUPS = 1_000
 
@@ -107,7 +108,7 @@ class GroupCoordinator:
         self._join_limiter = JoinRateLimiter()
         self._out: list[Output] = []
         self.rebalances: Counter[bytes] = Counter()
-        """Per group, the number of target changes on this coordinator."""
+        """Per group, the number of times that this coordinator has changed the target assignment."""
         if image.groups is not None:
             self._update_leadership((p.number for p in image.groups.partitions), moment)
 
@@ -118,7 +119,7 @@ class GroupCoordinator:
 
     @property
     def active_groups(self) -> int:
-        """Groups with members that this broker coordinates."""
+        """The number of non-empty groups that this broker coordinates."""
         return len(self._groups)
 
     def subscription(self, group_id: bytes, member_id: bytes) -> Subscription | None:
@@ -176,7 +177,7 @@ class GroupCoordinator:
     def _load_group(self, group_id: bytes, state: GroupState, moment: Moment) -> None:
         """Start coordinating a group.
 
-        Its members' sessions get extra time, because the previous coordinator may just have renewed them.
+        Its members' sessions get extra time, because the previous coordinator may just have renewed those sessions.
         """
         group = self._groups[group_id] = ActiveGroup(group_id, state, self._pending_groups)
         for member in state.members.values():
@@ -282,7 +283,10 @@ class GroupCoordinator:
             self._queue_response(token, request, GroupHeartbeatResponse(epoch=request.epoch))
 
     def refused(self, key: tuple[str, bytes, bytes], error: FlyqError, moment: Moment) -> None:
-        """Handle a rejected proposal, which has changed nothing."""
+        """Handle a rejected proposal, which has changed nothing.
+
+        `key` is (kind, group id, member id). The kind is "join", "remove", or "set" for a change to a member.
+        """
         kind, group_id, member_id = key
         if kind == "join":
             joining = self._joining.pop((group_id, member_id), None)
@@ -292,7 +296,7 @@ class GroupCoordinator:
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None
         if kind == "set" and live is not None:
-            # Backdate the proposal, so that a new one is built from current metadata after a tenth of the usual delay.
+            # Backdate `proposed_at`, so that the retry, built from current metadata, waits a tenth of the usual delay.
             live.proposed_at = moment.now - 0.9 * PROPOSAL_RETRY_SECONDS
 
     # -- commands -------------------------------------------------------------------------------------------
@@ -306,7 +310,7 @@ class GroupCoordinator:
     def _remove(
         self, group: ActiveGroup, member_id: bytes, live: ActiveMember, moment: Moment, *, left_temporarily: bool
     ) -> None:
-        """Propose the member's removal, repeatedly until it is applied. Its heartbeats must fail from now on.
+        """Propose the member's removal, repeatedly until it is applied. The member's heartbeats must fail meanwhile.
 
         With `left_temporarily`, a static member is only marked as temporarily absent, and keeps its partitions.
         """
@@ -421,7 +425,7 @@ class GroupCoordinator:
     def _check_instance(self, request: GroupHeartbeatRequest) -> None:
         """Check that a KIP-848 member still holds the instance id that it sends.
 
-        Native members are not checked: one that was replaced rejoins, and waits until the instance id is free.
+        Members that use FlyQ's own protocol are not checked: if replaced, they rejoin and wait until the id is free.
         """
         if not isinstance(request, KafkaHeartbeat) or request.instance is None or request.epoch == JOIN:
             return
@@ -459,8 +463,9 @@ class GroupCoordinator:
     def _release_instance(self, request: GroupHeartbeatRequest, moment: Moment) -> None:
         """Free the instance id that a joining member requests, if the lease of its current holder has expired (O4).
 
-        The holder's lease expires `STATIC_LEASE_SECONDS` after the last response to it. The holder is then marked as
-        temporarily absent, so that the joining member can inherit its partitions.
+        This lease is unrelated to the broker's: a holder whose member id starts with `STATIC_PREFIX` stops consuming
+        within `STATIC_LEASE_SECONDS` of its last heartbeat response. The holder is then marked as temporarily absent,
+        so that the joining member can inherit its partitions.
         """
         group = self._groups.get(request.group)
         holder = None if group is None or request.instance is None else group.state.instances.get(request.instance)
@@ -483,7 +488,7 @@ class GroupCoordinator:
             ASSIGNORS.get(request.assignor)
         group = self._groups.get(request.group)
         if group is None or (request.instance is not None and request.instance in group.state.instances):
-            return  # a static member replaces its predecessor
+            return  # the group cannot overflow: it is empty, or a static member replaces its predecessor
         if len(group.state.members) >= numeric_config(group.state.configs, MAX_MEMBERS):
             raise GroupFull(f"the group is full: it has {len(group.state.members)} members")
 
@@ -623,7 +628,7 @@ class GroupCoordinator:
     def fence(self, group_id: bytes, member_id: bytes, moment: Moment) -> bool:
         """Fence a member at an operator's request. Return False if this coordinator has no such member.
 
-        Its heartbeats fail from now on. It is removed when it leaves, or when its session expires.
+        The member's heartbeats fail from now on. It is removed when it leaves, or when its session expires.
         """
         group = self._groups.get(group_id)
         live = group.live.get(member_id) if group is not None else None

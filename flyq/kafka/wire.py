@@ -8,9 +8,9 @@ from typing import Any
 from flyq.model.errors import FrameTooLarge, MalformedFrame
 
 MAX_ITEMS = 50_000
-"""Array items and tagged fields in one request. Bounds the time and memory that decoding takes."""
+"""The maximum number of array items and tagged fields in one request. Bounds the time and memory for decoding."""
 MAX_PARTITIONS = 12_000
-"""Topics and partitions in one Produce or Fetch request: more than the largest topic has."""
+"""The maximum number of topics plus partitions in one Produce or Fetch request. Any single topic fits within it."""
 MAX_STRING = 32_767
 
 INT16 = struct.Struct(">h")

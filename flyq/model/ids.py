@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+# Each committed offset is stored with the id of the group member that committed it. The reserved ids below take the
+# place of a real member's id, and record how the offset was set.
 START_MEMBER = b"flyq-start"
-"""The reserved member id of start offsets, which say where a group starts in a partition before its first commit."""
+"""Marks a start offset, which says where a group starts in a partition before its first commit."""
 KAFKA_MEMBER = b"flyq-kafka"
-"""The reserved member id under which the commits of Kafka clients are stored."""
+"""Marks an offset that a Kafka client committed."""
 KAFKA_EARLIEST_MEMBER = b"flyq-kafka-earliest"
-"""The reserved member id of a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
+"""Marks a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
 KAFKA_MEMBERS = (KAFKA_MEMBER, KAFKA_EARLIEST_MEMBER)
 KAFKA_EARLIEST_OFFSET = -2
 REWOUND_MEMBER = b"flyq-rewound"
-"""The reserved member id of a committed offset that was moved back because the records before it were lost."""
+"""Marks a committed offset that was moved back because records before that offset were lost."""
 
 
 class TopicPartition(NamedTuple):
@@ -27,7 +29,7 @@ class TopicPartition(NamedTuple):
 
 
 class PartitionId(NamedTuple):
-    """A partition by topic id. Ids are never reused, so a recreated topic has a new one."""
+    """A partition identified by topic id and number. Topic ids are never reused, so a recreated topic has a new id."""
 
     topic_id: int
     partition: int

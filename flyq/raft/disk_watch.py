@@ -37,12 +37,12 @@ class DiskWatch:
         self._last_warning_at = float("-inf")
         self.on_sync: Callable[[float], None] = lambda seconds: None
         self.on_full: Callable[[], object] = lambda: None
-        """Called when a cluster member's write begins to wait for space."""
+        """Called when a Raft write starts to wait for free disk space. This happens only in a cluster."""
 
     def reserve_space(self, size: int, unwritten: int) -> None:
         """Reserve `size` bytes for a proposal, in addition to `unwritten` queued bytes, or raise `StorageFull`.
 
-        Free space is cached for one event loop iteration.
+        The measured free space is cached for one event loop iteration.
         """
         if self._available_bytes is None:
             self._available_bytes = self._free_bytes() - RAFT_DISK_MARGIN - unwritten

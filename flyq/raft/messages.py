@@ -3,9 +3,9 @@
     message = head_size:u16 head payload                      head  = strict CBOR array [type, field, ...]
     payload = entries of an append, bytes of a snapshot       entry = term:u64 kind:u8 size:u32 command
 
-Integers are big-endian. Bulk data goes in the payload, because it can be a hundred times as slow to parse if it is
-in CBOR. Every message carries its sender's `term` (RF6). Times are microseconds on the leader's clock and are echoed
-unchanged (RF10). Messages above MAX_RAFT_MESSAGE bytes are rejected before parsing. For any input, `decode` returns a
+Integers are big-endian. Bulk data goes in the payload, because parsing it as CBOR can be a hundred times as slow.
+Every message carries its sender's `term` (RF6). `sent_at` is in microseconds on the leader's clock, and a reply echoes
+it (RF10). Messages above MAX_RAFT_MESSAGE bytes are rejected before parsing. For any input, `decode` returns a
 message with valid fields or raises `MalformedFrame`.
 """
 
@@ -43,8 +43,8 @@ class _Wire(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 class Hello(_Wire, frozen=True):
     """The first message on a connection, in both directions (RF19).
 
-    `process_id` is random at every start. `incarnation` is the broker's durable incarnation number. `rejoin` is set
-    while the sender is rejoining after losing its Raft state (RF18).
+    `process_id` is chosen at random at every start. `incarnation` is a durable number that grows with each restart.
+    `rejoin` is set while the sender is rejoining after losing its Raft state (RF18).
     """
 
     term: U62
@@ -58,7 +58,8 @@ class Hello(_Wire, frozen=True):
 class VoteRequest(_Wire, frozen=True):
     """A request for a vote in `term` or, with `pre_vote`, a PreVote for the next term, which changes no state.
 
-    `transfer` means that the previous leader requested this election (RF8). The response echoes `round`.
+    `transfer` means that the previous leader requested this election (RF8). `round` identifies this request for
+    votes, and the response echoes it.
     """
 
     term: U62
@@ -96,9 +97,9 @@ class Append(msgspec.Struct, frozen=True, gc=False):
 class AppendReply(_Wire, frozen=True):
     """The response to an `Append`.
 
-    The follower's log matches the leader's up to `received`, which is used for flow control, and is also durable up to
-    `matched`, which counts towards commits (RF1b). In a rejection, `prev_index` is that of the rejected append and
-    `hint` is the last index that may match.
+    The follower's log matches the leader's up to index `received`, and is also durable up to index `matched`. The
+    leader uses `received` for flow control and `matched` to commit entries (RF1b). In a rejection, `prev_index` is that
+    of the rejected append and `hint` is the last index that may match.
     """
 
     term: U62
@@ -112,7 +113,7 @@ class AppendReply(_Wire, frozen=True):
 
 
 class SnapshotChunk(_Wire, frozen=True):
-    """Part of the snapshot at `index`, starting at `offset`. An empty chunk requests the follower's offset.
+    """Part of the snapshot at `index`, starting at `offset`. An empty chunk asks how many bytes the follower has.
 
     `size` and `crc` (CRC-32C) cover the whole snapshot, and identify it together with its index and term (RF9).
     """
@@ -146,7 +147,7 @@ class TimeoutNow(_Wire, frozen=True):
 
 
 class TermQuery(_Wire, frozen=True):
-    """A rejoining node's request for a peer's term (RF18). It does not change that term."""
+    """A rejoining node's request for a peer's term (RF18). The request does not change the peer's term."""
 
     term: U62
     nonce: U62
@@ -161,10 +162,10 @@ class TermReply(_Wire, frozen=True):
 
 
 class RejoinDemand(_Wire, frozen=True):
-    """Requires the receiver to rejoin, because it runs on an older copy of its data directory (RF19).
+    """Requires the receiver to rejoin, because the receiver runs on an older copy of its data directory (RF19).
 
-    The sender knows a higher incarnation of the receiver, or the same one with another process id. `incarnation` is
-    the one in the receiver's hello.
+    The sender knows a higher incarnation of the receiver, or the same incarnation with another process id. The field
+    `incarnation` repeats the value in the receiver's hello.
     """
 
     term: U62

@@ -14,21 +14,21 @@ from flyq.raft.machine_types import Outcome, Propose, Result
 class PendingTable:
     """The uncommitted proposals of one leadership term.
 
-    Every uncommitted entry counts towards the byte limit, because the log still holds it. That includes expired
+    Every uncommitted entry counts towards the byte limit, because the log still holds the entry. That includes expired
     proposals and the entries `inherited` from earlier terms.
     """
 
     def __init__(self, max_bytes: int, inherited: Iterable[Entry]) -> None:
         self._uncommitted = deque((entry.index, len(entry.command) + PROPOSAL_OVERHEAD) for entry in inherited)
         self._free = max_bytes - sum(size for _, size in self._uncommitted)
-        self._waiting: dict[int, int] = {}  # tickets by index
-        self._expiries: list[tuple[int, int]] = []  # a heap of (time, index)
+        self._waiting: dict[int, int] = {}  # by log index, the ticket that identifies each proposal to its caller
+        self._expiries: list[tuple[int, int]] = []  # a heap of (expiry time, log index)
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     def add(self, index: int, proposal: Propose) -> bool:
-        """Track a proposal at `index`. Return False if it does not fit."""
+        """Track a proposal at `index`. Return False if it would exceed the byte limit."""
         size = len(proposal.command) + PROPOSAL_OVERHEAD
         if size > self._free:
             return False
@@ -39,7 +39,7 @@ class PendingTable:
         return True
 
     def committed(self, commit: int) -> list[Outcome]:
-        """Complete the proposals up to `commit`."""
+        """Complete the proposals up to the log index `commit`."""
         done = []
         while self._uncommitted and self._uncommitted[0][0] <= commit:
             index, size = self._uncommitted.popleft()

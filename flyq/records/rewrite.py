@@ -1,4 +1,4 @@
-"""Rewrites a batch with fewer or no records for compaction (S8).
+"""Rewrites a batch for compaction, keeping some or none of its records (S8).
 
 The format, base offset, last offset delta, leader epoch and producer fields are preserved. The format is FlyQ's if the
 magic byte is `MAGIC`, and otherwise Kafka's.
@@ -58,7 +58,7 @@ def filter_batch(batch: Buffer, header: BatchHeader, columns: Columns, kept: Seq
 
 
 def emptied_batch(header: BatchHeader) -> bytearray:
-    """Build a batch with the same header but no records, which preserves the producer's state (P2)."""
+    """Build a batch with the same header but no records. The header preserves the producer's state (P2)."""
     return with_body(header._replace(record_count=0), b"", compression.NONE)
 
 

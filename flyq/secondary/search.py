@@ -1,7 +1,7 @@
 """Looks up records using the index, and scans ranges that are not indexed.
 
 An index consists of parts, in files or in memory, that each cover a range of offsets and return candidate offsets.
-Each candidate is verified against the record, so the result equals a full scan up to the high watermark. A lookup is
+Each candidate's record is read and checked, so the result equals a full scan up to the high watermark. A lookup is
 limited by matches, response size, bytes read and time; if it stops early, it returns the offset to resume from.
 """
 
@@ -35,7 +35,8 @@ class Query(msgspec.Struct, frozen=True):
     """The parameters of a lookup.
 
     `start` is the inclusive lower offset bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the
-    size of the response's batches, although one batch is always allowed. `max_scan_bytes` limits the bytes read.
+    size of the response's batches, although one batch is always allowed. `max_scan_bytes` limits the bytes read, and
+    `limit` the number of matching records.
     """
 
     field: IndexField
@@ -51,7 +52,8 @@ class Query(msgspec.Struct, frozen=True):
 class SearchResult(msgspec.Struct):
     """The offsets of the matching records and the distinct batches that contain them, in the requested order.
 
-    `next` is the `start` from which to resume, or -1 if the search is complete.
+    `next` is the `start` from which to resume, or -1 if the search is complete. `indexed_to` is the offset below which
+    the field is indexed without gaps. `scanned` is the total size of the examined batches, in bytes.
     """
 
     offsets: list[int]
@@ -74,7 +76,7 @@ class _RestartSearch(Exception):
 def search(
     index: PartitionIndex, query: Query, pace: Callable[[int], None], deadline_passed: Callable[[], bool]
 ) -> SearchResult:
-    """Run a lookup, in a worker thread. `pace` throttles it, and receives the size of each examined batch.
+    """Run a lookup, in a worker thread. `pace` throttles the lookup, and receives the size of each examined batch.
 
     Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
     """
@@ -224,15 +226,16 @@ class _Search:
             self._check_limits()
         self._high = min(self._high, scan_start)
 
-    # -- both ---------------------------------------------------------------------------------------------
+    # -- both directions ----------------------------------------------------------------------------------
 
     def _find_candidates(self, part: AnyPart, low: int, high: int) -> tuple[int, list[int]] | None:
-        """Return a part's next offset and its candidate offsets, or None if the log must be scanned instead."""
+        """Return a part's end offset (exclusive) and candidate offsets, or None if the log must be scanned instead."""
         try:
             part_end, candidates = self._index.find(part, self._term, prefix=self._prefix, low=low, high=high)
             # `failures` counts the records and batches that the part could not index.
             if candidates is not None and (part.footer if isinstance(part, IndexFile) else part).failures:
-                # Batches with too many terms are indexed only under the placeholder `UNINDEXED`, so read them too.
+                # A batch with too many terms (field values) is indexed only under the placeholder `UNINDEXED`.
+                # Such batches may contain matches, so they are candidates too.
                 unindexed_end, unindexed = self._index.find(part, UNINDEXED, prefix=False, low=low, high=high)
                 part_end = min(part_end, unindexed_end)
                 candidates = None if unindexed is None else sorted({*candidates, *unindexed})
@@ -268,7 +271,7 @@ class _Search:
                 raise _LimitReached
 
     def _matching(self, batch: memoryview, header: BatchHeader) -> list[int]:
-        """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted ones."""
+        """Return the sorted offsets of the batch's matching records in [low, high), excluding deleted records."""
         if header.record_count == 0:
             return []
         value, prefix = self._query.value, self._query.prefix

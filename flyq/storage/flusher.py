@@ -1,9 +1,9 @@
 """Group commit: threads that fsync logs off the event loop (S2).
 
-Requests submitted during a log's fsync share the next one, so no request waits for more than two fsyncs of its log.
+Requests submitted during a log's fsync share its next fsync, so no request waits for more than two fsyncs of its log.
 When many logs are dirty, the whole file system is first written back with syncfs. Each log is still synced, because
 only an fsync of the file reliably reports its write errors.
-A failed sync is never retried (S3): the flusher stops and reports it once.
+A failed sync is never retried (S3): the flusher stops and reports the failure once.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Flusher:
             self._on_sync(self._clock.monotonic() - started)
 
     def _take_requests(self) -> list[_Request]:
-        """Wait for the next request, or take all queued ones if there are many. An empty list stops the thread."""
+        """Wait for work and return one request, or all queued requests if there are many. `[]` stops the thread."""
         with self._changed:
             while self._failure is None:
                 if self._written_back:
@@ -168,7 +168,7 @@ class Flusher:
             self._changed.notify_all()
 
     def _release(self, request: _Request) -> None:
-        """Release a synced log, and queue it again if more requests arrived during the sync.
+        """Mark a log's sync as finished, and queue the log again if more requests arrived during the sync.
 
         This thread takes the next request itself, so it wakes only enough threads for the rest, to avoid contention.
         """

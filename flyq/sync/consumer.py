@@ -1,4 +1,7 @@
-"""The synchronous consumer. Iteration takes whole batches from the loop, to avoid a thread switch per record."""
+"""The synchronous consumer, which wraps an asynchronous consumer on an event loop in a background thread.
+
+Iteration takes whole batches from that loop, to avoid a thread switch per record.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _RECORDS_PER_CALL = 500
-"""The number of records that `backwards` fetches per call into the loop."""
+"""The number of records that `backwards` fetches per call into the event loop."""
 
 _CONCURRENT_READ_MESSAGE = "another thread is reading from this consumer; use one consumer per thread"
 _NO_RECORDS: Iterable[AnyRecord] = ()
@@ -45,7 +48,7 @@ class Consumer(Generic[K, V]):
     """
 
     def __init__(self, client: object, background: Background, inner: AsyncConsumer[K, V]) -> None:
-        self._client = client  # keeps the client alive: it closes when it is garbage collected
+        self._client = client  # keeps the client alive, because a client closes when it is garbage collected
         self._background = background
         self._inner = inner
         self._started = False
@@ -93,7 +96,10 @@ class Consumer(Generic[K, V]):
             self._background.run(self._finish, GeneratorExit)
 
     async def _finish(self, kind: type[BaseException] | None) -> None:
-        """Close the consumer. If `kind` is None, the block ended normally, so returned records count as processed."""
+        """Close the consumer. `kind` is the type of the exception that ended the `with` block.
+
+        If `kind` is None, the block ended normally, so the records already returned count as processed.
+        """
         self._cursor = _NO_RECORDS
         await self._inner.__aexit__(kind, None, None)
 
@@ -243,8 +249,8 @@ class Consumer(Generic[K, V]):
 
         Ctrl-C interrupts the call immediately; records in flight then finish in the background.
 
-        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record does not start before the
-        earlier ones of its key (or partition) are finished, however the run ends.
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record's handler never starts
+        before the earlier records of its key (or partition) are finished, even while the run is stopping or failing.
 
         Args:
             handler: A plain function.
@@ -253,7 +259,7 @@ class Consumer(Generic[K, V]):
             retry: When to call a handler again after it raised. The default is `Retry()`.
             dead_letter_topic: The topic that receives a record after its last attempt.
             shutdown_timeout_ms: How long records in flight may take once the run is stopping.
-            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
             executor: A pool to use instead of `concurrency` new threads. The caller shuts it down.
 
         Raises:
@@ -302,7 +308,7 @@ class Consumer(Generic[K, V]):
             self.start()
 
     def _poll_lock(self) -> _PollLock:
-        """Return the lock for reading records. Raises `ClientForked`; entering it may raise `UsageError`."""
+        """Return the lock for reading records. Raises `ClientForked`; taking the lock may raise `UsageError`."""
         self._background.check()
         self._ensure_started()
         return _PollLock(self._polling)
@@ -332,7 +338,7 @@ class Consumer(Generic[K, V]):
                 self._inner._rewind_undelivered(TopicPartition(record.topic, record.partition), record.offset)
 
     def _close_iterator(self, inner: AsyncIterator[Any]) -> None:
-        """Close an asynchronous iterator in the loop, after the calling thread has left its `for` loop."""
+        """Close an asynchronous iterator in the event loop, after the calling thread has left its `for` loop."""
         close = getattr(inner, "aclose", None)
         if close is not None and not self._background.forked:
             loop = self._background.loop

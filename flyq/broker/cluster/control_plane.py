@@ -42,7 +42,7 @@ class RequestConsensus(Protocol):
 class ControlPlaneContext(NamedTuple):
     """What a control plane needs from its broker.
 
-    `on_failure` stops the broker, and `make_room` releases the disk reserve.
+    `on_failure` stops the broker, and `make_room` frees the disk space that is reserved for when the disk is full.
     """
 
     fs: FileSystem
@@ -72,7 +72,10 @@ class Partitions(FrameReceiver, Replicas, Protocol):
 
 
 class ControlPlane(ABC):
-    """Order of calls: `start`, `follow`, `join`, ... `leave`, `stop`. The defaults suit a broker without peers."""
+    """The base class of control planes. Its default methods suit a broker without peers.
+
+    The broker calls `start`, `follow` and `join` in that order when it starts, then `leave` and `stop` when it stops.
+    """
 
     consensus: Consensus
     raft: RaftView
@@ -103,7 +106,10 @@ class ControlPlane(ABC):
 
     @abstractmethod
     async def join(self, endpoints: Mapping[str, BrokerEndpoint], rack: str | None, report: OpenReport) -> Lease | None:
-        """Register this incarnation (B1). Returns its lease, or None if no other broker can lead."""
+        """Register this run (incarnation) of the broker with the cluster (B1).
+
+        Returns the lease that the broker needs to act as a leader, or None if there are no other brokers.
+        """
 
     def propose(self, command: Command) -> None:
         """Propose a command without waiting for the result (R6)."""
@@ -113,7 +119,7 @@ class ControlPlane(ABC):
         """Route calls from other brokers to `handler`."""
 
     def flushed(self, seconds: float) -> None:  # noqa: B027
-        """Record the duration of a flush of a log (B6)."""
+        """Record how long the flush of a partition log took, to detect a slow disk (B6)."""
 
     def disk_stalled(self) -> bool:
         """Whether this broker has found its disk hung or very slow (B6)."""
@@ -155,7 +161,8 @@ class StandaloneControlPlane(ControlPlane):
             cluster_id=context.cluster_id,
             on_failure=context.on_failure,
             node_id=context.broker_id,
-            create=not context.logs.owned,  # if partitions exist, an empty raft/ means lost metadata (RF18)
+            # If this broker has partitions, an empty raft/ directory means that the metadata was lost (RF18).
+            create=not context.logs.owned,
             clock=context.clock,
         )
         node.disk.on_sync = context.on_journal_sync

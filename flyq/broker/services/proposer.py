@@ -1,4 +1,4 @@
-"""Validates metadata commands against the current image and proposes them."""
+"""Validates metadata commands against the current metadata image and proposes them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from flyq.model.errors import FlyqError, InvalidRequest, RequestTimedOut, Storag
 from flyq.model.feature_levels import START_OFFSETS_LEVEL, UNUSED_GROUPS_LEVEL
 
 _MAX_PROPOSALS_IN_FLIGHT = 64
-"""Proposals in flight per `Proposer`: enough to share each fsync, but few enough to leave room for other handlers."""
+"""Proposals in flight per `Proposer`: enough for many to share one fsync of the Raft log, but few enough that other
+request handlers can still propose."""
 
 _MARGIN_SECONDS = 0.05
 """The consensus call times out this much earlier than the request.
@@ -71,8 +72,8 @@ class Proposer:
         try:
             async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
-                    # These commands affect groups' start offsets, which needs a higher feature level. It is raised only
-                    # once groups exist, so that brokers can be downgraded until then.
+                    # These commands affect groups' start offsets, which needs a higher feature level. The level is
+                    # raised only once groups exist, so that brokers can be downgraded until then.
                     await self.raise_level(START_OFFSETS_LEVEL, deadline)
                 if should_keep_unused_groups(self._context.image(), command):
                     await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)
@@ -96,7 +97,7 @@ class Proposer:
         """Raise the cluster's feature level to `level`, provided that every broker supports it."""
         image = self._context.image()
         if image.feature_level < level and all(broker.level >= level for broker in image.brokers.values()):
-            with suppress(InvalidRequest):  # an older broker has just registered
+            with suppress(InvalidRequest):  # a broker that does not support `level` may have just registered
                 await self.propose(SetFeatureLevel(level), deadline=deadline)
 
     async def refresh(self, deadline: float) -> None:
@@ -116,7 +117,7 @@ class Proposer:
                 # A full disk must not prevent freeing space (S7). Nothing was written, so a retry is safe.
                 if not isinstance(command, DeleteTopic | AlterTopicConfigs | SetFeatureLevel):
                     raise
-                if not await asyncio.to_thread(self._context.make_room):  # releases the disk reserve
+                if not await asyncio.to_thread(self._context.make_room):  # frees the reserved disk space
                     raise
                 applied = await consensus.propose(data)
         outcome = applied.result

@@ -1,4 +1,7 @@
-"""Doctor checks for addresses and brokers, without I/O."""
+"""Doctor checks for addresses and brokers, without I/O.
+
+A finding's code names the problem that was checked for, so `OK` findings also have codes such as `BROKER_UNREACHABLE`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ DISK_FREE_WARNING_FRACTION = 0.15
 SLOW_FSYNC_US = 250_000
 SLOW_LOOP_US = 50_000
 MIN_SAMPLES = 100
-"""Minimum sample count for a p99. With fewer, a single outlier, such as at startup, would determine it."""
+"""Minimum sample count for a p99. With fewer samples, one outlier, such as at startup, would determine the p99."""
 OPEN_FILES_WARNING_FRACTION = 0.8
 CLOCK_SKEW_WARNING_MS, CLOCK_SKEW_ERROR_MS = 1_000, 30_000
 CERTIFICATE_WARNING_DAYS = 30
@@ -187,7 +190,7 @@ def _reported_problems(
 
 
 def _clock(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:
-    # The broker's clock is `ahead_ms` ahead of this machine's. Subtract `unsure_ms`, the error of that measurement.
+    # The broker's clock is `ahead_ms` ahead of this machine's. `unsure_ms` is the uncertainty of that measurement.
     skew_ms = abs(broker.ahead_ms) - broker.unsure_ms
     if diagnostics.wall_ms >= 0 and skew_ms > CLOCK_SKEW_WARNING_MS:
         direction = "ahead of" if broker.ahead_ms > 0 else "behind"

@@ -55,7 +55,7 @@ class MetadataCache:
         self.fetched_at: dict[str, float] = {}
         """When each of `topics` was last received, in monotonic seconds."""
         self.listeners: set[Callable[[str], None]] = set()
-        """Called with the name of every topic in a response, after it is applied."""
+        """Called with the name of each topic in a response, after that topic's metadata has been cached."""
 
     def apply(self, response: MetadataResponse, now: float = 0.0) -> bool:
         """Apply a response. Returns False, ignoring it, if it is older than the cache or from another cluster."""
@@ -120,7 +120,7 @@ class MetadataCache:
         for number, part in enumerate(sorted(info.partitions, key=lambda p: p.partition)):
             view = PartitionView(part.leader, part.leader_epoch)
             if number < len(cached_partitions) and cached_partitions[number].leader_epoch > view.leader_epoch:
-                view = cached_partitions[number]  # C1: a leader hint was newer than this response
+                view = cached_partitions[number]  # C1: `update_leader` has already cached a newer leader
             partitions.append(view)
         self.topics[info.name] = TopicView(
             info.name, info.topic_id, tuple(partitions), info.partitioner, info.max_message_bytes, leaderless

@@ -18,7 +18,7 @@ from flyq.host import accelerator
 from flyq.host.clock import boot_time
 
 _REPORT_SECONDS = 0.001
-"""Seconds between the cursor's progress reports to the member, which enforces `max_poll_interval_ms`."""
+"""Seconds between the cursor's progress reports to the group member, which enforces `max_poll_interval_ms`."""
 
 
 class Member(Protocol):
@@ -34,8 +34,8 @@ class Member(Protocol):
 class PythonCursor:
     """Yields `records[at:]`.
 
-    With a `member`, it stops once the assignment changes (`member.view` is no longer `view`), or at the time `until`,
-    when the group session expires.
+    With a `member`, iteration stops once the assignment changes (`member.view` is no longer `view`), or at the time
+    `until`, when the group session expires.
     """
 
     __slots__ = ("_end", "_member", "_pending", "_until", "_view")

@@ -24,14 +24,14 @@ class DeadLetters:
         self._producer: Producer | None = None
 
     async def check(self) -> None:
-        """Raise if the brokers report that the topic is missing or may not be used."""
+        """Raise if the brokers report that the dead-letter topic is missing or may not be used."""
         if self._topic is None:
             return
         try:
             await self._cluster.refresh((self._topic,))
         except FlyqError as failure:
             if failure.retriable:
-                return  # an outage must not end the run
+                return  # a temporary outage must not stop the consumer
             raise
         error = None if self._topic in self._cluster.cache.topics else self._cluster.cache.errors.get(self._topic)
         if isinstance(error, UnknownTopic):
@@ -40,7 +40,7 @@ class DeadLetters:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
 
     async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
-        """Write the record, and wait until all in-sync replicas have it.
+        """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
 
         Raises `error` if no topic is configured, or the producer's error. The record then stays unprocessed.
         """

@@ -1,7 +1,7 @@
 """Batches a producer's records and decides when to send them. No I/O; time is an argument.
 
 A partition has at most one request in flight, and failed batches return to the front of its queue, so retries preserve
-order. Later batches fill in the meantime, so one request is enough for throughput.
+order. Later batches fill in the meantime, so one request in flight is enough for high throughput.
 
 The total `size` of incomplete batches stays within `buffer_memory`, except for the batch headers added when records are
 rebatched because a topic was recreated or its size limit lowered.
@@ -47,9 +47,9 @@ PER_RECORD = RECORD_OVERHEAD + 8
 
 _NEVER = float("inf")
 _MAX_BATCH_SIZE = 11 * MAX_HEADER_PAIRS_PER_BATCH
-"""A batch up to this `size` cannot have too many headers or records, because each adds at least 11 bytes."""
+"""A batch up to this `size` cannot have too many headers or records, because each of those adds at least 11 bytes."""
 _PER_BATCH_ERRORS = (RecordTooLarge, InvalidBatch, CorruptBatch, RejectedByValidator, DuplicateSequence)
-"""Errors for which one bad batch fails all of its partition's batches in a request. Each is then retried alone."""
+"""Errors for which one bad batch fails all of its partition's batches in a request. Each batch is then resent alone."""
 _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 """Errors meaning that the broker rejects this producer's sequence numbers. Nothing was written."""
 
@@ -57,8 +57,8 @@ _SEQUENCE_ERRORS = (OutOfOrderSequence, UnknownProducer, FencedProducer)
 class Accumulator:
     """Buffers records in batches and tracks each batch until it completes.
 
-    `wake_at` is when the `Sender` must next call `ready` and `expire`. The accumulator only moves it
-    earlier; the `Sender` resets it to `next_wakeup()` after sending.
+    `wake_at` is when the `Sender`, which sends the batches, must next call `ready` and `expire`. The accumulator only
+    moves that time earlier; the `Sender` resets it to `next_wakeup()` after sending.
     """
 
     __slots__ = (
@@ -86,7 +86,7 @@ class Accumulator:
         self._batch_size = min(batch_size, _MAX_BATCH_SIZE)
         self._linger = linger or 0.0
         self.adaptive = AdaptiveLinger(buffer_memory, delivery_timeout) if linger is None else None
-        self.appended = 0  # records since `observe_load`
+        self.appended = 0  # records appended since the last call of `observe_load`
         self._finished_bytes = 0
         self._expire_at = _NEVER  # no batch has an earlier deadline
         self._max_request = max_request_bytes
@@ -141,7 +141,7 @@ class Accumulator:
         partition: int | None,
         now: float,
     ) -> Batch:
-        """`append` for a valid record with encoded headers, whose `record_size` is `size`."""
+        """Like `append`, for a valid record whose headers are already encoded. `size` is the record's `record_size`."""
         room = self.buffer_memory - self.buffered
         if size > room:
             self.check(topic, key, value, decode_headers(headers))
@@ -357,8 +357,8 @@ class Accumulator:
     ) -> list[Batch]:
         """Handle the failure of the queue's request in flight, and return the batches that failed permanently.
 
-        The other batches return to the front of the queue. `unknown` means that the request may have been written;
-        `Batch.unknown` counts such attempts. With `retry=False`, retriable errors are permanent too.
+        The other batches return to the front of the queue. `unknown` means that the broker may have written the
+        records; `Batch.unknown` counts such attempts. With `retry=False`, retriable errors are permanent too.
         """
         if isinstance(error, DuplicateSequence) and len(queue.in_flight) == 1:
             self.succeeded(queue, -1)
@@ -390,7 +390,7 @@ class Accumulator:
         else:
             queue.attempts = 0
             for batch in batches:
-                batch.unknown += unknown  # if unknown, its sequence numbers are not reused; see `_repair_sequences`
+                batch.unknown += unknown  # a possibly written batch's sequence numbers are not reused
                 self._finish(batch, -1, _with_unknown_outcome(error) if batch.unknown else error)
             failed = batches
         failed += self._repair_sequences(queue, [*dropped, *failed], sequence_error)
@@ -445,7 +445,8 @@ class Accumulator:
     ) -> list[Batch]:
         """Repair the queue's sequence numbers, and return the batches that had to fail as a result.
 
-        Either batches were `dropped`, or the broker rejected the sequence with the error `sequence_error`.
+        A repair is needed if the `dropped` batches left a gap in the numbers, or if the broker rejected the numbers
+        with `sequence_error`.
         """
         if self.sequencer is None:
             return []
@@ -517,7 +518,7 @@ class Accumulator:
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
     def fail_blocked(self, error: FlyqError) -> list[Batch]:
-        """Fail the batches that wait for a producer ID or epoch, because none can be obtained."""
+        """Fail the batches that wait for a producer ID or epoch, because the producer cannot obtain one."""
         waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
@@ -585,7 +586,7 @@ def _with_unknown_outcome(error: FlyqError) -> FlyqError:
 
 
 def rebatch(batch: Batch, limit: int, topic: TopicQueues | None = None) -> list[Batch]:
-    """Move a batch's records into new batches, from which its deliveries then get their outcomes.
+    """Move a batch's records into new batches. Callers that wait for those records get the new batches' outcomes.
 
     Args:
         batch: A batch that is known not to be in the log.

@@ -24,7 +24,7 @@ Part: TypeAlias = tuple[Sequence[int], list[Span] | RecordLocations | FlyqError]
 
 
 class SendResults(Sequence[SendResult]):
-    """The `RecordMetadata` or error of each record given to `send_many`, in order. Compares equal to a list of them."""
+    """The `RecordMetadata` or error of each record given to `send_many`, in order. Equals a list of the same items."""
 
     __slots__ = ("_all", "_count", "_parts")
 

@@ -1,7 +1,8 @@
 """Keeps a producer's topic queues in step with the metadata.
 
-Queues outlive a topic's absence from the metadata (an ACL may be revoked and restored), because they hold the sequence
-numbers. Restarting at 0 with the same producer ID and epoch would get new records dropped as duplicates (P3).
+A topic's queues are kept when the topic disappears from the metadata (an ACL may be revoked and restored), because they
+hold the sequence numbers. If those restarted at 0 with the same producer ID and epoch, the broker would drop new
+records as duplicates (P3).
 """
 
 from __future__ import annotations
@@ -25,13 +26,14 @@ _PARTITIONS_PER_SECOND = 500
 _METADATA_WAIT_SECONDS = 0.25
 """How long records wait for new metadata before cached metadata is used."""
 _RECHECK_SECONDS = 2.0
-"""How long a record that cached metadata rejects waits for a refresh. This leaves time to try several brokers."""
+"""How long a record waits for a metadata refresh if it is invalid according to the cached metadata, for example because
+its partition is unknown. This leaves time to try several brokers."""
 
 
 class Topics:
     """One producer's topics. An *open* topic accepts records immediately; any other needs a metadata lookup first.
 
-    Open topics are refreshed periodically. An unused one is closed instead, so an idle producer does not poll.
+    The metadata of open topics is refreshed periodically. Unused topics are closed, so an idle producer does not poll.
     `on_recreated` is called when buffered records have to move to a recreated topic.
     """
 
@@ -65,9 +67,8 @@ class Topics:
             await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_METADATA_WAIT_SECONDS, timeout / 2))
         await self.wait_for_recheck(name, timeout / 2)
         try:
-            async with asyncio.timeout(
-                timeout + _METADATA_WAIT_SECONDS
-            ):  # longer than the lookup's timeout, whose error is more informative than a plain timeout
+            # Let the lookup time out first, because its error is more informative than a plain timeout.
+            async with asyncio.timeout(timeout + _METADATA_WAIT_SECONDS):
                 view = await self._cluster.topic(name, timeout=timeout)
         except TimeoutError:
             raise DeliveryTimeout(
@@ -84,7 +85,7 @@ class Topics:
         return queues
 
     def recheck(self, name: str) -> None:
-        """Start a refresh because the cached metadata rejects a record. Repeated rejections share one refresh."""
+        """Refresh the topic's metadata, because the cached copy rejects a record. Repeated calls share a refresh."""
         now = self._loop.time()
         started, task = self._rechecks.get(name, (now, None))
         if task is None or (task.done() and now - started >= _REFRESH_SECONDS):
@@ -132,7 +133,7 @@ class Topics:
             return
         try:
             self._update(queues, view)
-        except FlyqError:  # unknown partitioner: the next lookup raises it again
+        except FlyqError:  # unknown partitioner: the next lookup raises this error again
             self.close(name)
 
     def _update(self, queues: TopicQueues, view: TopicView) -> None:

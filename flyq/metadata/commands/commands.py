@@ -28,17 +28,19 @@ from flyq.model.limits import (
 
 MAX_BROKER_ID = 2**31 - 1
 MAX_PRODUCER_EPOCH = 32_767
-"""The epoch is an i16 in the batch header."""
+"""The producer epoch is an i16 in the batch header."""
 MAX_PRODUCER_IDS_PER_BLOCK = 100_000
 MAX_PARTITIONS_PER_COMMAND = 5_000
-"""Bounds the work of one command. Longer lists are split over several commands."""
+"""Bounds the work of one command. Longer lists of partitions are split over several commands."""
 
 BrokerId: TypeAlias = Annotated[int, Meta(ge=0, le=MAX_BROKER_ID)]
 BrokerKey: TypeAlias = Annotated[str, Meta(max_length=10, pattern=r"^[0-9]+\Z")]
 """A broker's id in decimal: the keys of a strict CBOR map are strings."""
 Incarnation: TypeAlias = Annotated[int, Meta(ge=1, le=MAX_ID)]
+"""A number that identifies one run of a broker, and increases when the broker restarts."""
 Nonce: TypeAlias = Annotated[bytes, Meta(min_length=8, max_length=32)]
 Level: TypeAlias = Annotated[int, Meta(ge=1, le=10_000)]
+"""A feature level: the version number that determines which features the cluster may use (M9)."""
 
 Count: TypeAlias = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
 ConfigName: TypeAlias = Annotated[str, Meta(max_length=200)]
@@ -69,7 +71,10 @@ class DeleteTopic(msgspec.Struct, frozen=True, tag="delete-topic", forbid_unknow
 
 
 class AlterTopicConfigs(msgspec.Struct, frozen=True, tag="alter-topic-configs", forbid_unknown_fields=True):
-    """M5, M7: set and remove keys. `expected`, if given, holds the required current values, with None for unset."""
+    """M5, M7: set and remove a topic's configuration keys.
+
+    If `expected` is given, the command applies only if those keys now have those values. None means an unset key.
+    """
 
     topic_id: TopicId
     set: Configs = {}
@@ -135,7 +140,7 @@ class UnfenceBroker(msgspec.Struct, frozen=True, tag="unfence-broker", forbid_un
 
 
 class SetDiskState(msgspec.Struct, frozen=True, tag="set-disk-state", forbid_unknown_fields=True):
-    """M12: a broker reports whether it can write. Needs feature level 6."""
+    """M12: a broker reports whether its disk is full or stalled. Needs feature level 6."""
 
     broker_id: BrokerId
     incarnation: Incarnation
@@ -163,7 +168,7 @@ class RemoveBroker(msgspec.Struct, frozen=True, tag="remove-broker", forbid_unkn
 
 
 class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One partition of an `AlterIsr`. `incarnations` are those of the brokers in `isr` as the leader knows them."""
+    """One partition of an `AlterIsr`. `incarnations` has each `isr` broker's incarnation, as known to the leader."""
 
     topic_id: TopicId
     partition: PartitionNumber
@@ -204,7 +209,7 @@ class DropReplica(msgspec.Struct, frozen=True, tag="drop-replica", forbid_unknow
 
 
 class UncleanRecover(msgspec.Struct, frozen=True, tag="unclean-recover", forbid_unknown_fields=True):
-    """M5: an operator elects `broker_id` for a leaderless partition, and accepts the loss of records that it lacks."""
+    """M5: an operator elects `broker_id` for a leaderless partition, and accepts losing records the broker lacks."""
 
     topic_id: TopicId
     partition: PartitionNumber
@@ -236,7 +241,8 @@ class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_
 class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The replicas that a partition should have. `replicas=None` cancels a running reassignment.
 
-    `expected`, if set, must be the partition's replicas from before any running reassignment.
+    If `expected` is set, the change applies only if it equals the partition's replicas. During a reassignment, it is
+    compared with the replicas from before that reassignment.
     """
 
     topic_id: TopicId

@@ -61,7 +61,11 @@ class ExportedGroup(Message):
 
 
 class ClusterMetadata(Message):
-    """The metadata in a backup. `broker_configs` are the topic defaults in the responding broker's config file."""
+    """The metadata in a backup.
+
+    `brokers` is the number of brokers that can take new replicas. `broker_configs` are the topic defaults in the
+    responding broker's config file, and `configs` are the cluster-wide topic defaults.
+    """
 
     cluster_id: str
     brokers: int = 0
@@ -84,7 +88,10 @@ class ExportMetadataRequest(Message):
 
 
 class ExportMetadataResponse(Message):
-    """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller."""
+    """The payload is `ClusterMetadata` as JSON, at Raft index `index`. `principal` is the caller.
+
+    `next_page` is the page to request next, or 0 after the last page.
+    """
 
     index: int
     principal: str
@@ -137,7 +144,7 @@ class RestoreTopicResponse(Message):
 
 
 class RestoreRecordsRequest(PartitionRef):
-    """Append the payload if it starts at the log end.
+    """Append the batches in the payload, provided that their first offset is the log end offset.
 
     Once the log end has reached `log_start_offset`, the records below that offset are deleted.
     """

@@ -1,8 +1,8 @@
 """One connection between two brokers: TLS, a hello in each direction, then messages and heartbeats (RF15).
 
-No data is decrypted until the transport that owns the link has accepted the peer's certificate (R4). After that, only a
-small hello frame is parsed until the transport has accepted the hello. Without TLS, the hello alone identifies the
-peer. The send queue is bounded.
+The link's owner is the peer transport that created it. No data is decrypted until the owner has accepted the peer's
+certificate (R4). After that, only a small hello frame is parsed until the owner has accepted the hello. Without TLS,
+the hello alone identifies the peer. The send queue is bounded.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ from flyq.security.tls.peer_tls import TlsPipe
 T = TypeVar("T")
 
 _MAX_CONTROL_BYTES = 16 * 1024
-"""Messages up to this size may use the send queue's reserve, so that acks get through when data fills the queue."""
+"""Messages up to this size may exceed the send queue's limit by `control_reserve` bytes, so that acks get through when
+data fills the queue."""
 
 
 class Link(asyncio.BufferedProtocol):
@@ -126,7 +127,7 @@ class Link(asyncio.BufferedProtocol):
     # -- setup ----------------------------------------------------------------------------------------------
 
     async def secured(self) -> Identity | None:
-        """Wait for the handshake and return the identity in the peer's certificate, or None if there is none.
+        """Wait for the TLS handshake and return the identity in the peer's certificate, or None if there is none.
 
         Raises `OSError`, which includes `TimeoutError`.
         """
@@ -170,7 +171,10 @@ class Link(asyncio.BufferedProtocol):
         return self._send_queue.unsent
 
     def send(self, parts: Sequence[Buffer], flush: bool = False) -> bool:
-        """Queue a message, or return False if it is dropped. The parts must not be modified afterwards."""
+        """Queue a message and return True, or drop it and return False if the queue is full or the link is closing.
+
+        The parts must not be modified afterwards.
+        """
         size = sum(map(len, parts))
         if self._closing:
             return False

@@ -1,7 +1,7 @@
-"""Outputs of the replication state machines, which the driver executes.
+"""Outputs of the replication state machines, which do no I/O themselves. The replication driver executes the outputs.
 
-`steps.perform` runs a partition's steps in order. All except `Sync` and `ReadAhead` are exclusive: only one is in
-flight, and appends wait until it completes.
+A step is a blocking log operation. `steps.perform` runs a partition's steps in order. All except `Sync` and `ReadAhead`
+are exclusive: only one is in flight, and appends wait until it completes.
 """
 
 from __future__ import annotations
@@ -59,7 +59,10 @@ class ReadAhead(Step, frozen=True):
 
 
 class MarkUnflushed(Step, frozen=True):
-    """Add the partition to the `unflushed` marker file before it appends with flush.policy `interval` or `os` (B3)."""
+    """Add the partition to the `unflushed` marker file before it appends with flush.policy `interval` or `os` (B3).
+
+    That file lists the partitions that may lose acknowledged records if the machine crashes.
+    """
 
 
 class FlushAll(Step, frozen=True):
@@ -96,9 +99,12 @@ class Truncate(Step, frozen=True):
 class Reset(Step, frozen=True):
     """Discard the log and restart it empty at `offset` (F6).
 
-    `previous_epoch` is the epoch of the preceding record, and `learned_in` the current leader epoch. The log adopts the
-    leader's tombstone horizon (the offset below which tombstones were removed) and its producer state at `offset`.
-    `generation` is the leader's compaction generation (S8).
+    Attributes:
+        previous_epoch: The leader epoch of the record before `offset`.
+        learned_in: The epoch of the leader that requests the reset.
+        horizon: The offset below which the leader's compaction has removed tombstones.
+        generation: The leader's compaction generation (S8).
+        producers: The leader's producer state at `offset`.
     """
 
     offset: int
@@ -110,7 +116,10 @@ class Reset(Step, frozen=True):
 
 
 class SetAside(Step, frozen=True):
-    """Move the log to `set-aside/` (F5, S5). Result: a new, empty log."""
+    """Move a log that is damaged, or outdated by an unclean recovery, to `set-aside/` (F5, S5).
+
+    Result: a new, empty log.
+    """
 
 
 class MoveStart(Step, frozen=True):
@@ -146,7 +155,7 @@ class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
     """The outcome of a produce or DeleteRecords request: offsets [base_offset, next_offset), or an error.
 
     `offsets` has the base offset of each batch if duplicates make the batches non-contiguous. Every request gets one
-    outcome. For acks=0, it only signals that the request's buffer is free.
+    outcome. For acks=0, the outcome only signals that the request's buffer is free.
     """
 
     request: Any
@@ -173,7 +182,7 @@ class Outbox:
         self.reset()
 
     def reset(self) -> None:
-        """Start new collections. The old ones are not cleared, because they were handed to the driver."""
+        """Start with empty lists and dicts. The old ones are not cleared, because they were handed to the driver."""
         self.pushes: dict[int, list[PartitionPush]] = {}
         self.acks: dict[int, list[PartitionAck]] = {}
         self.partitions_to_push: dict[PartitionId, None] = {}

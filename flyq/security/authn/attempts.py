@@ -4,7 +4,7 @@ Failures are counted per address and per (address, user), so guessing a password
 Addresses can be shared, so the per-address limit does not apply to a user who has already logged in from that address.
 
 Each failure adds `INTERVAL` seconds of debt, which drains in real time. Attempts are refused while another failure
-would raise the debt above `BURST * INTERVAL`. Delaying failure responses by `penalty` keeps a client that retries a
+would raise the debt above `BURST * INTERVAL`. Delaying failure responses by `PENALTY` keeps a client that retries a
 wrong password below that limit, so other instances of the same application with the right password can still log in.
 """
 
@@ -19,19 +19,20 @@ ADDRESS_BURST = 50
 """Failures allowed in quick succession from one address, over all user names. Only the first `BURST` failures of each
 name count, so a client that keeps retrying a wrong password cannot lock out others at the same address."""
 INTERVAL = 10.0
-"""Seconds between further attempts for one user name from one address."""
+"""Seconds between attempts for one user name from one address, once its `BURST` failures are used up."""
 ADDRESS_INTERVAL = 30.0
-"""Seconds between further attempts from one address, across all names."""
+"""Seconds between attempts from one address, over all user names, once its `ADDRESS_BURST` failures are used up."""
 PENALTY = 25.0
 """Seconds by which a failure response is delayed. Shorter than the 30 s after which clients abandon a login."""
 RESET_SECONDS = 600.0
 """The failure count is reset this many seconds after the debt is repaid."""
 MAX_ENTRIES = 10_000
-"""Entries per table; the oldest is evicted first. An attacker with this many addresses evades the limits anyway."""
+"""The size limit of the table of failures, and of the table of successful logins. The oldest entry is evicted first.
+Eviction is harmless, because an attacker with this many addresses evades the limits anyway."""
 
 
 class _Failures(NamedTuple):
-    times: int
+    times: int  # the number of failures
     refused_until: float  # attempts are refused until then
     repaid_at: float  # when the debt will have drained to zero
 
@@ -40,7 +41,7 @@ class LoginBackoff:
     """Tracks failed logins and the lockouts that they cause. All times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
-        self._failures: dict[tuple[str, str | None], _Failures] = {}  # None stands for all names
+        self._failures: dict[tuple[str, str | None], _Failures] = {}  # by (address, name); name None: all names
         self._logged_in: dict[tuple[str, str], None] = {}
 
     def wait(self, remote: str, name: str, now: float) -> float:

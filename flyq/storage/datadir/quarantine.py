@@ -1,4 +1,4 @@
-"""`quarantine/<n>/<name>`: partition directories that the metadata does not account for.
+"""`quarantine/<n>/<name>`: holds partition directories that the cluster metadata does not account for.
 
 They keep their names so that an operator can move them back. The broker never opens or deletes them.
 """

@@ -45,7 +45,8 @@ from flyq.model.security import ResourceKind, resource_name
 
 PAGE_GROUPS = 1_000
 MAX_OFFSETS_PER_RESPONSE = 20_000
-"""Assigned partitions plus committed offsets per response. Once it is exceeded, the remaining groups are omitted."""
+"""The limit on assigned partitions plus committed offsets in one response. Groups after the one that exceeds it are
+omitted."""
 
 
 def list_groups(
@@ -54,7 +55,7 @@ def list_groups(
     states: GroupStateCache,
     request: ServiceRequest[ListGroupsRequest],
 ) -> Reply[ListGroupsResponse]:
-    """Return one page of groups from this broker's image, ordered by group id.
+    """Return one page of groups from this broker's copy of the metadata, ordered by group id.
 
     `can_describe` returns whether the client may describe a group.
     """
@@ -83,7 +84,7 @@ async def describe_groups(
 ) -> Reply[DescribeGroupsResponse]:
     """Describe groups after a Raft barrier, so that the response includes every acknowledged change.
 
-    Return a description or an error for each group, up to `MAX_OFFSETS_PER_RESPONSE`.
+    Return a description or an error for each group, until the response exceeds `MAX_OFFSETS_PER_RESPONSE`.
     """
     message = request.message
     await context.consensus.barrier()
