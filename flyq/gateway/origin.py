@@ -29,7 +29,7 @@ def split_host(value: str) -> tuple[str, int | None] | None:
 
 
 def allowed_names(names: Iterable[str]) -> frozenset[str]:
-    """Return the names allowed in `Host`: the loopback names, and those that the broker listens on or advertises."""
+    """Return the names allowed in `Host`: the loopback names, plus `names` (the broker's own) in normalized form."""
     return LOCAL_NAMES | {name.strip("[]").lower().removesuffix(".") for name in names if name}
 
 

@@ -1,4 +1,4 @@
-"""All APIs that the listener serves, and ApiVersions, which lists them."""
+"""All APIs that the Kafka listener serves, and ApiVersions, which lists them."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from flyq.model.errors import BrokerBusy, FlyqError, RequestTimedOut
 
 
 class Deadlines:
-    """When a connection entered each state that can time out, or None if it is not in that state.
+    """The times at which a connection entered the states that can time out. A time is None outside its state.
 
     The connection keeps the fields up to date.
     """

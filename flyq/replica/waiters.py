@@ -33,7 +33,7 @@ class ReadWaiters:
         return cancel
 
     def advanced(self, end: int) -> None:
-        """Wake the waiters for offsets below `end`."""
+        """Wake the waiters for offsets below `end`, the new end of the readable part of the log."""
         heap = self._heap
         while heap and heap[0][0] < end:
             wake = self._wake.pop(heapq.heappop(heap)[1], None)

@@ -11,7 +11,7 @@ _PRIORITY = -1000
 
 
 def at_child_exit(handler: Callable[[], None]) -> None:
-    """In a fork or forkserver child, call `handler` once its target and its non-daemon threads have ended."""
+    """In a fork or forkserver child, call `handler` after the child's target and non-daemon threads have ended."""
     if "multiprocessing.util" not in sys.modules:
         return
     from multiprocessing import get_start_method, parent_process, util
@@ -46,7 +46,7 @@ def _finalize(handler: Callable[[], None]) -> None:
 def _start_waiter(handler: Callable[[], None]) -> None:
     """Call `handler` in a new thread once the other non-daemon threads have ended.
 
-    The main thread cannot wait for them, because some, such as pool workers, end only after it does.
+    The main thread cannot wait for them, because some, such as pool workers, end only after the main thread does.
     """
     if any(thread.name == "flyq-exit" for thread in threading.enumerate()):
         return  # two waiters would wait for each other

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 CHUNK_SAMPLES = 200
-"""Samples per chunk, which take a fraction of a millisecond to render."""
+"""Samples per chunk. Rendering this many takes a fraction of a millisecond."""
 
 _UNSAFE = re.compile(r'[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff"\\]')
 _ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n"}
@@ -69,7 +69,7 @@ def _render_samples(
 def _render_histogram(
     part: Snapshot, values: tuple[str, ...], cell: tuple[Sequence[float], Sequence[int], float]
 ) -> str:
-    """Render one histogram cell, with the cumulative bucket counts that Prometheus expects."""
+    """Render the histogram of one set of label values, with the cumulative bucket counts that Prometheus expects."""
     (bounds, counts, total), pairs = cell, label_pairs(part.labels, values)
     lines, cumulative = [], 0
     for bound, count in zip((*bounds, math.inf), counts, strict=True):

@@ -1,7 +1,8 @@
 """Resolve the regular expressions that KIP-848 members subscribe to. Each topic name is matched once per pattern.
 
 Topic names are numbered in order of appearance, and each pattern stores the number of the last name that it was tested
-against. Matching runs in one helper process, in short slices per pattern. The process exits when it is idle.
+against. Matching runs in one helper process, where the patterns take turns, each testing a limited number of names.
+The process exits when it is idle.
 """
 
 from __future__ import annotations
@@ -58,9 +59,8 @@ class TopicPatterns:
     ) -> list[str]:
         """Return the names in `topics` that have matched so far, waiting at most `timeout` seconds.
 
-        `topics` must be immutable.
-
-        Matching continues in the background. Names in `previous` count as matches until they have been tested.
+        `topics` must be immutable, because changes are detected by object identity. After the timeout, matching
+        continues in the background. Names in `previous` count as matches until they have been tested.
 
         Raises:
             InvalidPattern: The pattern is malformed.

@@ -29,7 +29,7 @@ class _ProcessStats(NamedTuple):
 
 
 class BrokerDescriber:
-    """Handles describe_broker. It is asynchronous because the system calls run in a worker."""
+    """Handles the describe_broker request. Its blocking system calls run in a worker thread."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class BrokerDescriber:
                 incarnation=broker.incarnation if broker is not None else 0,
                 started_ms=self._started_ms,
                 wall_ms=context.wall_ms(),
-                level=broker.level if broker is not None else 1,
+                level=broker.level if broker is not None else 1,  # the highest feature level that is supported
                 feature_level=image.feature_level,
                 filesystem=stats.filesystem,
                 disk_free=-1 if facts.disk_free is None else facts.disk_free,
@@ -78,13 +78,13 @@ class BrokerDescriber:
                 resident_bytes=stats.resident_bytes,
                 connections=len(self._registry.connections),
                 encrypted=settings.encrypted,
-                exposed=settings.exposed,
+                exposed=settings.exposed,  # whether remote clients can connect without encryption
                 fsync=latency(context.metrics.fsync),
                 loop_lag=latency(context.metrics.loop_lag),
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
-                accelerator=accelerator.ENABLED,
-                expired=context.metrics.expired_on_arrival(),
+                accelerator=accelerator.ENABLED,  # whether the compiled extension is in use
+                expired=context.metrics.expired_on_arrival(),  # per topic, records that arrived older than retention.ms
             ),
             (metrics,) if metrics else (),
         )
@@ -103,7 +103,7 @@ def latency(cell: HistogramCell) -> LatencyInfo:
 
 
 def _quantile(bounds: Sequence[float], counts: Sequence[int], quantile: float) -> int:
-    """Return the upper bound of the quantile's bucket in microseconds, or twice the last bound if it lies beyond."""
+    """Return the upper bound of the quantile's bucket in microseconds (twice the last bound for the +Inf bucket)."""
     rank, seen = quantile * sum(counts), 0
     for bound, count in zip(bounds, counts, strict=False):
         seen += count

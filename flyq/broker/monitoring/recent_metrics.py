@@ -27,7 +27,7 @@ class Totals(NamedTuple):
 
 
 def read_totals(metrics: Metrics) -> Totals:
-    """Read the counters, on the event loop. This takes a few microseconds per hundred topics."""
+    """Read the counters. This runs on the event loop, and takes a few microseconds per hundred topics."""
     requests = _samples(metrics, "flyq_requests_total")
     return Totals(
         received_bytes=_sum(metrics, "flyq_topic_received_bytes_total"),

@@ -36,7 +36,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
 
 TIMEOUT_SECONDS = 5.0
-"""Kafka's `offsets.commit.timeout.ms`; its requests carry no timeout."""
+"""The default of Kafka's `offsets.commit.timeout.ms`. Kafka's offset requests carry no timeout of their own."""
 
 
 class KafkaOffsetHandlers:
@@ -75,7 +75,7 @@ class KafkaOffsetHandlers:
         return Reply(NamedOffsetsResponse(results))
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
-        """Read offsets (O2). A group or partition that does not exist has none."""
+        """Read offsets (O2). A group or partition that does not exist has no committed offset."""
         message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
         offsets, requested = group.offsets if group is not None else NO_OFFSETS, message.partitions
@@ -91,7 +91,8 @@ class KafkaOffsetHandlers:
             result = NamedOffset(topic=item.topic, partition=item.partition)
             if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
-                # This reserved member id marks a commit of Kafka's special offset for "earliest".
+                # Each offset is stored with its committer's member id. This reserved id instead marks a commit of
+                # Kafka's special offset for "earliest".
                 if entry.member == KAFKA_EARLIEST_MEMBER:
                     result.offset = KAFKA_EARLIEST_OFFSET
             results.append(result)
@@ -128,7 +129,7 @@ def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
 
 
 def _split_commit(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
-    """Split a commit so that each part fits a command."""
+    """Split a commit so that each part fits into one Raft command."""
     step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
     return (offsets[start : start + step] for start in range(0, len(offsets), step))
 

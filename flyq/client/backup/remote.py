@@ -24,11 +24,11 @@ PartitionRequest = TypeVar("PartitionRequest", bound=b.ExportRecordsRequest | b.
 PartitionResponse = TypeVar("PartitionResponse", bound=PartitionResult)
 
 CONCURRENCY = 4
-"""The number of partitions copied concurrently. Each has at most two chunks in memory."""
+"""The number of partitions copied concurrently. Each has at most two chunks of records in memory."""
 
 
 class Remote:
-    """The cluster that is backed up or restored. All methods raise `FlyqError`."""
+    """The cluster that is backed up or restored. All methods may raise `FlyqError`."""
 
     def __init__(self, client: Client) -> None:
         self._cluster = client._require_open_cluster()

@@ -3,9 +3,9 @@
 `position` is the next offset to return and `fetch_from` the next to request; prefetched batches lie between them. A
 seek changes both and increments `generation`, so that responses to earlier requests are discarded.
 
-Fetching stops once `prefetch_bytes` are buffered. In-flight requests can add `fetch_max_bytes`, plus half of that per
-broker, and a single batch may exceed any limit. Data of paused partitions counts too, but is discarded and refetched
-later when other partitions need the space.
+Fetching stops once `prefetch_bytes` are buffered. Requests in flight can add up to 1.5 times `fetch_max_bytes` per
+broker, and a single batch may exceed any limit. Data of paused partitions counts too, but when other partitions need
+the space, that data is discarded, to be refetched later.
 
 Batches cover the log contiguously, so a gap between them is reported as corruption.
 """
@@ -28,7 +28,7 @@ from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_he
 
 FETCHES_PER_BROKER = 3
 """The maximum number of requests in flight to one broker. One normally covers all partitions; the others serve
-partitions that become fetchable while that one waits for data."""
+partitions that become fetchable while the first request waits for data."""
 
 _NEVER = float("inf")
 _RUN_BYTES = MIB
@@ -54,14 +54,14 @@ class PartitionState:
     """The position, buffer and fetch state of one partition.
 
     Attributes:
-        error: Raised when the application reaches it, and again until the application seeks or skips.
+        error: Raised once the application has read the records before it, and again until it seeks or skips.
         last_retriable_error: The latest retriable error, until a fetch succeeds.
-        skip_to: The offset at which `skip_corrupt` resumes, or -1 if there is nothing to skip.
+        skip_to: The offset at which the consumer's `skip_corrupt` resumes, or -1 if there is nothing to skip.
         reset: The pending offset lookup, if any.
         moves: The number of seeks and resets. `moved_to` is the target of the latest.
         generation: Incremented by each seek or reset, and whenever the prefetched data is discarded.
         was_reset: Whether the position was reset after an out-of-range offset, a truncation or a topic's recreation.
-            The group assignment clears it.
+            In a consumer group, the flag is cleared once the new position has been noted as the offset to commit.
     """
 
     __slots__ = (
@@ -108,6 +108,7 @@ class PartitionState:
         """The offsets after the last decoded record that compaction has left without records."""
         self.fetch_from = -1
         self.last_epoch = -1
+        """The leader epoch of the last batch fetched, or -1 if none was fetched since the last seek or refetch."""
         self.position_epoch = -1
         """A leader epoch in which the position was valid, sent to detect truncation until `last_epoch` is set (C3)."""
         self.reset: Reset | None = None
@@ -124,7 +125,7 @@ class PartitionState:
         self.skip_to = -1
         self.high_watermark = -1
         self.reported_end = -1
-        """The high watermark in the latest response, which can be lower after a leader change."""
+        """The high watermark in the latest response, which can be below `high_watermark` after a leader change."""
         self.log_start = -1
         self.attempts = 0
         self.retry_at = 0.0
@@ -207,13 +208,14 @@ class FetchState:
         self._brokers_with_trimmed_fetch: set[int] = set()
         """Brokers with a trimmed request in flight."""
         self._caught_up_due: dict[int, float] = {}
+        """By broker, the time at which a trimmed request next includes the caught-up partitions."""
         self._bytes_per_offset = 0.0
         self._round_robin: deque[PartitionState] = deque()
 
     def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
         """Replace the assignment with these (partition, topic id) pairs.
 
-        Partitions already assigned keep their state. New ones start at `reset`; with None they need a seek.
+        Partitions already assigned keep their state. New ones start at `reset`; if that is None, they need a seek.
         """
         chosen = dict(partitions)
         for tp in [tp for tp in self.partitions if tp not in chosen]:
@@ -227,7 +229,7 @@ class FetchState:
         self._round_robin = deque(self.partitions.values())
 
     def add(self, tp: TopicPartition, topic_id: int, reset: Reset | None) -> PartitionState:
-        """Assign one more partition, replacing any state with the same name, such as that of a deleted topic."""
+        """Assign one more partition, replacing any existing state for `tp`, such as that of a deleted topic."""
         if (old := self.partitions.pop(tp, None)) is not None:
             self.move(old, -1)
             self._round_robin.remove(old)
@@ -374,7 +376,7 @@ class FetchState:
         state = entry.state
         if entry.generation != state.generation:
             return False
-        if result.high_watermark > state.high_watermark:  # I7: a new leader may report a lower one at first
+        if result.high_watermark > state.high_watermark:  # I7: a new leader may briefly report a lower value
             state.high_watermark = result.high_watermark
         state.reported_end = result.high_watermark
         state.log_start = result.log_start_offset

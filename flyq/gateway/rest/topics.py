@@ -25,7 +25,7 @@ from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler
 
 _INDEX_PAGE = 250
-"""Partitions per page of indexes. They fit into one response even with the maximum number of indexed fields."""
+"""Partitions per page of indexes. This many fit into one response even with the maximum number of indexed fields."""
 
 
 class Rest:
@@ -84,7 +84,7 @@ class Rest:
         return topic
 
     async def topic_indexes(self, request: web.Request) -> web.Response:
-        """Report the density, staleness and gaps of a topic's indexes on `?broker=` (by default this broker)."""
+        """Report the density and unindexed ranges of a topic's indexes on `?broker=` (by default this broker)."""
         topic = await self._topic(request)
         after = _after_partition(request)
         partition_ids = [p.partition for p in topic.partitions if after is None or p.partition > after[1]]
@@ -156,7 +156,7 @@ class Rest:
     async def _update_from_leaders(
         self, request: web.Request, message: c.DescribePartitionsRequest, page: c.DescribePartitionsResponse
     ) -> None:
-        """Replace each row of `page` with the one from the partition's leader, if that is remote and responds."""
+        """Replace each row of `page` with the row from the partition's leader, if the leader is remote and responds."""
         # The high watermark is -1 in the rows of partitions that another broker leads.
         leaders = sorted(
             {state.leader for state in page.partitions if state.leader is not None and state.high_watermark < 0}

@@ -23,6 +23,8 @@ _CHUNK = 100
 
 
 class Outcome(Protocol):
+    """The part of a Kafka response that reports the error of one item."""
+
     error_code: int
     error_message: str | None
 
@@ -32,7 +34,7 @@ def fail(outcome: Outcome, code: Code, message: str) -> None:
 
 
 def report(outcome: Outcome, result: Result | e.FlyqError, overrides: Overrides = NO_OVERRIDES) -> None:
-    """Copy a service's error, if there is one."""
+    """If a broker service's `result` is an error, store its Kafka error code and message in `outcome`."""
     if code := kafka_code(result.error if isinstance(result, Result) else result, overrides):
         fail(outcome, code, result.message)
 

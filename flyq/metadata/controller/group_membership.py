@@ -1,6 +1,9 @@
 """Handlers for group membership and configuration (O4).
 
 `index` is the Raft index of the command. It becomes the epoch of a member that joins or gets a new assignment.
+
+A handler collects its changes in drafts: mutable views of one group, or of one partition of `__consumer_offsets`. A
+group draft's `before` is the group before the command, or None if the group did not exist.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     if command.subscription is not None:
         check_kafka_level(image)
     if group.classic is not None and group.member_count:
-        # A native client (no `subscription`) gets InvalidRequest, because older ones retry unrecognized error codes.
+        # A native client (no `subscription`) gets InvalidRequest, because older versions retry on unknown error codes.
         error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
         raise error("the group has members that use Kafka's classic protocol; stop them or use another group")
     group.classic, group.classic_index = None, 0
@@ -100,7 +103,7 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
 def _inherit_assignment(group: GroupDraft, instance: bytes | None, epoch: int) -> dict[PartitionKey, int]:
     """Remove the absent static member with this instance id, and return its assignment for its successor.
 
-    Raises `UnreleasedInstance` if that member has not left.
+    Raises `UnreleasedInstance` if the member with this instance id is still active.
     """
     instance_owner = None if instance is None else group.static_member(instance)
     if instance is None or instance_owner is None:
@@ -123,7 +126,7 @@ def _shared_topics(group: GroupDraft, topics: tuple[str, ...]) -> tuple[str, ...
 def set_member(image: MetadataImage, index: int, command: SetMember) -> Decision:
     """Replace a member's assignment, which gives it a new epoch.
 
-    Assigning another member's partition fails. A move takes two commands: one revokes the partition, one assigns it.
+    Assigning another member's partition fails. Moving a partition takes two commands: revoke, then assign.
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
@@ -158,7 +161,7 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     member = group.member(command.member)
-    # `joined` is the epoch in which a KIP-848 member joined. It differs if the member has rejoined under the same id.
+    # `joined` is the epoch in which a KIP-848 member joined. A mismatch means that it has rejoined under the same id.
     if member is None or command.joined != (member.kafka.joined if member.kafka else None):
         raise UnknownMember(f"the group has no member {command.member.hex()}")
     if not command.left_temporarily:
@@ -171,7 +174,7 @@ def remove_member(image: MetadataImage, index: int, command: RemoveMember) -> De
 
 
 def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
-    """Compare-and-set the group's configuration."""
+    """Compare-and-set the group's configuration. A command that has `time_ms` creates the group if needed."""
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
     if command.time_ms is not None and image.feature_level < UNUSED_GROUPS_LEVEL:

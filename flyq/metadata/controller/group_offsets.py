@@ -1,6 +1,9 @@
 """Handlers for the commands that change committed offsets. Each offset is a compare-and-set register (O1, O4).
 
-A handler collects its changes in drafts: mutable views of one group, or of one partition of `__consumer_offsets`.
+A handler collects its changes in drafts: mutable views of one group, or of one partition of `__consumer_offsets`. A
+group draft's `before` is the group before the command, or None if the group did not exist.
+
+An entry is a stored offset, with the committer's member id and sequence number and the Raft index of the commit.
 """
 
 from __future__ import annotations
@@ -132,15 +135,15 @@ def _check_nonmember_commit(
 ) -> int:
     """Return the error code that rejects a non-member's commit, or `OK_CODE`.
 
-    A start offset records where a group begins to read, and has the reserved member id `START_MEMBER`. It is stored
-    only if the partition has no committed offset. A non-member that expects no committed offset may overwrite a start
-    offset.
+    A start offset records where a group begins to read, and is committed under the reserved member id `START_MEMBER`.
+    It is stored only if the partition has no committed offset. A non-member that expects no committed offset
+    (`previous` is 0) may overwrite a start offset.
     """
     current_index = current.index if current is not None else 0
     if image.feature_level >= START_OFFSETS_LEVEL:
         if commit.member == START_MEMBER:
             if current is None and group.had_kafka_members:
-                return GroupHasMembers.code  # Kafka clients would mistake it for a commit and skip records
+                return GroupHasMembers.code  # Kafka clients would treat a start offset as a commit and skip records
             return OK_CODE if current is None else OffsetConflict.code
         if previous == 0 and current is not None and current.member == START_MEMBER:
             current_index = 0
@@ -212,7 +215,7 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
         entry = replace(current, offset=rewind.offset, leader_epoch=-1, log_offset=draft.next_offset)
         try:
             group.write(key, entry if entry.member == START_MEMBER else replace(entry, member=REWOUND_MEMBER, seq=0))
-        except GroupFull:  # keep the original member id if there is no room for the entry with REWOUND_MEMBER
+        except GroupFull:  # the id that marks the entry as rewound does not fit, so keep the original member id
             group.write(key, entry)
         changed.append(True)
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]
@@ -247,7 +250,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
 def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> Decision:
     """Delete the listed offsets and unused groups if they are still expired, and drop old tombstones.
 
-    Each entry is checked again, because a commit or a join may have happened since the coordinator listed it. An
+    Each offset is checked again, because a commit or a join may have happened since the coordinator listed it. An
     offset's age counts from its commit or from when its group became empty, whichever is later.
     """
     groups = groups_of(image)
@@ -280,7 +283,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
 
 
 def _expire_deleted_topics(partition: OffsetsPartition, draft: PartitionDraft, command: ExpireOffsets) -> None:
-    """Make groups forget topics that were deleted long ago. The command's entries name them by their former ids."""
+    """Make groups forget topics that were deleted long ago. `command.entries` lists them by their former ids."""
     listed = {(group_id, topic_id) for group_id, topic_id, _ in command.entries}
     for group_id in sorted({group_id for group_id, _ in listed}):
         group = partition.groups.get(group_id)

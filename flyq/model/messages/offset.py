@@ -22,7 +22,7 @@ from flyq.model.messages.core import (
 from flyq.model.messages.group import Generation, GroupId, MemberId, Subscription
 
 NO_OFFSET = -1
-"""Nothing is committed."""
+"""The `offset` of a partition in which the group has committed nothing."""
 
 OffsetText = Annotated[bytes, Meta(max_length=MAX_OFFSET_METADATA)]
 Groups = Annotated[list[GroupId], Meta(max_length=MAX_GROUPS_PER_REQUEST)]
@@ -47,7 +47,7 @@ class FindCoordinatorResponse(Result):
 class OffsetCommitPartition(Message):
     """`offset` is the next offset to read, and `leader_epoch` the epoch of the last record read.
 
-    See `OffsetCommitRequest` for `previous`.
+    Only a non-member sets `previous`: the Raft index of the committed offset that it expects to replace.
     """
 
     topic_id: Id
@@ -59,10 +59,11 @@ class OffsetCommitPartition(Message):
 
 
 class OffsetCommitRequest(Message):
-    """Commits offsets (O1). Any broker accepts it, and batches it with other commits into one command.
+    """Commits offsets (O1). Any broker accepts it, and batches it with other commits into one Raft command.
 
-    A member sends its epoch, and a retry keeps `epoch` and `seq`. A non-member sends `epoch` 0, and sets each
-    partition's `previous` to the `index` that its last offset fetch or commit returned, or 0 if nothing was committed.
+    `seq` numbers the sender's commits, and a retry keeps `epoch` and `seq`. A member sends its member epoch. A
+    non-member sends `epoch` 0, and sets each partition's `previous` to the `index` that its last offset fetch or commit
+    returned, or 0 if nothing was committed.
     """
 
     group: GroupId
@@ -101,6 +102,7 @@ class CommittedPartition(PartitionResult):
 
     Attributes:
         offset: -1 if nothing is committed.
+        index: The Raft index of the command that stored the offset, or 0 if nothing is committed.
         initial: The offset was stored as the position where the group starts reading; no consumer committed it.
         rewound: The offset was moved back after a data loss (O10).
         position_epoch: A leader epoch in which this offset was valid. Send it in the first fetch, for truncation
@@ -136,7 +138,8 @@ class GroupListing(Message):
     """A group in a listing.
 
     `state` is `stable`, `empty` (no members) or `rebalancing` (a static member has left temporarily, or a member lacks
-    its target assignment). `classic` is set for a group that uses Kafka's classic protocol.
+    its target assignment). `partitions` counts the partitions with a committed offset. `classic` is set for a group
+    that uses Kafka's classic protocol.
     """
 
     group: bytes
@@ -187,7 +190,7 @@ class MemberInfo(Message):
 
 
 class GroupInfo(Result):
-    """The error is `UnknownGroup` if the group does not exist."""
+    """The description of one group, or the error `UnknownGroup` if the group does not exist."""
 
     group: bytes = b""
     state: str = ""
@@ -254,7 +257,7 @@ class ResetPartition(Message):
 
 
 class ResetOffsetsRequest(Message):
-    """Sets offsets atomically, and creates the group if needed. Fails with `GroupHasMembers` unless it is empty."""
+    """Sets offsets atomically, and creates the group if needed. Fails with `GroupHasMembers` if it has members."""
 
     group: GroupId
     partitions: Annotated[list[ResetPartition], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]

@@ -2,7 +2,7 @@
 
     file = "FLYQSNAP" version:u16 cluster_size:u16 index:u64 term:u64 body_size:u64 body_crc:u32 cluster_id crc:u32 body
 
-Big-endian, CRC-32C. The file is replaced atomically and is durable before the journal is truncated.
+Big-endian, CRC-32C. The file is replaced atomically and is durable before the Raft journal is truncated.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _CRC = struct.Struct(">I")
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """State after the entry `index` of `term`."""
+    """The serialized state machine (`body`) after applying the Raft log up to the entry with `index` and `term`."""
 
     cluster_id: str
     index: int

@@ -26,6 +26,7 @@ class Stage(Enum):
     DONE = "done"
     """This broker has applied the registration of its current incarnation."""
     WAIT = "wait"
+    """Call `stage` again later: the last proposal may still be applied."""
 
 
 class Registration:
@@ -57,7 +58,7 @@ class Registration:
         self.registered_incarnation = 0
 
     def set_incarnation(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
-        """Use a new incarnation and nonce.
+        """Use a new incarnation and nonce, which together identify this broker's registration.
 
         `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The caller must have stored
         all three arguments durably.
@@ -66,7 +67,7 @@ class Registration:
         self._proposed_at = float("-inf")
 
     def stage(self, image: MetadataImage, now: float) -> Stage:
-        """Return the next action, given the local metadata."""
+        """Return the next action, given the local metadata. Returning `PROPOSE` also starts the retry delay."""
         registered = image.brokers.get(self._broker_id)
         if registered is not None and (registered.incarnation, registered.nonce) == (self._incarnation, self._nonce):
             return Stage.DONE

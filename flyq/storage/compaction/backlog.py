@@ -33,14 +33,15 @@ class CompactionBacklog(NamedTuple):
         clean: The size of the segments that have been compacted.
         dirty: The size of the other segments.
         cleanable: The part of `dirty` that may be compacted now.
-        pass_bytes: The size of all segments that a pass would read.
+        pass_bytes: The size of all segments that a compaction pass would read.
         segments: The number of those segments.
         ratio: The value that is compared with min.cleanable.dirty.ratio.
         compacted_to: The first offset that has not been compacted.
         tombstones_due: Whether any tombstones have expired.
         held: The segments that cannot be compacted yet, grouped by reason.
-        due: Whether the topic's strategy would start a pass now.
-        next_eligible_in_ms: The time until the next segment passes min.compaction.lag.ms, or -1 if none is waiting.
+        due: Whether the topic's compaction strategy would start a pass now.
+        next_eligible_in_ms: The time until the next segment is older than min.compaction.lag.ms, or -1 if no sealed
+            segment is too recent.
     """
 
     size: int
@@ -67,7 +68,7 @@ def backlog_of(
 ) -> CompactionBacklog:
     """Compute a log's backlog from all its `segments` and its compactable section, `view`.
 
-    Raises `InvalidConfig` if the strategy is unknown.
+    Raises `InvalidConfig` if the topic's compaction strategy is unknown.
     """
     size = sum(segment.size for segment in segments)
     if not config.compacts:

@@ -1,7 +1,7 @@
 """Atomically replaces segments with their compacted version (S8).
 
-The new files are durable under `.swap` names before the log state records the swap as pending. From then on it is
-always completed, by recovery if necessary. Every step is idempotent.
+The new files are durable under `.swap` names before the log's state file records the swap as pending. From then on the
+swap is always completed, by recovery if necessary. Every step is idempotent.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
     """
     stem = stem_of(directory, base)
     if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
-        for suffix in reversed(SEGMENT_SUFFIXES):  # log file last: once it is renamed, the indexes are too
+        for suffix in reversed(SEGMENT_SUFFIXES):  # log file last: its rename implies that the indexes are done
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
         fs.sync_dir(directory)
@@ -52,9 +52,11 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
 
 
 def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
-    """Infer the end of the compacted range from the sealed segments, when the state file is lost.
+    """Infer the end of the compacted range from the sealed segments, when the log's state file is lost.
 
-    Returns the offset after the last batch that has fewer records than offsets; the lost value may have been higher.
+    Returns the offset after the last batch that has fewer records than offsets. The true end may be higher, because
+    compaction does not remove records from every batch.
+
     The rest of a corrupt segment is skipped; a later read of the log reports the corruption. Raises `OSError`.
     """
     end = 0

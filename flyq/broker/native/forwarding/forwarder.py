@@ -1,7 +1,8 @@
 """Forwards requests to partition leaders, with the client's principal.
 
-Local partitions are handled here. The rest are sent immediately and in request order, one FORWARD call per leader, and
-the responses are merged. The receiver authorizes the request again and never forwards it, so brokers with different
+A request is split into parts, one per leader; `positions` are the indexes of a part's partitions in the request. This
+broker handles its own part. The others are sent immediately and in request order, one FORWARD call each, and the
+responses are merged. The receiver authorizes the request again and never forwards it, so brokers with different
 metadata cannot form a loop.
 
 An unreachable leader gives `NotAvailable` (nothing was done). A write without a response gives `RequestTimedOut` with
@@ -62,7 +63,7 @@ GRACE_SECONDS = 0.5
 DEFAULT_TIMEOUT_SECONDS = 10.0
 """The timeout for requests that specify none."""
 NAMED_BROKER_TIMEOUT_SECONDS = 2.0
-"""The timeout for requests about a specific broker. It is short, so that an unresponsive broker shows up quickly."""
+"""The timeout for requests about a specific broker. It is short, so that an unresponsive broker is reported early."""
 
 _LogsRequest = Request[m.DescribeLogsRequest]
 _LogsReply = Reply[m.DescribeLogsResponse]
@@ -89,6 +90,7 @@ class Forwarding:
         self._in_flight = 0
         self._received_bytes = 0
         self._waiting: dict[tuple[int, int], asyncio.Future[Any]] = {}
+        """The fetches that peers have forwarded here and that are still waiting, by (peer, fetch id)."""
 
     def stop(self) -> None:
         """Complete the fetches that are waiting on other brokers, because this broker is stopping."""
@@ -259,7 +261,7 @@ class Forwarding:
     # -- logs ---------------------------------------------------------------------------------------------
 
     def _route_logs(self, request: _LogsRequest) -> ServiceResult:
-        """Select a page of logs locally, then let each remote leader describe its own, most up-to-date replica."""
+        """Describe a page of logs locally, then replace each row with the leader's, which is the most up to date."""
         reply = self._handle(request)
         if reply is None or isinstance(reply, Reply):
             return self._route_page(request, reply)
