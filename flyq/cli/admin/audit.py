@@ -46,6 +46,8 @@ def audit() -> None:
 def list_events(path: str, count: int, events: tuple[str, ...], who: str | None, since: str | None, form: str) -> int:
     """List audit events, oldest first.
 
+    ABOUT is the subject of the event, and TIMES counts identical events within a minute.
+
     The table truncates long values; --format json shows them in full.
     """
     start = 0 if since is None else parse_time_ms(since, SystemClock().wall_ms())
@@ -81,7 +83,7 @@ def _truncate(text: str) -> str:
 
 @audit.command("verify", epilog=EXIT_CODES)
 @path_argument
-@click.option("--head", metavar="HASH", help="Require this hash from an earlier run to be in the log.")
+@click.option("--head", metavar="HASH", help="Require the log to contain this hash, printed by an earlier run.")
 @format_option
 def verify_log(path: str, head: str | None, form: str) -> int:
     """Verify the audit log's hash chain.

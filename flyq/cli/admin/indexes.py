@@ -38,7 +38,7 @@ index_option = click.option(
     "kinds",
     multiple=True,
     metavar="INDEX",
-    help="Only this index: offset,time or a field of index.secondary. May be repeated.",
+    help="Only this index: 'offset,time' (the built-in pair) or a field listed in index.secondary. May be repeated.",
 )
 
 
@@ -67,7 +67,7 @@ async def list_(
     regex: bool,
     form: str,
 ) -> None:
-    """List indexes with their density and staleness.
+    """List indexes and how much of the log is unindexed.
 
     Covers every replica. Secondary indexes are in a separate table, where VALUES counts indexed values and
     UNREADABLE counts records that could not be parsed, such as invalid JSON or CBOR.
