@@ -52,7 +52,7 @@ def text(encoding: str = "utf-8") -> Codec[str]:
 
 
 def _exact_text(codec: Codec[str], encoding: str) -> Codec[str]:
-    """Make a codec reject lossy encoding: some legacy encodings map several characters to the same bytes."""
+    """Make a codec reject text that would decode differently: some encodings map several characters to one code."""
 
     def encode_exactly(value: str) -> bytes:
         data = codec.encode(value)
@@ -140,8 +140,8 @@ def _codec(
 ) -> Codec[Any]:
     """Return a codec that rejects instances of other classes, and values that would not survive a round trip.
 
-    The round trip is checked only if `may_change(value, data)` is true. `lossy_fields` names the pydantic fields that
-    have a serialization alias, or is None if they could not be determined.
+    The round trip is checked only if `may_change(value, data)` says that `data` might decode to a different value.
+    `lossy_fields` names the pydantic fields that have a serialization alias, or is None if those fields are unknown.
     """
     is_class = isinstance(model, type) and (
         is_dataclass(model) or issubclass(model, msgspec.Struct) or _uses_pydantic(model)

@@ -64,14 +64,14 @@ OnState: TypeAlias = Callable[[StateEvent], None]
 
 
 class Notifier:
-    """Logs and counts events and passes them to the callback, whose exceptions are logged."""
+    """Logs and counts events and passes them to the `on_state` callback. Exceptions from the callback are logged."""
 
     def __init__(self, hook: OnState | None = None) -> None:
         self._callback = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
 
     def emit(self, kind: EventKind, message: str, *, quiet: bool = False, **facts: Any) -> None:
-        """Report an event. `quiet` marks a repetition that should not clutter the log."""
+        """Report an event. With `quiet`, which is meant for repeated events, it is not logged as a warning."""
         self.counts[kind] += 1
         level = logging.WARNING if kind in _WARNING_KINDS and not quiet else _LEVELS.get(kind, logging.DEBUG)
         log.log(level, "%s: %s", kind, message)

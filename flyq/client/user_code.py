@@ -16,8 +16,8 @@ class ExecutorFailed(Exception):
 async def call(function: Callable[..., Any], *args: Any) -> bool:
     """Call a plain function or a coroutine function, and return whether it was asynchronous.
 
-    `CancelledError` propagates only if the calling task is cancelled. The cancellation of an operation that the
-    function awaited is a failure of the function, and raises `RuntimeError`.
+    `CancelledError` propagates only if the calling task is cancelled. If only an operation that the function awaited
+    is cancelled, the function counts as failed, and `RuntimeError` is raised.
     """
     try:
         result = function(*args)
@@ -41,6 +41,7 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
         if task is None or task.cancelling():
             raise
         raise ExecutorFailed(f"the executor could not run the handler: {error!r}") from error
+    # Python does not let `StopIteration` propagate out of a coroutine, so it is wrapped below.
     if isinstance(outcome, Exception) and not isinstance(outcome, StopIteration):
         raise outcome
     if isinstance(outcome, BaseException):  # SystemExit would stop the event loop

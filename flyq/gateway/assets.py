@@ -32,7 +32,7 @@ SECURITY_HEADERS = {
     "X-Frame-Options": "DENY",
 }
 PAGES = ("/", "/ui", "/ui/")
-"""The paths that a link on another site may open."""
+"""The paths that lead to the dashboard's HTML page. A link on another site may open them."""
 
 
 class _File(NamedTuple):
@@ -59,7 +59,7 @@ class Assets:
         return web.Response(status=302, headers={"Location": "/ui/", **SECURITY_HEADERS})
 
     async def file(self, request: web.Request) -> web.Response:
-        """Serve a file. Browsers must revalidate it every time, so that a broker upgrade also updates the page."""
+        """Serve a file. Browsers must revalidate it every time, so that a broker upgrade updates the dashboard."""
         if self._files is None:
             self._files = await asyncio.to_thread(read_files, DIRECTORY)
         found = self._files.get(request.match_info.get("name") or "index.html")

@@ -46,7 +46,7 @@ class Upgrade:
         self._registry = registry
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
-        """Upgrade the connection and wait until it closes. Respond with 426 unless the upgrade is supported."""
+        """Upgrade the connection and wait until it closes. Respond with 426 if the upgrade is not possible."""
         requested = request.headers.get("Upgrade", "")
         if UPGRADE_PROTOCOL not in [token.strip().lower() for token in requested.split(",")]:
             return _upgrade_refusal(
@@ -96,7 +96,10 @@ def peer_of(request: web.Request) -> Peer:
 
 
 def session_of(request: web.Request) -> Session | None:
-    """Return the request's session, or None if anonymous. It is stored on the connection, one request at a time."""
+    """Return the request's session, or None if the client is anonymous.
+
+    The session is stored on the connection, which handles only one request at a time.
+    """
     session: Session | None = getattr(request.protocol, "session", None)
     return session
 

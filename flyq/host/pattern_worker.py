@@ -1,7 +1,8 @@
 """The helper process that matches names against a regular expression, and its client.
 
-RE2 matches in linear time, but compiling a pattern can take a second. Python's `re` backtracks, and only a signal
-interrupts it. The limits count CPU time, so that the load of the machine does not change a result.
+Matching runs in a separate process because both engines can be slow: RE2 can take a second to compile a pattern, and
+Python's `re` backtracks until a signal interrupts it. The limits on compiling and matching with `re` count CPU time, so
+that the load of the machine does not change a result.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ _RESPONSE_SECONDS = 30.0
 class Progress(NamedTuple):
     """The result for the first `done` names of a request.
 
-    `matched` and `too_slow` are indexes into the request's names. `error` is set if the pattern is invalid.
+    `matched` and `too_slow` are indexes into the request's names. `seconds` is the CPU time used. `error` is set if the
+    pattern is invalid.
     """
 
     done: int = 0
@@ -47,9 +49,9 @@ class PatternProcess:
         self._helper: Helper | None = None
 
     def match(self, pattern: str, flags: int | None, names: Sequence[str]) -> Progress:
-        """Match names in full, in order, for a short time slice. At least one is processed; see `Progress.done`.
+        """Match whole names against the pattern, in order, until a short time slice ends, but at least one name.
 
-        `flags` are those of a Python pattern, or None for Kafka's syntax. Raises `OSError` and `EOFError`.
+        `flags` holds the `re` flags, or is None if the pattern has Kafka's syntax. Raises `OSError` and `EOFError`.
         """
         if self._helper is None:
             self._helper = Helper(__name__, ())
@@ -103,7 +105,7 @@ def _compile_kafka(pattern: str) -> Callable[[str], bool]:
 
 
 def _compile_python(pattern: str, flags: int) -> Callable[[str], bool]:
-    re.purge()  # cached patterns would count towards the memory limit
+    re.purge()  # cached patterns would count towards the helper's memory limit
     try:
         with _time_limit(_COMPILE_SECONDS):
             compiled = re.compile(pattern, flags)

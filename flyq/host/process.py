@@ -67,7 +67,7 @@ def freed_bytes() -> int:
     except (OSError, TypeError, AttributeError):
         return -1
     mallinfo2.restype = _MallInfo
-    return int(mallinfo2().fordblks)
+    return int(mallinfo2().fordblks)  # the total size of the free blocks
 
 
 def process_metrics() -> dict[str, float]:
@@ -81,7 +81,7 @@ def process_metrics() -> dict[str, float]:
         with open("/proc/self/statm", encoding="ascii") as file:
             virtual, resident = file.read().split()[:2]
         with open("/proc/self/stat", encoding="utf-8", errors="replace") as file:
-            ticks = int(file.read().rpartition(")")[2].split()[19])
+            ticks = int(file.read().rpartition(")")[2].split()[19])  # the process's start, in clock ticks since boot
     except (OSError, ValueError, IndexError):
         return found
     found["virtual_memory_bytes"] = int(virtual) * resource.getpagesize()

@@ -1,6 +1,6 @@
 """Kafka's replication throttles: rates that are set per broker, and the topic settings that select replicas (A8).
 
-`checked_broker_configs` runs in the replicated state machine, so what it accepts must not change.
+`checked_broker_configs` runs in the replicated state machine, so the set of inputs that it accepts must not change.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ UNLIMITED = 2**63 - 1
 LEADER_RATE = "leader.replication.throttled.rate"
 FOLLOWER_RATE = "follower.replication.throttled.rate"
 BROKER_CONFIG_KEYS = (LEADER_RATE, FOLLOWER_RATE, "replica.alter.log.dirs.io.max.bytes.per.second")
-"""Bytes per second. The last has no effect, because a broker has one log directory."""
+"""The per-broker settings, all in bytes per second. The last has no effect, because a broker has one log directory."""
 LEADER_REPLICAS = "leader.replication.throttled.replicas"
 FOLLOWER_REPLICAS = "follower.replication.throttled.replicas"
 

@@ -1,4 +1,7 @@
-"""Parse the fields of `index.secondary`: `key`, `header:NAME`, `json:a.b.c` and `cbor:a.b`."""
+"""Parse the record fields that the topic setting `index.secondary` lists.
+
+A field is `key`, `header:NAME`, `json:a.b.c` or `cbor:a.b`.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from typing import NamedTuple
 from flyq.model.errors import ConfigError
 
 MAX_INDEX_FIELDS = 16
-"""Indexed fields per topic. Each one adds work for every record."""
+"""The maximum number of indexed fields per topic. Each field adds indexing work for every record."""
 MAX_FIELD_TEXT = 200
 """The maximum length in bytes of a field as it is written, such as `json:user.id`."""
 MAX_PATH_DEPTH = 16
@@ -17,7 +20,7 @@ KEY, HEADER, JSON, CBOR = "key", "header", "json", "cbor"
 
 
 class IndexField(NamedTuple):
-    """An indexed field. `path` holds the header name, or the keys that lead to the value in the document."""
+    """An indexed field. `path` holds the header name, or the nested keys within a JSON or CBOR record value."""
 
     kind: str
     path: tuple[str, ...] = ()
@@ -47,7 +50,10 @@ def parse_index_field(text: str) -> IndexField:
 
 
 def index_fields(text: str) -> tuple[IndexField, ...]:
-    """Parse a comma-separated list of fields. Raises `ConfigError`."""
+    """Parse a comma-separated list of fields.
+
+    Raises `ConfigError`. Its message may lack a subject, because callers put the setting and its value in front.
+    """
     fields: list[IndexField] = []
     for part in text.split(","):
         if not part.strip():

@@ -16,8 +16,9 @@ from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
 
 SAMPLE_INTERVAL = 17
-"""Stage timings are sampled for one in this many requests of each API, starting with the first. The number is prime so
-that, when clients send in rotation, the sample does not always fall on the same client."""
+"""The time spent in each processing stage is measured for one in this many requests of each API, starting with the
+first. The number is prime so that, when clients send in rotation, the sample does not always fall on the same client.
+"""
 
 
 class ResponseBuffer(Protocol):
@@ -62,7 +63,7 @@ class SessionPolicy(Protocol):
         ...
 
     def needs_reauthentication(self, session: Session) -> bool:
-        """Whether the session has expired although its password is still valid."""
+        """Whether the session has expired although the password used to log in is still valid."""
         ...
 
 
@@ -87,7 +88,8 @@ class NamedApi(Protocol):
 
 
 RequestObserver = Callable[[NamedApi, float, int, Stages | None], None]
-"""Called for each finished request: API, seconds since receipt, error code (0 for none), and stages if sampled."""
+"""Called for each finished request with its API, the seconds since receipt, the error code (0 for none), and the
+timings of its processing stages if the request was sampled."""
 
 
 def _ignore(api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
@@ -104,8 +106,9 @@ class ConnectionRegistry:
         self._session_policy = session_policy or AnonymousSessionPolicy()
         self.observe = observe
         self.budget = ByteBudget()
+        """The memory for incoming requests, which all connections share."""
         self.meter: Meter | None = None
-        """None if there are no quotas, in which case nothing is charged."""
+        """Charges clients' usage to their quotas. None if no quotas are configured."""
         self.unsent = 0
         """The bytes of responses that are waiting to be sent, over all connections."""
         self.connections: set[TrackedConnection] = set()
@@ -114,7 +117,7 @@ class ConnectionRegistry:
         self.memory_waits = 0
         """The number of frames that were granted memory after waiting for it."""
         self.waits = {"memory": 0.0}
-        """The total seconds that clients have waited, by exhausted limit: memory or a quota."""
+        """The total seconds that clients have waited, keyed by the limit that made them wait: `memory` or a quota."""
         self._until_next_sample: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
         self._closing = False
@@ -129,7 +132,10 @@ class ConnectionRegistry:
         return max(64 * limits.KIB, (limits.UNSENT_BYTE_BUDGET - self.unsent) // 3)
 
     def set_limits(self, assembler: FrameAssembler, peer: Peer, *, negotiated: bool = True) -> None:
-        """Set the request size limits, which are small until ApiVersions (`negotiated`) and any required login."""
+        """Set the request size limits.
+
+        They stay small until the client has sent ApiVersions (`negotiated`) and, if required, has logged in.
+        """
         authorized = peer.session is not None or not self._session_policy.requires_login()
         assembler.max_metadata = (
             limits.MAX_METADATA if authorized and negotiated else limits.MAX_METADATA_UNAUTHENTICATED
@@ -137,7 +143,7 @@ class ConnectionRegistry:
         assembler.max_payload = limits.MAX_PAYLOAD if authorized else limits.MAX_METADATA_UNAUTHENTICATED
 
     def admit(self, assembler: FrameAssembler, peer: Peer) -> None:
-        """Update the limits after ApiVersions or a login. Raises `QuotaExceeded` for too many connections."""
+        """Update the size limits after ApiVersions or a login. Raises `QuotaExceeded` for too many connections."""
         self.set_limits(assembler, peer)
         if self.meter is not None:
             now = asyncio.get_running_loop().time()
@@ -161,7 +167,7 @@ class ConnectionRegistry:
         return None
 
     def must_reauthenticate(self, peer: Peer) -> bool:
-        """Whether the session has expired although its password is still valid. `session_error` ignores this case."""
+        """Whether the session has expired but the user's password is still valid. `session_error` ignores this case."""
         return peer.session is not None and self._session_policy.needs_reauthentication(peer.session)
 
     def stages_of(self, api: NamedApi, received: float) -> Stages | None:

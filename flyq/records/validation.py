@@ -86,6 +86,7 @@ def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int) 
         raise InvalidBatch(f"a batch must contain 1 to {MAX_RECORDS_PER_BATCH} records, not {count}")
     if delta != count - 1:
         raise InvalidBatch(f"last_offset_delta {delta} does not match the record count {count}")
+    # Kafka batches may also have the timestamp -1, or a base timestamp above the maximum.
     if not 0 <= base_timestamp <= max_timestamp <= LARGEST_TIMESTAMP and (
         magic == MAGIC or not all(-1 <= t <= LARGEST_TIMESTAMP for t in (base_timestamp, max_timestamp))
     ):
@@ -98,6 +99,7 @@ def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int) 
         )
     size = length + PREFIX_SIZE - HEADER_SIZE
     if attributes:  # compressed
+        # Only FlyQ's format prefixes a compressed body with its uncompressed size.
         if magic != MAGIC and size:
             return
         try:

@@ -113,7 +113,11 @@ async def _query_locally(method: Method, respond: Callable[[], bytes]) -> bytes:
 
 
 class ClusterRaftView:
-    """The `RaftView` of a cluster member. `query` calls the leader; see `ClusterConsensus.query`."""
+    """The `RaftView` of a cluster member.
+
+    `differing_brokers` returns the brokers whose metadata checksum differs from this broker's (M13). `query` sends a
+    request to the Raft leader; see `ClusterConsensus.query`.
+    """
 
     def __init__(
         self,
@@ -141,6 +145,7 @@ class ClusterRaftView:
             has_lease=status.has_lease,
             # A full member is a voter that is not rejoining the cluster (RF18).
             full=status.full_member and not observer,
+            # `base`, `durable` and `last` are indexes in this node's Raft log.
             base=status.base_index,
             durable=status.durable,
             last=status.last_index,
@@ -148,7 +153,6 @@ class ClusterRaftView:
             writer_stalled=status.writer_stalled,
             voters=[VoterInfo(voter, matched.get(voter, -1)) for voter in voters],
             observers=[VoterInfo(node, index) for node, index in sorted(matched.items()) if node not in voters],
-            # The brokers whose metadata checksum differs from this broker's (M13).
             differs_from=list(self._differing_brokers()),
         )
 

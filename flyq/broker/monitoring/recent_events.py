@@ -1,4 +1,4 @@
-"""Recent administrative changes, leader, topic and broker events, and slow requests, kept in memory."""
+"""Keep recent events in memory: administrative changes, changes to leaders, topics and brokers, and slow requests."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _LONG_POLL_APIS = frozenset(
 
 
 class _SlowRequests(NamedTuple):
-    """Slow requests of one API that are reported as one event."""
+    """Slow requests of one API that are reported as one event. `seconds` is the duration of the slowest."""
 
     event: EventInfo
     requests: int
@@ -73,7 +73,8 @@ class RecentEvents:
     def log_starts(self, starts: dict[tuple[str, int], int]) -> None:
         """Record a deletion event for log start offsets that have advanced since the previous call.
 
-        Call this periodically with the start offsets of the partitions led here, keyed by topic and partition.
+        Call this periodically with the start offsets of the partitions that this broker leads, keyed by topic and
+        partition.
         """
         advanced = [(*key, start) for key, start in starts.items() if start > self._starts.get(key, start)]
         self._starts = starts
@@ -89,7 +90,10 @@ class RecentEvents:
             )
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """Record the events of a metadata change. For a snapshot, only the net difference is recorded."""
+        """Record the events of a metadata change.
+
+        `records` is None if `after` was loaded from a snapshot. Then only the net difference is recorded.
+        """
         if before.topics_by_id is after.topics_by_id and before.brokers == after.brokers:
             return
         delta = delta_between(before, after, records)

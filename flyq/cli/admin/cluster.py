@@ -296,8 +296,8 @@ def grow(
     """Grow from 1 to 3 or from 3 to 5 voters.
 
     Converts stopped brokers in place and writes DIR/ID for each new voter. CONFIG is the flyq.toml of each broker on
-    this machine (default: DIR/ID/flyq.toml), or the data directory of a standalone broker that has none. Repeat the
-    command without --dir on the machine of every other broker.
+    this machine (default: DIR/ID/flyq.toml), or the data directory of a standalone broker without a flyq.toml. Repeat
+    the command without --dir on the machine of every other existing broker.
 
     This cannot be undone. If the command is interrupted, run it again.
     """

@@ -16,7 +16,7 @@ class From(enum.Enum):
     OFFSET = "offset"
     LAST = "last"
     TIME = "time"
-    STORED = "stored"
+    STORED = "stored"  # the consumer group's committed offset
 
 
 class OffsetSpec(NamedTuple):
@@ -66,8 +66,8 @@ def _time_range(text: str, now_ms: int) -> OffsetSpec:
 def start_offset(spec: OffsetSpec, low: int, high: int, at_time: int | None = None) -> int:
     """Return the first offset to read from a partition that holds `low` to `high` (exclusive).
 
-    `at_time` is the first offset at or after the requested time, or None if there is none. For the last N records the
-    result is an upper bound, which is exact if the log has no offset gaps.
+    `at_time` is the first offset at or after the requested time, or None if there is none. For `From.LAST` (the last N
+    records), the result assumes consecutive offsets; if the log has gaps, the caller must start earlier.
     """
     if spec.kind is From.START:
         return low

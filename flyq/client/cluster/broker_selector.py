@@ -16,7 +16,7 @@ HEDGE_DELAY_SECONDS = 0.5
 
 
 class BrokerSelector:
-    """Tracks which brokers are responsive. No I/O; time is an argument, and `random` breaks ties."""
+    """Tracks which brokers are responsive. It does no I/O: callers pass in the time. `random` breaks ties."""
 
     def __init__(self, random: Random, request_seconds: float) -> None:
         self._random = random
@@ -33,7 +33,7 @@ class BrokerSelector:
         self._pending_since.pop(broker, None)
 
     def record_contact(self, broker: int, received_at: float) -> None:
-        """Record that data arrived from the broker, perhaps the response to an abandoned request."""
+        """Record that data arrived from the broker. Even a response to an abandoned request shows that it is up."""
         if self._pending_since.get(broker, received_at) < received_at:
             del self._pending_since[broker]
 

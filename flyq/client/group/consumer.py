@@ -1,6 +1,7 @@
 """A consumer that commits offsets to a group, either as a member or with manually assigned partitions.
 
-Polling marks the previous records as processed. Partition ownership is checked before each record is returned (O3).
+Each poll calls `GroupSession.finish`, which marks the previously returned records as processed. Partition ownership is
+checked before each record is returned (O3).
 """
 
 from __future__ import annotations
@@ -94,6 +95,8 @@ class GroupConsumer(Consumer[K, V]):
     async def start(self) -> None:
         """Store the group's start offsets if needed, then join the group or assign the given partitions.
 
+        A start offset is where the group begins to read a partition for which it has not yet committed an offset.
+
         Partitions that another member must release first arrive later. If the coordinator is unavailable, joining
         continues in the background.
 
@@ -142,8 +145,8 @@ class GroupConsumer(Consumer[K, V]):
         self._closed = True
         self._stop_discovery()
         if session is not None:
-            # Called for its side effect: it saves the starting positions for the final commit, before the fetch state
-            # is cleared.
+            # Called for its side effect: for partitions without a committed offset, it saves the starting position for
+            # the final commit. This must happen before the fetch state is cleared.
             session.assignments.offsets_to_commit()
         if fetcher is not None:
             fetcher.stop()
@@ -155,7 +158,7 @@ class GroupConsumer(Consumer[K, V]):
     # -- assignment and positions -------------------------------------------------------------------------
 
     async def subscribe(self, *topics: str | Iterable[str]) -> None:
-        """Replace the member's subscription. This ends `pattern` and `wait_for_topics`.
+        """Replace the member's subscription. The `pattern` and `wait_for_topics` options no longer apply afterwards.
 
         Args:
             *topics: Topic names, or a list of them.
@@ -230,7 +233,8 @@ class GroupConsumer(Consumer[K, V]):
             # `moved_to` is the target of the latest seek or offset reset, or -1 if there was none.
             if owned is not None and owned.state is not None and owned.state.moved_to >= 0:
                 if self._runner is not None and owned.state.position > owned.state.moved_to:
-                    # `run` kept reading while other positions were looked up. It discards those records, so seek back.
+                    # `run` kept reading this partition while other partitions' offsets were looked up. Recording the
+                    # seek discards the records read meanwhile, so seek back to fetch them again.
                     super().seek(tp, owned.state.moved_to)
                 owned.record_seek(owned.state.moved_to)
                 assignments.processing.pop(owned, None)
@@ -285,8 +289,8 @@ class GroupConsumer(Consumer[K, V]):
         for tp, key in keys.items():
             owned = self._session.assignments.by_tp.get(tp)
             if owned is not None and key == owned.key and key in found:
-                # With manual assignment, a commit is a compare-and-set on the stored offset's Raft index (O1), so the
-                # next commit may now overwrite this offset.
+                # With manual assignment, a commit is a compare-and-set on the stored offset's Raft index (O1).
+                # Remembering the index that was just read allows the next commit to overwrite this offset.
                 owned.index = found[key].index
         # An `initial` offset is the group's stored start offset, which no consumer has committed.
         return {tp: None if found[key].initial else as_offset(found[key]) for tp, key in keys.items()}
@@ -355,7 +359,8 @@ class GroupConsumer(Consumer[K, V]):
         collected = PollBuffer()
         await self._collect(collected, limit, None, wait_for_first_only=True)
         if self._discovery is not None:
-            # The dead-letter topic stays assigned until the coordinator has applied the new subscription.
+            # The dead-letter topic is excluded from the pattern, but stays assigned until the coordinator has applied
+            # the new subscription. Until then, drop its records and pause its partitions.
             for state, position in list(collected.starts()):
                 if state.tp.topic in self._discovery.excluded:
                     self._require_fetcher().state.move(state, position)
@@ -363,8 +368,8 @@ class GroupConsumer(Consumer[K, V]):
                     collected.drop(state.tp)
         polled = self._still_assigned(collected.records)
         for owned, records in list(polled.items()):
-            # After a log truncation (C3), the offsets go back and all queued records are discarded. Seek to the oldest
-            # unfinished record if it precedes the new ones, so that it is not skipped.
+            # After a log truncation (C3), the offsets go back and all queued records are discarded. If the oldest
+            # record that the handlers have not finished precedes the polled records, seek to it so as not to skip it.
             tracker = owned.tracker
             oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
             if oldest is not None and oldest < records[0].offset and owned.state is not None:
@@ -381,7 +386,8 @@ class GroupConsumer(Consumer[K, V]):
     def _open_cursor(self, chunk: Chunk) -> Cursor | None:
         session = self._session
         membership, owned = session.membership, session.assignments.of(chunk.state)
-        # Read the assignment snapshot before the checks below, so that any later change stops the cursor.
+        # Read the assignment snapshot before the checks below, so that any later change stops the cursor. The
+        # cursor also stops at `view.until`, the time after which the snapshot no longer allows delivery.
         view = None if membership is None else membership.view
         if owned is None or session.conflict is not None or not session.may_deliver(owned):
             return None
@@ -491,7 +497,7 @@ class GroupConsumer(Consumer[K, V]):
                 membership.mark_busy()  # restarts the `max_poll_interval_ms` timer
 
     def _raise_pending_error(self) -> None:
-        if not self._collected.count:  # otherwise the collected records come first, and the next call raises
+        if not self._collected.count:  # records that are already collected are returned first; the next poll raises
             self._session.check()
 
     @property

@@ -27,14 +27,14 @@ class KeyedScheduler(Generic[T]):
 
     @property
     def has_room(self) -> bool:
-        """Whether another item could start without overtaking one that is ready."""
+        """Whether a new item may start at once: fewer than `concurrency` are running, and no queued item is ready."""
         return len(self._running_keys) < self._concurrency and not self._ready
 
     def __contains__(self, order_key: Hashable) -> bool:
         return order_key in self._queues
 
     def occupy(self, order_key: Hashable) -> None:
-        """Count an item that started without being queued. Its key must have no other items."""
+        """Mark the key as running an item that started without being queued. The key must have no other items."""
         self._queues[order_key] = deque()
         self._running_keys.add(order_key)
 
@@ -56,7 +56,7 @@ class KeyedScheduler(Generic[T]):
         return order_key, self._queues[order_key].popleft()
 
     def put_back(self, order_key: Hashable, item: T) -> None:
-        """Return an item that could not start to the front of its queue."""
+        """Undo `take` for an item that could not be started: put the item back at the front of its key's queue."""
         self._queues[order_key].appendleft(item)
         self.waiting += 1
         self.done(order_key)

@@ -64,7 +64,8 @@ class RestProduce:
             else:
                 async with self._parser_lock:
                     writes, warning = await asyncio.to_thread(self._plan, body, topic)
-                # Check response memory before writing: after the write, an error must not replace its response.
+                # Refuse the request now if unsent responses use too much memory. Once the records are written, the
+                # client must get their offsets and not an error.
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:
                     raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             results: list[m.ProduceResult] = []
@@ -97,13 +98,17 @@ class RestProduce:
             return [m.ProduceResult(**m.error_fields(error))] * len(writes)
         self._registry.observe(apis.PRODUCE, stopwatch() - started, 0, None)
         assert reply is not None, "only acks=0 has no response"
-        if reply.settled is not None:  # the append is still using the payload, so its memory must stay reserved
+        # The append may use the payload until the future `settled` is done, so the body's memory must stay reserved.
+        if reply.settled is not None:
             body.in_use.append(reply.settled)
         return reply.message.partitions
 
 
 def _is_command_line_form(request: web.Request) -> bool:
-    """Return whether curl or wget sent this with its default form content type. Browsers must not match (CSRF)."""
+    """Return whether curl or wget sent the request with their default, form-encoded content type.
+
+    This must be false for browsers, because any web page can submit a form to the broker (CSRF).
+    """
     return (
         request.content_type == "application/x-www-form-urlencoded"
         and not any(name in request.headers for name in _BROWSER_HEADERS)

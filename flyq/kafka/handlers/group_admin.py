@@ -1,4 +1,7 @@
-"""ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups. Native groups appear as KIP-848 groups."""
+"""ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups.
+
+Native groups, whose members use FlyQ's own protocol, appear as KIP-848 groups.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ _CONSUMER_MEMBER = 1
 
 
 async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsResponse:
-    """Lists only the groups that this broker coordinates: clients query every broker."""
+    """Lists only the groups that this broker coordinates, because clients query every broker."""
     states, types = ({name.strip().lower() for name in f} for f in (request.states_filter, request.types_filter))
     listed, after = [], b""
     while True:
@@ -92,7 +95,7 @@ def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGrou
 
 
 async def describe_groups(call: Call, request: t.DescribeGroupsRequest) -> t.DescribeGroupsResponse:
-    """Also describes KIP-848 and native groups, for tools that lack ConsumerGroupDescribe."""
+    """Describes classic groups, and also KIP-848 and native groups for tools that lack ConsumerGroupDescribe."""
     groups = [await _classic_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.groups))]
     if request.include_authorized_operations:
         _add_operations(call, groups)
@@ -181,6 +184,7 @@ async def delete_groups(call: Call, request: t.DeleteGroupsRequest) -> t.DeleteG
     return t.DeleteGroupsResponse(results=results)
 
 
+# The first arguments are the API key, the name, the supported versions and the first flexible version.
 APIS = (
     api(15, "DescribeGroups", (0, 6), 5, t.DescribeGroupsRequest, t.DescribeGroupsResponse, describe_groups),
     api(16, "ListGroups", (0, 5), 3, t.ListGroupsRequest, t.ListGroupsResponse, list_groups, errors=GROUP_ERRORS),

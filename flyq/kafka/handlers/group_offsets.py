@@ -42,7 +42,7 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
         message = KafkaCommitRequest(
             group_id(request.group_id),
             offsets,
-            request.member_id.encode()[:MAX_MEMBER_ID],  # so a longer id fails as unknown, not as invalid
+            request.member_id.encode()[:MAX_MEMBER_ID],  # an overlong id must fail as unknown, not as invalid
             request.generation_id_or_member_epoch,
             optional_bytes(request.group_instance_id),
         )
@@ -63,7 +63,7 @@ def _code(offset: NamedOffset) -> Code:
 
 async def offset_fetch(call: Call, request: t.OffsetFetchRequest) -> t.OffsetFetchResponse:
     if call.version >= 8:
-        # Each group is read once, so that repeating it cannot multiply the response.
+        # Each group is read once, so that a request cannot inflate the response by repeating a group id.
         queries = {query.group_id: query for query in request.groups}
         return t.OffsetFetchResponse(
             groups=[await _fetch(call, query) async for query in with_loop_yields(queries.values())]

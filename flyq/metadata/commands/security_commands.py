@@ -23,7 +23,7 @@ Scopes: TypeAlias = Annotated[list[Operation], Meta(max_length=20)]
 
 
 class Scram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """See `flyq.model.security.ScramCredential`."""
+    """A SCRAM-SHA-256 password verifier. See `flyq.model.security.ScramCredential`."""
 
     salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
     iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
@@ -41,7 +41,7 @@ class ScramSha512(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AclEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """See `flyq.model.security.Acl`."""
+    """One access control rule. See `flyq.model.security.Acl` for the fields."""
 
     principal: Annotated[str, Meta(max_length=4 * MAX_USER_NAME)]
     operation: Operation
@@ -60,8 +60,9 @@ class SwitchSecurity(
     """Enable or disable access control for the whole cluster.
 
     Attributes:
-        secret: 32 random bytes. Ignored if the cluster already has a secret.
-        super_user: A user who is granted all permissions. The user is created if needed, and gets these credentials.
+        secret: The random key that all brokers share for signatures and SCRAM. Ignored if the cluster already has one.
+        super_user: A user who is granted all permissions. The user is created if needed, and gets the credentials in
+            `scram` and `scram_sha512`.
         first: Whether this is the initial setup. If so, the command fails if security has ever been configured.
     """
 
@@ -84,7 +85,11 @@ class CreateUser(msgspec.Struct, frozen=True, tag="create-user", forbid_unknown_
 
 
 class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fields=True, omit_defaults=True):
-    """Replace or remove a user's SCRAM credentials. `only` selects one hash function, and needs feature level 6."""
+    """Replace or remove a user's SCRAM credentials.
+
+    `only` limits the change to the credential for that hash function, and needs feature level 6. If both credentials
+    came from one password, the other credential is removed, so that the old password stops working.
+    """
 
     name: UserName
     scram: Scram | None
@@ -99,7 +104,7 @@ class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_
 
 
 class CreateToken(msgspec.Struct, frozen=True, tag="create-token", forbid_unknown_fields=True, omit_defaults=True):
-    """See `flyq.model.security.Token`."""
+    """Create an access token for a user. See `flyq.model.security.Token` for the fields."""
 
     token_id: TokenId
     user: UserName
@@ -133,7 +138,7 @@ class AlterAcls(msgspec.Struct, frozen=True, tag="alter-acls", forbid_unknown_fi
 
 
 class AlterQuota(msgspec.Struct, frozen=True, tag="alter-quota", forbid_unknown_fields=True):
-    """Set and remove limits. A quota without limits is deleted. See `flyq.model.security.Quota`."""
+    """Set and remove a quota's limits. A quota without limits is deleted. See `flyq.model.security.Quota`."""
 
     subject: Annotated[str, Meta(min_length=1, max_length=4 * MAX_USER_NAME, pattern=r"^[!-~]+\Z")]
     set: Annotated[dict[Ascii, Annotated[int, Meta(ge=0, le=MAX_ID)]], Meta(max_length=50)] = {}

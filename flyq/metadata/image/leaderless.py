@@ -8,7 +8,11 @@ from flyq.metadata.image.image import MetadataImage, PartitionState
 
 
 def why_leaderless(image: MetadataImage, state: PartitionState) -> str:
-    """Name the unavailable replicas that could be elected (M0). If there are none, suggest unclean recovery (M5)."""
+    """Return a message that names the unavailable replicas that could be elected (M0).
+
+    These are the in-sync replicas (`isr`) and the eligible leader replicas (`elr`). If there are none, the message
+    suggests unclean recovery (M5).
+    """
     electable = [broker for broker in state.replicas if broker in state.isr or broker in state.elr]
     prefix = "it has no leader and cannot be read or written: "
     if electable:

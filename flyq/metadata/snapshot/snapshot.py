@@ -9,11 +9,16 @@
     roster    = [added, draining, removed]; lists of broker ids. Follows `security`; omitted if all are empty
     settings  = [[broker id or -1, configs] ...]; omitted if empty. Follows `roster`, which is then always written
 
+`index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
+partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
+former replicas. The roster lists the brokers that were added as observers, are draining, or were permanently removed.
+In `settings`, the id -1 holds the defaults for all brokers.
+
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
 Version 5 is written at feature level 5, and version 6 from level 6 on. Below level 5, the lowest possible version is
-written, so that older releases can read it: 4 if the snapshot has `security`, 3 if it ends after `groups`, and 2 if it
+written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends after `groups`, and 2 if it
 has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
 """
@@ -105,6 +110,7 @@ def encode_image(image: MetadataImage) -> bytes:
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
     content = [image.cluster_id, image.index, brokers, topics, dict(image.configs), producers, image.feature_level]
     groups = None if image.groups is None else groups_fields(image.groups)
+    # `security.index` is 0 if security has never been configured.
     security = security_fields(image.security) if image.security.index else None
     if image.feature_level >= REASSIGNMENT_LEVEL:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]

@@ -1,8 +1,8 @@
 """Admit, append and acknowledge produce requests on the leader (L2, L6, P3).
 
 Requests are appended whole and in order. They wait in a bounded queue while a step (a disk operation in a worker)
-modifies the log, or while too much data is unflushed. Each request completes exactly once; with acks=0, as soon as its
-buffer is no longer needed.
+modifies the log, or while too much data is unflushed. Each request completes exactly once. A request with acks=0
+completes as soon as its buffer is no longer needed.
 
 Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """
@@ -37,7 +37,7 @@ Batches = Sequence[tuple[int, BatchHeader]]
 
 
 class _QueuedRequest(msgspec.Struct, frozen=True):
-    """A request that could not be appended at once."""
+    """A request that is waiting to be appended."""
 
     request: Any
     data: memoryview
@@ -64,7 +64,7 @@ class ProduceQueue:
         self._on_append = on_append
         self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
-        self._sequence = 0
+        self._sequence = 0  # breaks ties in the two heaps below; not a producer sequence number
         self._awaiting_leader: list[tuple[int, int, WriteOutcome]] = []
         self._awaiting_quorum: list[tuple[int, int, WriteOutcome]] = []
         self.full_since: float | None = None
@@ -76,9 +76,10 @@ class ProduceQueue:
         return len(self._queue) + len(self._awaiting_leader) + len(self._awaiting_quorum)
 
     def offer(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> bool:
-        """Append or queue a request, and return whether anything was appended. The outcome goes to the outbox.
+        """Append or queue a request, and return whether anything was appended.
 
-        Raises `PartitionOverloaded` or `InvalidRequest` (P1) without writing anything.
+        When the request completes, its outcome is added to `store.out.outcomes`. Raises `PartitionOverloaded` or
+        `InvalidRequest` (P1) without writing anything.
         """
         if acks != ACKS_ALL and any(header.producer_id >= 0 for _, header in batches):
             raise InvalidRequest(
@@ -190,7 +191,10 @@ class ProduceQueue:
             self._store.out.outcomes.append(heapq.heappop(self._awaiting_quorum)[2])
 
     def fail(self) -> None:
-        """Fail all requests as the leader epoch ends (L1). Appended ones may still commit: their outcome is unknown."""
+        """Fail all requests because the leader epoch has ended (L1).
+
+        Requests that were already appended may still commit, so their outcome is reported as unknown.
+        """
         message = f"the leader of partition {self._store.id} has changed"
         for queued in self._queue:
             self._reject(queued, NotLeader(message))
@@ -202,7 +206,10 @@ class ProduceQueue:
         self._awaiting_quorum.clear()
 
     def reject_first(self, error: FlyqError) -> None:
-        """Fail the first queued request because the step that it needed failed. The next request retries the step."""
+        """Fail the first queued request because the disk operation that had to precede its append failed.
+
+        The next request retries that operation.
+        """
         if self._queue:
             queued = self._queue.popleft()
             self._queued_bytes -= len(queued.data)

@@ -2,6 +2,9 @@
 
 The compaction strategy selects the segments. Logs requested through `run` go first, then the dirtiest. Appends pause
 only for the renames that swap in a segment.
+
+A pass compacts one log once. An attempt is one try at a pass, whatever its outcome. A round makes an attempt on each
+log that needs compacting.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ SLICE_SECONDS = 0.002
 """A pass alternates between working and sleeping for this long. Staying below the 5 ms GIL switch interval keeps the
 event loop responsive: during a pass, a 1 ms timer fired every 2.6 ms instead of every 6.7 ms."""
 MAX_SLEEP_SECONDS = 0.05
-"""Caps the sleep after a large batch or a machine suspend."""
+"""A pass sleeps as long as it has just worked. This caps that sleep after a large batch or a machine suspend."""
 
 _ABANDONED_MESSAGE = (
     "compaction was abandoned because the log changed or closed, or the disk was full; it is retried in the next round"
@@ -61,6 +64,8 @@ COMPACTION_DEFAULTS = CompactionSettings()
 
 
 class _Candidate(NamedTuple):
+    """A log that is due for compaction, with its dirty ratio and the number of segments to compact."""
+
     ratio: float
     partition: Partition
     segments: int
@@ -77,9 +82,9 @@ class RunningPass(NamedTuple):
 
 
 class Compactor:
-    """Call `maybe_start_round` after each housekeeping round and `stop` before closing the logs.
+    """Schedules and runs the compaction of a broker's logs. Use this class only from the event loop.
 
-    Use this class only from the event loop.
+    Call `maybe_start_round` after each periodic log housekeeping run, and `stop` before closing the logs.
     """
 
     def __init__(self, context: ReplicaContext, settings: CompactionSettings) -> None:
@@ -136,8 +141,8 @@ class Compactor:
     def run(self, partition: Partition) -> int:
         """Request compaction of all eligible segments of a log, regardless of its strategy.
 
-        The request goes before scheduled passes, but obeys the bandwidth limit. Return the value that the log's
-        `LogHistory.attempts` will have when it is done. Raises `BrokerShuttingDown`.
+        The request goes before scheduled passes, but obeys the bandwidth limit. Return the attempt count that the
+        log will have in `history` once the request is done. Raises `BrokerShuttingDown`.
         """
         if self._stopping.is_set():
             raise BrokerShuttingDown
@@ -147,7 +152,7 @@ class Compactor:
         return self.history.of(partition.id).attempts + 1 + (self._current_partition == partition.id)
 
     def maybe_start_round(self, partitions: Collection[Partition]) -> None:
-        """Start a round for the logs that may need compacting or trimming, unless one is running.
+        """Start a round for the logs that may need compacting or trimming, unless a round is already running.
 
         Trimming removes the records below the log start offset from the oldest segment.
         """
@@ -224,7 +229,7 @@ class Compactor:
             self.history.nothing_to_do(partition.id)
 
     async def _catch_errors(self, partition: Partition, work: Awaitable[T]) -> T | None:
-        """Await `work`. Record an error and return None, so that other logs proceed."""
+        """Return the result of `work`. If it fails, record the error and return None, so that other logs proceed."""
         name = f"{partition.topic}-{partition.id.partition}"
         try:
             return await work
@@ -263,8 +268,8 @@ class Compactor:
         """
         context, log = self._context, partition.log
         job = partial(log.prepare_trim, self._pace(log))
-        # `run_freeing` may release the disk reserve (space kept back for a full disk). That stops all appends, so it is
-        # used only if a full disk has already stopped them.
+        # `run_freeing` may release the disk reserve (space kept back for a full disk). Releasing the reserve stops all
+        # appends, so `run_freeing` is used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
             self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS

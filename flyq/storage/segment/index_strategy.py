@@ -1,6 +1,6 @@
 """Strategies that select which batches get an index entry.
 
-If a plugin is missing or fails, the log falls back to sparse-bytes.
+Plugins can add strategies. If a plugin is missing or fails, the log falls back to the `sparse-bytes` strategy.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ Wants: TypeAlias = Callable[["Candidate"], bool]
 """Returns whether a batch gets an index entry. Must be deterministic, so that a rebuild selects the same entries."""
 
 MAX_SCAN_BYTES = 1024 * 1024
-"""Record- and time-based strategies also add an entry after this many bytes, to bound the scan of a read."""
+"""Record- and time-based strategies also add an entry after this many bytes, to limit how far a read must scan."""
 
 
 class Candidate(NamedTuple):
@@ -45,7 +45,7 @@ class Candidate(NamedTuple):
 
 
 class IndexStrategy(Protocol):
-    """Selects the batches to index. Register it in the `flyq.index-strategy` entry point group."""
+    """Selects the batches to index. A plugin registers its strategy in the `flyq.index-strategy` entry point group."""
 
     def tag(self, config: TopicConfig) -> str:
         """Identify the strategy and its settings. Indexes with a different tag are rebuilt.
@@ -102,7 +102,8 @@ class SparseRecords:
 class SparseTime:
     """Indexes a batch once the largest timestamp before it has grown by `index.interval.ms` since the last entry.
 
-    A lookup by time therefore scans about that interval. Timestamps that do not increase are not counted.
+    A lookup by time therefore scans the records of about one interval. Timestamps that do not raise the segment's
+    largest timestamp have no effect.
     """
 
     def tag(self, config: TopicConfig) -> str:

@@ -72,10 +72,12 @@ class Segment:
         self.last_append_ms = 0
         """Wall time at or after the last append, or 0 if unknown."""
         self.last_used = 0
+        """Wall time (ms) of the last use for appending. The file cache closes the least recently used files first."""
         self.sealed = False
         self.retired = False
         self.index: ActiveIndex | SealedIndex
         self.journal: IndexJournal | None = None
+        """Appends the active segment's index entries to its index files. None once the segment is sealed."""
 
     @classmethod
     def new_active(
@@ -122,8 +124,8 @@ class Segment:
     def newest_ms(self, now_ms: int) -> int:
         """Return the time from which the segment's age is measured, normally its largest timestamp.
 
-        While that timestamp is in the future, the time of the last append is used instead. The timestamp is used again
-        once the clock has reached it, because the broker's clock may have been slow at the append.
+        While the largest timestamp is in the future, the time of the last append is used instead. That append time is
+        used only temporarily, because the broker's clock may have been slow at the append.
         """
         if self.last_append_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
             return min(self.max_timestamp, self.last_append_ms)
@@ -133,8 +135,8 @@ class Segment:
         """Set `last_append_ms` after a restart.
 
         The file's modification time is used only if the largest timestamp is in the future, because copying or
-        restoring the file can change that time. It is not capped at `now_ms`: otherwise a broker that starts before its
-        clock is set would expire all records once the clock is corrected.
+        restoring the file can change the modification time. The result is not capped at `now_ms`: otherwise a broker
+        that starts before its clock is set would expire all records once the clock is corrected.
         """
         modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
         self.last_append_ms = modified_ms if modified_ms > 0 else now_ms
@@ -163,7 +165,7 @@ class Segment:
         return file
 
     def truncate_and_open(self, size: int) -> File:
-        """Truncate the file to `size`, the segment's size, and keep it open for appends. The caller syncs it."""
+        """Truncate the file to `size`, which must be the segment's size, and keep it open. The caller syncs it."""
         file = self._fs.open_append(self.path)
         if file.size() > size:
             file.truncate(size)
@@ -177,13 +179,19 @@ class Segment:
         return self._append_file is not None
 
     def close_if_clean(self) -> bool:
-        """See `file_cache.ActiveFile`. Any log's worker thread may call this."""
+        """Close the append handle unless it has unsynced bytes, and return whether it is closed.
+
+        The file cache is shared, so it may call this from the worker thread of any log.
+        """
         if self._synced_size == self.size:
             self._append_file = None  # an append in flight holds its own reference
         return self._append_file is None
 
     def sync_for_eviction(self) -> None:
-        """See `file_cache.ActiveFile`. Any log's worker thread may call this."""
+        """Sync the file so that the file cache can close it. An error is saved, and raised by the next `sync`.
+
+        The file cache is shared, so it may call this from the worker thread of any log.
+        """
         # The OS reports a write error only once, so `sync` must neither overlap this call nor miss its error.
         with self._syncing:
             size, file = self.size, self._append_file
@@ -211,7 +219,7 @@ class Segment:
 
     def _open_read(self) -> File:
         for path in (self.path, self.stem + LOG_SUFFIX):
-            with contextlib.suppress(FileNotFoundError):  # a concurrent swap or deletion may have renamed the file
+            with contextlib.suppress(FileNotFoundError):  # compaction or deletion may have just renamed the file
                 return self._fs.open_read(path)
         return self._fs.open_read(self.stem + LOG_SUFFIX + DELETED_SUFFIX)
 
@@ -309,7 +317,7 @@ class Segment:
         self.close_append()
 
     def use_final_names(self) -> None:
-        """Switch a compacted segment to its final file names after the swap has renamed them."""
+        """Switch a compacted segment to its final file names after compaction has renamed its files into place."""
         assert isinstance(self.index, ActiveIndex)
         self.suffix = LOG_SUFFIX
         self.index = SealedIndex(self._fs, self._cache, self.stem, self.footer(self.index))
@@ -379,8 +387,8 @@ class Segment:
     ) -> None:
         """Rebuild a sealed segment's index and rename it into place, or keep it in memory if the disk is full.
 
-        Does nothing if another thread has already replaced the index `instead_of`. Raises `CorruptLog` and keeps the
-        old index if the log file is damaged.
+        `instead_of` is the index that the caller wants replaced; nothing happens if another thread has already replaced
+        it. Raises `CorruptLog` and keeps the old index if the log file is damaged.
         """
         with self._rebuilding:
             old = self.index
