@@ -21,13 +21,17 @@ class BrokerSettings(msgspec.Struct, frozen=True):
 
     Attributes:
         cluster_id: If this is an empty string, the id stored in the data directory is used, or a new one is generated.
-        advertised: If None, each client is given the address that it connected to.
+        advertised: The host and port given to clients. If None, each client is given the address that it connected to.
+        housekeeping_seconds: The interval of periodic log maintenance, such as retention.
+        reserve_bytes: The disk space that is set aside, so that the broker can still work when its disk is full.
+        shutdown_seconds: How long a shutdown waits for requests in flight.
+        scrubbing: Settings for the background verification of stored records.
         certificates: Returns the broker's certificates, for monitoring.
         encrypted: Connections to other brokers use TLS.
         exposed: Remote clients can connect in plain text.
         peers_exposed: Remote brokers can connect in plain text.
         reachable: Clients on other machines can connect.
-        first_user: The file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
+        first_user: The path of the file with a new cluster's first user; see `flyq.broker.cluster.first_user`.
         principals: Rules that map client certificates to principals.
         session_ms: The lifetime of a login session.
     """
@@ -59,4 +63,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     metrics_by_topic: bool = False
     """Report metrics per topic instead of per partition."""
     key_file: str = ""
-    """The TLS key that signs password reset requests; empty without TLS."""
+    """The path of the TLS key that signs password reset requests; empty without TLS."""

@@ -1,4 +1,7 @@
-"""The coordinator's in-memory member state. It is lost on failover, so a new coordinator extends sessions (O4)."""
+"""The coordinator's in-memory member state.
+
+This state is lost on failover, so a new coordinator extends every member's session (O4).
+"""
 
 from __future__ import annotations
 
@@ -23,9 +26,9 @@ Token: TypeAlias = Hashable
 
 
 class Moment(NamedTuple):
-    """The time and lease state that accompany each input.
+    """The time and lease state that accompany each call to a coordinator.
 
-    `now` is in seconds on the boot clock, and `wall_ms` is the time stored in commands. `lease` is whether this broker
+    `now` is monotonic time in seconds, and `wall_ms` is the time stored in commands. `lease` is whether this broker
     holds its lease (L9); without it, no session is extended.
     """
 
@@ -89,6 +92,8 @@ class ActiveMember:
     `leaves_temporarily` mark a static member that has left or is about to.
     `topics` and `subscription` are set when a heartbeat changes them, and override the stored values.
     `release_deadline` is when the member must have released its revoked partitions.
+    `seq` is the sequence number of the last heartbeat recorded in the current epoch, or -1.
+    `pending_leave` is a request to leave that has not had its response yet.
     """
 
     __slots__ = (

@@ -1,4 +1,4 @@
-"""The context of a handler: the broker, the state of a connection, and the current request."""
+"""The context of a Kafka request handler: the broker, the state of a connection, and the current request."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
 
 ENDPOINT = "kafka"
-"""The name under which a broker registers the listener's address."""
+"""The name under which a broker registers the address of its Kafka listener."""
 
 OPERATIONS = {
     2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
@@ -70,7 +70,8 @@ class KafkaBroker:
         self.logins = core.logins
         self.registry = core.registry
         self.password_check = asyncio.Lock()
-        """Runs PLAIN password checks one at a time: they use one CPU core, and parallel guesses cannot skip backoff."""
+        """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
+        the backoff after a failed login."""
         digest = hashlib.sha256(core.cluster_id.encode()).digest()
         # With the top bit clear, a topic UUID in base64 cannot start with "-", which tools take for an option.
         self._uuid_prefix = bytes((digest[0] & 127,)) + digest[1:8]
@@ -136,14 +137,15 @@ class Call:
         self.version = version
         self.flexible = flexible
         self.stages = stages
+        """Times the stages of the request, if it is sampled for latency metrics."""
         self.rates: Sequence[str] = ()
         """The rate quotas that determine the throttle time of this API."""
         self.settled: asyncio.Future[object] | None = None
         """If set, the request's buffer stays in use after the response, until this future completes."""
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
-        """Call a service with a message that is known to be within the limits of its type."""
-        # True is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
+        """Call the broker service that handles `message`, which must be known to be within the limits of its type."""
+        # The last argument is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 
     async def run(self, message: Message, response: type[R]) -> R:
@@ -187,6 +189,7 @@ class Call:
     def allows(self, operation: Operation, kind: ResourceKind, name: str) -> bool:
         """Return whether the client has a permission, without auditing. Enforcement is left to the services."""
         peer = self.peer
+        # `scopes`, if not empty, restricts the client to those operations, whatever its ACLs allow.
         if peer.scopes and not any(covers(scope, operation) for scope in peer.scopes):
             return False
         return decide(self.broker.image.security, peer.principal, operation, kind, name).allowed

@@ -56,7 +56,7 @@ def check_library() -> None:
 
 
 def defer_encryption() -> None:
-    """Keep the library from importing `cryptography` (7 MiB) until its password mode is used. FlyQ never uses it."""
+    """Keep PySyncObj from importing `cryptography` (7 MiB) until it is given a password, which FlyQ never does."""
     name = f"{LIBRARY}.encryptor"
     placeholder = ModuleType(name)
 

@@ -44,14 +44,17 @@ class _Base64(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def bytes_from_raw_json(name: str, raw: msgspec.Raw) -> bytes | None:
-    """Like `bytes_from_json`, but keep any other JSON exactly as written. Also raises the errors of decoding."""
+    """Like `bytes_from_json`, but return JSON other than text, null or `{"base64": ...}` exactly as it was written.
+
+    Besides `UsageError`, this raises `msgspec.DecodeError` or `UnicodeDecodeError` if `raw` is malformed.
+    """
     first = memoryview(raw)[0]
     if first in b'"n':
         return bytes_from_json(name, msgspec.json.decode(raw))
     if first in b"{":
         with suppress(msgspec.ValidationError):
             return bytes_from_json(name, {"base64": msgspec.json.decode(raw, type=_Base64).base64})
-    str(raw, "utf-8")  # msgspec does not check the encoding of JSON that it skips
+    str(raw, "utf-8")  # raises if `raw` is not UTF-8, which msgspec does not check for `Raw` values
     return bytes(raw)
 
 

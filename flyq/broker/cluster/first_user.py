@@ -1,6 +1,6 @@
-"""Create the first superuser of a secured cluster. The broker serves no requests until that is applied.
+"""Create the first superuser of a secured cluster. The broker serves no requests until that user exists.
 
-All brokers of a new cluster propose the same command. Only the first takes effect.
+All brokers of a new cluster propose the same command. Only the first proposal takes effect.
 """
 
 from __future__ import annotations
@@ -62,6 +62,7 @@ async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSyst
 
 
 def _security_configured(control_plane: ControlPlane) -> bool:
+    # `index` is the Raft index of the last change to the security metadata, or 0 if there has been none.
     return control_plane.machine.image.security.index > 0
 
 
@@ -72,7 +73,7 @@ async def _try_propose(control_plane: ControlPlane, command: Command) -> None:
         if error is not None:
             raise error
     except MetadataConflict:
-        return  # another broker was first
+        return  # another broker has already set up access control
     except FlyqError as error:
         if not (error.retriable or isinstance(error, OutcomeUnknown)):
             raise

@@ -37,15 +37,16 @@ T = TypeVar("T")
 TICK_SECONDS = 0.1
 EXPIRY_SECONDS = 60.0
 MAX_PROPOSALS_IN_FLIGHT = 64
-"""The limit on the coordinator's proposals in flight. Further ones wait."""
+"""The limit on proposals in flight, not counting offset commits. Further proposals wait."""
 
 _UNKNOWN_OUTCOME_ERRORS = (OutcomeUnknown, RequestTimedOut)
 
 
 class GroupDriver:
-    """Drives the coordinators of both group protocols, native and classic.
+    """Drives two coordinators: `classic` for Kafka's classic groups, and `coordinator` for FlyQ and KIP-848 groups.
 
-    `lease` returns whether the broker's lease is held (L9), and `propose` replicates a command.
+    `lease` returns whether the broker holds its lease, without which it may have been replaced as coordinator (L9).
+    `propose` replicates a command.
     """
 
     def __init__(
@@ -66,7 +67,10 @@ class GroupDriver:
         self.classic = ClassicCoordinator(broker_id, image, self._moment(), lambda: str(uuid4()).encode())
         self.patterns = TopicPatterns()
         self.commit_numbers = count()
-        """Orders the commits of Kafka clients (O9). Not persisted, because a broker restart raises leader epochs."""
+        """Sequence numbers that order the commits of Kafka clients within one leader epoch (O9).
+
+        They need not be persisted, because a broker restart raises the leader epochs.
+        """
         self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
         self._proposal_slots = asyncio.Semaphore(MAX_PROPOSALS_IN_FLIGHT)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -165,7 +169,7 @@ class GroupDriver:
     async def _propose_for_coordinator(self, proposal: Propose) -> None:
         try:
             async with self._proposal_slots:
-                # Raise the feature level first if the command would otherwise delete a group that it leaves empty.
+                # Below `UNUSED_GROUPS_LEVEL`, a command that empties a group also deletes it. Raise the level first.
                 if should_keep_unused_groups(self._image, proposal.command):
                     await self._try_propose(SetFeatureLevel(UNUSED_GROUPS_LEVEL))
                 error = await self._try_propose(proposal.command)
@@ -191,7 +195,7 @@ class GroupDriver:
     def commit(
         self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
     ) -> asyncio.Future[T]:
-        """Queue an offset commit. The future resolves to `make_response(result)` once it is applied locally.
+        """Queue an offset commit. The future resolves to `make_response(result)` once the commit is applied here.
 
         This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
         `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
@@ -256,7 +260,7 @@ class GroupDriver:
                 self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
 
     def _expire(self) -> None:
-        """Periodically propose expirations for the offsets partitions that this broker coordinates (O4)."""
+        """Periodically propose to remove expired offsets from the groups that this broker coordinates (O4)."""
         now, groups = self._clock.monotonic(), self._image.groups
         if now < self._expiry_due or groups is None:
             return

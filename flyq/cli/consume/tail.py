@@ -104,7 +104,8 @@ async def _follow(
 ) -> None:
     """Print new records from `positions`, the end offsets taken before the backward read.
 
-    That read may have printed records that arrived later, so each partition resumes after its newest printed record.
+    `written` holds the records that were already printed. Some may lie beyond `positions`, because they arrived
+    later, so a partition with such records resumes after the newest of them.
     """
     for record in written:
         tp = TopicPartition(record.topic, record.partition)

@@ -1,4 +1,4 @@
-"""Convert files to demo records and back, accounting for every record.
+"""Convert files to demo records, and check that the records received reproduce those files exactly.
 
 The key is the path, the `line` header is the line number (from 1), and the value is the line with its newline. An
 empty file is one record with a null value and line 0.
@@ -22,7 +22,7 @@ _EXCLUDED_DIRECTORIES = {"site-packages", "dist-packages", "__pycache__"}
 
 
 class SourceFile(NamedTuple):
-    """A file of the standard library: its path relative to the root, and its bytes."""
+    """A file of Python's standard library: its path relative to the library's directory, and its bytes."""
 
     name: bytes
     data: bytes
@@ -93,7 +93,7 @@ class ReceivedFiles:
         state.digest.update(record.value or b"")
 
     def _add_out_of_sequence(self, state: _FileState, number: bytes) -> None:
-        """Track a line that is not the next one, or that fills a gap."""
+        """Track a line that has an unexpected number, or that arrives while there is a gap in its file."""
         state.has_sequence_error = True
         if not number.isdigit():
             self.unnumbered += 1

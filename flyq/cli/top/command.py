@@ -80,7 +80,10 @@ class _Watch:
         self._last: Sample | None = None
 
     async def poll(self, client: Client, height: int | None) -> dict[str, Any]:
-        """Return the next view; the first has no throughput. Raises `FlyqError` if no broker responds."""
+        """Sample the cluster and return the tables to display. Raises `FlyqError` if no broker responds.
+
+        The first poll reports no throughput. `height` is the number of terminal lines to fit, or None for a snapshot.
+        """
         try:
             async with asyncio.timeout(_SAMPLE_TIMEOUT_SECONDS):
                 sample = await take_sample(client, self._request)

@@ -1,6 +1,8 @@
 """The coordinator of the classic groups on one broker, without I/O, clock or randomness.
 
 A group changes in memory first. The responses are delayed until that change is stored in the metadata (O6).
+A `Checkpoint` is a copy of a group that is being stored, together with the responses that wait for it.
+A `Baseline` holds the members as of the last stored checkpoint, so that only changed members need comparing.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ from flyq.model.messages.kafka_group import (
 )
 
 MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
-"""Kafka's default bounds."""
+"""Kafka's default bounds on a member's session timeout."""
 STORE_TIMEOUT_SECONDS = 5.0
 """A request fails if its change is not stored within this time, so that the client looks for another coordinator."""
 MAX_UNSTORED_BYTES = 32 * MIB
@@ -56,7 +58,7 @@ class _Entry:
     checkpoint: Checkpoint | None = None
     baseline: Baseline = field(default_factory=Baseline)
     stored_index: int = 0
-    """The group's `classic_index` when it was last checked: the Raft index of the last command that stored it."""
+    """The Raft index of the last command that stored the group (`classic_index`), as last read from the metadata."""
     due: float = 0.0
     """When the group's timeouts must next be checked. 0.0 means at the next tick."""
 
@@ -253,13 +255,13 @@ class ClassicCoordinator:
             del self._unstored_bytes[entry.group_id]
         elif entry.group.issued_ids:
             # The group has only member ids that were issued to clients that have not joined with them yet.
-            # Keep its key, because `_reserve_unstored_bytes` also limits the number of unstored groups.
+            # Keep the group in `_unstored_bytes`, whose length `_reserve_unstored_bytes` also limits.
             self._unstored_bytes[entry.group_id] = 0
         else:
             self._forget(entry)
 
     def _advance(self, entry: _Entry, checkpoint: Checkpoint, moment: Moment) -> bool:
-        """Propose the checkpoint's next command. Once it is stored, send its responses and return True."""
+        """Propose the checkpoint's next command. Once the checkpoint is stored, queue its responses and return True."""
         state, command = self._state(entry.group_id), checkpoint.in_flight
         entry.stored_index = state.classic_index
         if command is None or command.previous != state.classic_index:

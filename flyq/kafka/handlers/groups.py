@@ -184,6 +184,7 @@ def _consumer_request(call: Call, request: t.ConsumerGroupHeartbeatRequest) -> k
         None if pattern is None else pattern.encode(),
         max(0, request.rebalance_timeout_ms),
         optional_bytes(request.instance_id),
+        # FlyQ's "sticky" assignor takes the place of Kafka's "uniform" assignor.
         "sticky" if request.server_assignor == "uniform" else request.server_assignor or "",
     )
 

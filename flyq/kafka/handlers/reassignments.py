@@ -26,7 +26,7 @@ def _timeout_ms(requested: int) -> int:
 async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.AlterPartitionReassignmentsResponse:
     timeout_ms, may_resize = _timeout_ms(request.timeout_ms), request.allow_replication_factor_change
     deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
-    # An empty request checks the client's permission and brings the metadata image up to date before it is read.
+    # An empty, validate-only request checks the client's permission and updates `call.broker.image`, read below.
     await call.run(r.AlterReassignmentsRequest([], None, timeout_ms, True), r.AlterReassignmentsResponse)
     responses, entries = [], []
     for topic in request.topics:
@@ -51,7 +51,7 @@ async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.
 async def _apply(call: Call, entries: Sequence[tuple[r.ReplicaTarget, t.PartitionResult]], deadline: float) -> None:
     """Apply reassignments, with a result for each.
 
-    The service applies all of them or none, so a rejected list is retried in halves to find the invalid ones.
+    The broker applies a whole list or none of it, so a rejected list is retried in halves to find the invalid entries.
     """
     left_ms = int((deadline - asyncio.get_running_loop().time()) * 1000)
     try:

@@ -18,11 +18,12 @@ from flyq.model.feature_levels import KAFKA_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import KAFKA_MEMBERS, START_MEMBER
 
 MAX_START_OFFSETS = 100_000
-"""The most start offsets that one command may write. More would stall every broker and could fill the group state."""
+"""The most start offsets that one command may write. More would stall every broker and could exceed the size limit
+on the stored groups."""
 
 
 def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[Record, ...]:
-    """Start the groups that consumed an earlier topic of this name at the beginning of the new one."""
+    """Give start offsets in the new topic to the groups that consumed a deleted topic with the same name."""
     if image.feature_level < START_OFFSETS_LEVEL:
         return ()
 
@@ -34,7 +35,7 @@ def topic_created(image: MetadataImage, index: int, topic: TopicState) -> tuple[
 
 
 def partitions_added(image: MetadataImage, index: int, topic: TopicState, total: int) -> tuple[Record, ...]:
-    """Start the groups that consume `topic` at the beginning of the partitions that it is about to get."""
+    """Give the groups that consume `topic` start offsets in the partitions being added, up to `total` partitions."""
     if image.feature_level < START_OFFSETS_LEVEL:
         return ()
 
@@ -80,13 +81,16 @@ def _needs_start_offsets(image: MetadataImage, group: GroupState, topic: TopicSt
 
     Groups of Kafka clients get no start offsets, because they expect `auto.offset.reset` to decide where they start.
     """
+    # Each offset is stored with its committer's member id. `KAFKA_MEMBERS` are the reserved ids of Kafka clients.
     ignored = KAFKA_MEMBERS if image.feature_level >= KAFKA_LEVEL else ()
     return any(key[0] == topic.topic_id and entry.member not in ignored for key, entry in group.offsets.items())
 
 
 def _start_at_zero(draft: PartitionDraft, group: GroupDraft, topic_id: int, numbers: range, time_ms: int) -> None:
-    with suppress(GroupFull):  # must not block the topic change; consumers get this error when they commit
+    # A full group must not block the topic change. Its consumers get `GroupFull` when they commit.
+    with suppress(GroupFull):
         for number in numbers:
+            # Offset 0, with no leader epoch or metadata, stored as commit number 1 of a reserved member id.
             entry = OffsetEntry(0, -1, b"", time_ms, START_MEMBER, 1, draft.index, draft.next_offset)
             group.write((topic_id, number), entry)
 

@@ -76,7 +76,7 @@ class PartitionState(msgspec.Struct, frozen=True):
     reassignment: Reassignment | None = None
     """While it is set, `replicas` holds the original replicas followed by the new ones."""
     removed: tuple[tuple[int, int], ...] = ()
-    """Former replicas, as (broker id, the first leader epoch without that replica) (A7)."""
+    """Former replicas (A7). Each pair is a broker id and the first leader epoch without that replica."""
 
     @property
     def id(self) -> PartitionId:
@@ -136,8 +136,8 @@ def min_insync_of(configs: Mapping[str, str], replication_factor: int) -> int:
 class ProducerIds(msgspec.Struct, frozen=True):
     """The allocated producer ids, which are those below `next_id`, and their epochs (M6).
 
-    `epochs` holds the current epoch of each id that was bumped, ordered by its last bump. The oldest entries are
-    evicted, and bumping an evicted id allocates a new id.
+    `epochs` maps each id whose epoch was bumped to its current epoch, least recently bumped first. The oldest entries
+    are evicted, and a request to bump the epoch of an evicted id allocates a new id.
     """
 
     next_id: int = 0
@@ -145,7 +145,10 @@ class ProducerIds(msgspec.Struct, frozen=True):
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """The ids of brokers that were added as observers, are draining, or were permanently removed (M10)."""
+    """The ids of brokers that were added, are draining, or were permanently removed (M10).
+
+    An added broker is a Raft observer, which does not vote. A draining broker is given no new replicas.
+    """
 
     added: frozenset[int] = frozenset()
     draining: frozenset[int] = frozenset()
@@ -256,7 +259,10 @@ class MetadataImage:
 
     @cached_property
     def impaired(self) -> frozenset[int]:
-        """Brokers with a full or stalled disk. They lead or coordinate only where no other broker can (M12)."""
+        """Brokers with a full or stalled disk.
+
+        Such a broker leads a partition or coordinates groups only if no other broker can (M12).
+        """
         return frozenset(key for key, broker in self.brokers.items() if broker.disk_full or broker.disk_stalled)
 
     @property
@@ -269,7 +275,7 @@ class MetadataImage:
         return {**self.configs, **topic.configs}
 
     def min_insync(self, partition: PartitionState) -> int:
-        """The number of in-sync replicas that acks=all needs, at most the number of original replicas (A2)."""
+        """The number of in-sync replicas that acks=all needs, capped at the size of `partition.original` (A2)."""
         if self.groups is not None and partition.topic_id == self.groups.topic_id:
             return 1  # __consumer_offsets is replicated by Raft, not through an ISR
         configs = self.topics_by_id[partition.topic_id].configs

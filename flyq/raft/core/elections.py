@@ -29,11 +29,11 @@ class Election:
         self.round = 0
         """The number of this node's latest PreVote or election. Replies to earlier rounds are ignored."""
         self.grace_until = now
-        """After a stall of this process, no peer times out before this time (RF10)."""
+        """After this process has stalled, it does not treat a silent peer as failed before this time (RF10)."""
         self._pre_votes: set[int] = set()
         self._request: VoteRequest | None = None
         # Treat the start as contact with a leader, so that this node does not vote yet: a leader may still hold a lease
-        # based on its responses from before the restart. That is not needed in term 0, which has no leader.
+        # based on this node's responses from before the restart. That is not needed in term 0, which has no leader.
         self._last_leader_contact = now if state.term else now - self._config.election_min_ms * MS
         self._timeout_at = now
         if peers.by_id:
@@ -51,7 +51,7 @@ class Election:
         return max(self._timeout_at, self.grace_until)
 
     def on_stalled(self, now: int) -> None:
-        """Leave time to read the messages that arrived during the stall."""
+        """Postpone timeouts after a stall of this process, to leave time to read the waiting messages."""
         if self._peers.by_id:
             self.grace_until = now + self._config.stall_grace_ms * MS
 
@@ -70,7 +70,7 @@ class Election:
         self._library.set_term(term, vote)
 
     def on_leader_message(self, leader: int, now: int) -> None:
-        """Follow the leader of the current term. Raises `RaftBroken` if the term already has another (RF7)."""
+        """Follow the leader of the current term. Raises `RaftBroken` if the term has a different leader (RF7)."""
         if self.leader is None:
             self.step_down(now)
         elif self.leader != leader:
@@ -112,7 +112,7 @@ class Election:
         return state.full_member and not state.term_pending() and not state.writer_stalled and state.installing is None
 
     def on_timeout(self, now: int) -> None:
-        """Start a PreVote. An observer only forgets the leader."""
+        """Start a PreVote. An observer (a node that does not vote) only forgets the leader."""
         self.reset_timer(now)
         if self._config.observer:
             self.step_down(now)
@@ -123,7 +123,7 @@ class Election:
             self._count_pre_vote(self._config.node_id, now)
 
     def on_timeout_now(self, peer: int, term: int) -> None:
-        """Campaign without a PreVote, if PySyncObj confirms that the request comes from the current leader."""
+        """Handle a leadership transfer: campaign without a PreVote if PySyncObj confirms that `peer` is the leader."""
         if self.role is Role.FOLLOWER and self._can_campaign() and (last := self._library.campaign(peer, term)):
             self._start_round(Role.CANDIDATE, last, transfer=True)
 

@@ -29,12 +29,12 @@ class Leader:
         self._outcomes = outcomes
         self.progress = {peer: Progress(peer, state, peers, library) for peer in peers.by_id}
         self.observers = {peer: Progress(peer, state, peers, library) for peer in peers.observers}
-        inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # the last entry is the no-op
+        inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # all but this leader's no-op
         self.pending = PendingTable(self._config.max_pending_bytes, inherited)
         self._elected_at = self._heartbeat_at = now
-        self._acked_send_times = dict.fromkeys(peers.by_id, -1)  # the newest send time that each follower echoed
+        self._acked_send_times = dict.fromkeys(peers.by_id, -1)  # by follower: send time of its last acked message
         self.transferring = False
-        """Set for the rest of the term: the lease is released and proposals are rejected."""
+        """Whether a leadership transfer began in this term. If so, the lease is released and proposals are rejected."""
         self._targets: list[int] = []
         self._transfer_ends = self._second_target_at = 0
 
@@ -87,7 +87,7 @@ class Leader:
         self._outcomes += self.pending.committed(self._state.commit)
 
     def on_connection_changed(self, peer: int, *, restarted: bool) -> None:
-        """Restart replication to the peer. If it was a transfer target and has disconnected, choose another target."""
+        """Restart replication to the peer. If the peer is a transfer target and has disconnected, replace it."""
         self.progress[peer].on_connection_changed(restarted=restarted)
         if restarted:
             self._acked_send_times[peer] = -1
@@ -110,7 +110,10 @@ class Leader:
     # -- lease and timeouts -----------------------------------------------------------------------------------
 
     def has_lease(self, now: int) -> bool:
-        """Whether no other node can have been elected: followers refuse to vote for longer than `lease_ms`."""
+        """Whether it is certain that no other node has been elected.
+
+        After a follower receives a message from the leader, it refuses to vote for at least `lease_ms`.
+        """
         confirmed = self._quorum_time(now)
         return not self.transferring and confirmed >= self._elected_at and now - confirmed < self._config.lease_ms * MS
 
@@ -156,6 +159,7 @@ class Leader:
         return self.transferring and not self._targets
 
     def _successors(self) -> list[int]:
+        """Return the connected followers, except those that are rejoining after losing their Raft state."""
         return [peer for peer in self._peers.connected() if not self.progress[peer].rejoin]
 
     def _most_up_to_date(self, peers: list[int]) -> int | None:

@@ -15,7 +15,7 @@ from flyq.model.security import ANONYMOUS, CLUSTER, Acl, Operation, ResourceKind
 from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 
 MAX_CACHED_DECISIONS = 50_000
-"""The limit on cached decisions, of about 150 bytes each. It is needed because clients choose the resource names."""
+"""A cached decision takes about 150 bytes. The cache needs a limit because clients choose the resource names."""
 
 _DESCRIBE = (Operation.DESCRIBE,)
 _IMPLIED: Mapping[Operation, tuple[Operation, ...]] = MappingProxyType(
@@ -75,7 +75,7 @@ def allows_on_any_resource(view: SecurityView, principal: str, operation: Operat
 
 
 def _cluster_wide(view: SecurityView, principal: str, operation: Operation) -> Acl | None:
-    """Return the cluster ACL that allows `operation`, which Kafka accepts in place of a topic ACL.
+    """Return the cluster ACL that allows `operation`, if any. Kafka accepts such an ACL in place of a topic ACL.
 
     The ACL must name that exact operation; `all` on the cluster does not count.
     """

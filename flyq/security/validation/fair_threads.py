@@ -18,7 +18,10 @@ class _Work(NamedTuple):
 
 
 class FairThreads:
-    """The pool. `threads` must be at least 2, because an owner may use all but one thread. Threads start on demand."""
+    """Runs the owners' calls in turn, on threads that start on demand.
+
+    `threads` must be at least 2, because each owner is limited to `threads - 1` of them.
+    """
 
     def __init__(self, threads: int, name: str) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix=name)
@@ -54,7 +57,7 @@ class FairThreads:
     def _work(self) -> None:
         """Run calls until none is eligible.
 
-        A call held back by its owner's thread limit is picked up when one of that owner's threads finishes.
+        A call held back by its owner's thread limit is picked up when one of that owner's running calls finishes.
         """
         while (found := self._next()) is not None:
             owner, (future, call) = found

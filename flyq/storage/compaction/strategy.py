@@ -1,6 +1,8 @@
 """Decides when and how far to compact a log, and which segments to merge (S8). No I/O.
 
-Keys are unique in the clean section, below `compacted_to`. A pass maps the keys of the dirty section and rewrites both.
+Keys are unique in the clean section of a log, below `compacted_to`. The rest is the dirty section. A compaction pass
+finds the newest offset of each key in the dirty section, and then rewrites both sections.
+
 A tombstone expires `delete.retention.ms` after the pass that removed its key's older records. This gives a consumer
 that read those records time to reach the tombstone. `Marks` are (offset, time) pairs that record when each offset
 range was first compacted.
@@ -18,7 +20,8 @@ from flyq.storage.files.log_types import NO_TIMESTAMP, SegmentInfo
 from flyq.storage.segment.retention import deletable
 
 Marks = tuple[tuple[int, int], ...]
-"""Increasing (offset, wall-clock ms) pairs: when the range from the previous mark to `offset` was first compacted."""
+"""Increasing (offset, wall-clock ms) pairs. Each says when the range from the previous pair's offset to its own offset
+was first compacted."""
 MAX_MARKS = 32
 """Beyond this many, adjacent marks are merged and keep the later time, so tombstones may expire late but not early."""
 
@@ -114,7 +117,7 @@ def segments_to_compact(view: CompactionView, config: TopicConfig, now_ms: int) 
 
 
 def segments_on_demand(view: CompactionView) -> int:
-    """Return the number of segments for a manual pass: all in `view` if any is dirty or tombstones have expired."""
+    """Return how many segments a manual pass compacts: all of them if any is dirty or tombstones expired, else 0."""
     return len(view.segments) if view.dirty_bytes or view.tombstones_due else 0
 
 

@@ -1,8 +1,8 @@
 """Opens a damaged log up to its first corrupt batch, after an operator has accepted the data loss (M5).
 
 The damaged segment becomes the last one and the recovery point is lowered to its start, so normal recovery truncates
-the damage as a torn tail. A crash during this leaves a log that either opens or is still rejected as corrupt. If no
-intact records precede the damage, the log starts at the next segment.
+the damage as if it were an incomplete write. A crash during this repair leaves a log that either opens or is still
+rejected as corrupt. If no intact records precede the damage, the log starts at the next segment.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _read_all(log: Log) -> None:
 
 
 def _remove_damaged_segments(fs: FileSystem, directory: str, offset: int) -> tuple[bool, str]:
-    """Remove the segments made unusable by damage at `offset` from the log, keeping their files under another name.
+    """Remove from the log the segments that damage at `offset` makes unusable. Their files are renamed and kept.
 
     Returns whether anything changed, and the path of the first renamed file or "".
     """
@@ -100,6 +100,6 @@ def _lower_recovery_point(fs: FileSystem, directory: str, state: LogState, bases
         lowered = msgspec.structs.replace(lowered, log_start_offset=first, start_epoch=-1)
     if lowered == state:
         return False
-    # A new generation invalidates the old recovery point in the broker's checkpoint.
+    # The broker's checkpoint file also has a recovery point for this log. Incrementing `generation` invalidates it.
     write_state(fs, directory, msgspec.structs.replace(lowered, generation=state.generation + 1))
     return True

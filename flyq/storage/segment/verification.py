@@ -20,7 +20,7 @@ batches holds the GIL for milliseconds."""
 def verify(segment: Segment, epochs: LeaderEpochCache, pace: Callable[[int], None]) -> None:
     """Verify a segment's checksums, offset contiguity, end offset and leader epochs.
 
-    `pace` is a throttling callback: it receives the bytes read since its last call, and may raise to cancel.
+    `pace` is a throttling callback: it receives the number of bytes read since its last call, and may raise to cancel.
     Raises `Damage` and `OSError`.
     """
     expected, epoch, epoch_end, unpaced = segment.base_offset, UNKNOWN_EPOCH, -1, 0

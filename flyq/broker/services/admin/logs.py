@@ -27,7 +27,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.storage.segment.details import SegmentDetails
 
 PAGE_PARTITIONS = 500
-"""Partitions plus segments per page, at about 200 bytes each."""
+"""A page ends once it lists this many partitions and segments in total. Each takes about 200 bytes."""
 
 _MAX_SEGMENTS_PER_RESPONSE = 4_000
 _DETAILS_SECONDS = 2.0
@@ -132,6 +132,7 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
         index_bytes=log.index_bytes,
         index_entries_per_mib=log.entries_per_mib,
         index_entries_per_1000_records=log.entries_per_1000_records,
+        # A segment is stale if its index was built with settings that differ from the topic's current settings.
         index_stale_bytes=sum(s.size for s in log.segments if s.stale),
         index_stale_segments=log.stale_segments,
         health=partition.damage or "ok",

@@ -1,7 +1,8 @@
 """Creates, deletes and alters topics, with one result per topic in request order.
 
-Each change is validated against this broker's plugins, proposed, and awaited until it takes effect. Checks that depend
-only on metadata run when the command is applied, identically on every broker. Dry runs use the same checks.
+Each change is validated against this broker's plugins, proposed as a command to the metadata log, and awaited until it
+takes effect. Checks that depend only on metadata run when the command is applied, identically on every broker. Dry runs
+use the same checks.
 """
 
 from __future__ import annotations
@@ -178,7 +179,7 @@ class TopicController:
     ) -> Change:
         """Create a topic, and wait until all its partitions are writable on their leaders (M7).
 
-        `markers` are configuration entries that a restore adds to record its progress (M11). Users cannot set them.
+        `markers` are configuration entries that record the progress of a backup restore (M11). Users cannot set them.
         """
         image = self._context.image()
         check_topic_name(spec.name)
@@ -231,7 +232,7 @@ class TopicController:
         check_strategies(configs, count)
         commands: list[Command] = []
         if spec.set_configs or spec.remove_configs:
-            # Do not remove keys that need a higher feature level: they cannot be set yet, and the command would fail.
+            # Skip keys that need a higher feature level: no topic has them yet, and naming them would fail the command.
             removed = [key for key in spec.remove_configs if is_storable(key, self._context.image().feature_level)]
             commands.append(AlterTopicConfigs(topic.topic_id, configs, removed))
         if not commands and not spec.partitions:
@@ -264,6 +265,10 @@ class TopicController:
     def _feature_level_command(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
     ) -> SetFeatureLevel | None:
+        """Return a command that raises the feature level to `level` or to what the other arguments need, if higher.
+
+        Return None if the cluster's feature level is already high enough.
+        """
         level = max(level, required_feature_level(configs), KAFKA_LEVEL if replicas else 1)
         return SetFeatureLevel(level) if self._context.image().feature_level < level else None
 
