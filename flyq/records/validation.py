@@ -20,7 +20,7 @@ from flyq.records.header import (
     claimed_size,
 )
 
-_MAGIC_AT = 16
+_MAGIC_POSITION = 16
 
 
 def check_produced(
@@ -47,9 +47,9 @@ def check_produced(
                     {"size": size, "limit": max_batch_bytes},
                 ) from None
             # Kafka's formats 0 and 1 have a different header, so they look corrupt.
-            if magic != MAGIC and end - position > _MAGIC_AT and data[position + _MAGIC_AT] < magic:
+            if magic != MAGIC and end - position > _MAGIC_POSITION and data[position + _MAGIC_POSITION] < magic:
                 raise InvalidBatch(
-                    f"produced batches must have format {magic}, not {data[position + _MAGIC_AT]}"
+                    f"produced batches must have format {magic}, not {data[position + _MAGIC_POSITION]}"
                 ) from None
             raise
         _check_fields(header, data, position, magic)

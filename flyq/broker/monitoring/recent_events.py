@@ -44,7 +44,7 @@ class RecentEvents:
         self._wall_ms = wall_ms
         self._events_by_kind: dict[str, deque[EventInfo]] = {}
         self._slow: dict[str, _SlowRequests] = {}
-        self._starts: dict[tuple[str, int], int] = {}
+        self._last_log_start_offsets: dict[tuple[str, int], int] = {}
         self.leader_changes = 0
         """The number of partition leader changes since the broker started."""
 
@@ -76,8 +76,10 @@ class RecentEvents:
         Call this periodically with the start offsets of the partitions that this broker leads, keyed by topic and
         partition.
         """
-        advanced = [(*key, start) for key, start in starts.items() if start > self._starts.get(key, start)]
-        self._starts = starts
+        advanced = [
+            (*key, start) for key, start in starts.items() if start > self._last_log_start_offsets.get(key, start)
+        ]
+        self._last_log_start_offsets = starts
         if len(advanced) == 1:
             [(topic, partition, start)] = advanced
             self.add(

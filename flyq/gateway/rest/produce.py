@@ -26,7 +26,7 @@ from flyq.protocol.request import Peer, Reply, Request
 _CONTENT_TYPES = ("application/json", "application/x-ndjson", "application/jsonl")
 """A web page from another origin cannot send these without a CORS preflight, which the broker refuses."""
 _BROWSER_HEADERS = ("Origin", "Referer", "Sec-Fetch-Site", "Cookie")
-_INLINE_BYTES = 2 * limits.KIB
+_MAX_INLINE_PARSE_BYTES = 2 * limits.KIB
 """Larger bodies are parsed in a thread."""
 
 
@@ -59,7 +59,7 @@ class RestProduce:
         if request.query:
             raise InvalidRequest("this request takes no query parameters; set key and partition in each record")
         async with self._bodies.read(request, peer) as body:
-            if len(body.data) <= _INLINE_BYTES:
+            if len(body.data) <= _MAX_INLINE_PARSE_BYTES:
                 writes, warning = self._plan(body, topic)
             else:
                 async with self._parser_lock:

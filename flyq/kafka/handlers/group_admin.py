@@ -28,7 +28,7 @@ _STATES = {
     "syncing": "CompletingRebalance",
     "rebalancing": "Reconciling",
 }
-_CONSUMER_MEMBER = 1
+_CONSUMER_MEMBER_TYPE = 1
 
 
 async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsResponse:
@@ -169,7 +169,7 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
         subscribed_topic_regex=text(subscription.pattern),
         assignment=t.Assignment(_assigned(call, member.assigned)),
         target_assignment=t.Assignment(_assigned(call, member.target)),
-        member_type=_CONSUMER_MEMBER,
+        member_type=_CONSUMER_MEMBER_TYPE,
     )
 
 

@@ -52,8 +52,8 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
     return t.OffsetCommitResponse(topics=_results(committed.partitions))
 
 
-def _results(offsets: Iterable[NamedOffset], group_code: int = 0) -> list[t.TopicResult]:
-    results = ((o.topic, t.PartitionResult(o.partition, group_code or _code(o))) for o in offsets)
+def _results(offsets: Iterable[NamedOffset], group_error_code: int = 0) -> list[t.TopicResult]:
+    results = ((o.topic, t.PartitionResult(o.partition, group_error_code or _code(o))) for o in offsets)
     return [t.TopicResult(*item) for item in by_topic(results).items()]
 
 
