@@ -261,7 +261,7 @@ def test_a_response_of_an_older_term_changes_nothing() -> None:
 
 def test_accepting_an_older_terms_response_would_count_missing_entries() -> None:
     """The same with the rule switched off."""
-    with pytest.raises(AssertionError, match="its disk has it not"), OLD_REPLIES_COUNT.applied():
+    with pytest.raises(AssertionError, match="whose disk lacks it"), OLD_REPLIES_COUNT.applied():
         late_reply()
 
 
