@@ -63,7 +63,7 @@ class BrokerMetrics:
             )
         return cells
 
-    def expired_on_arrival(self) -> list[ExpiredInfo]:
+    def topics_with_expired_records(self) -> list[ExpiredInfo]:
         """Return the topics that have received records older than their `retention.ms`, most recent arrival first."""
         found = [
             ExpiredInfo(name, cells.expired_records, cells.expired_at_ms)
@@ -110,7 +110,7 @@ class BrokerMetrics:
         """Count a login: `ok`, `refused`, or `paused` after too many failures."""
         self.logins.cell(outcome).value += 1
 
-    def refused_by(self, topic: str, rule: str) -> None:
+    def validator_refusal(self, topic: str, rule: str) -> None:
         """Count a batch that the topic's validator `rule` rejected."""
         self.topic(topic)  # registers the topic, so that `keep_topics` drops this counter when the topic is deleted
         self._validator_refusals.cell(topic, rule).value += 1

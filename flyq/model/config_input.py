@@ -86,7 +86,7 @@ def is_retention_period(key: str) -> bool:
 
 
 def _duration_ms(key: str, text: str) -> int:
-    return parse_duration_ms(text, months_plausible=is_retention_period(key))
+    return parse_duration_ms(text, could_mean_months=is_retention_period(key))
 
 
 def _rewrite_validator(validator: str) -> str:

@@ -40,8 +40,8 @@ def parse_time_ms(text: str, now_ms: int) -> int:
     if not text[-1:].isalpha() or re.match(r"[0-9]{4}[-/]|[0-9]{8}T", text) or text.endswith("Z"):
         return _from_date(text)
     try:
-        # `months_plausible` rejects `6M`, which could mean months or minutes.
-        return max(0, now_ms - abs(parse_duration_ms(text.removesuffix(" ago"), months_plausible=True)))
+        # `could_mean_months` rejects `6M`, which could mean months or minutes.
+        return max(0, now_ms - abs(parse_duration_ms(text.removesuffix(" ago"), could_mean_months=True)))
     except ConfigError as error:
         raise (UsageError(error.message) if text.lstrip("-P")[:1].isdigit() else _not_a_time(text)) from None
 

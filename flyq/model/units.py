@@ -47,13 +47,13 @@ _ISO_DURATION = re.compile(rf"p(?:{_AMOUNT}w)?(?:{_AMOUNT}d)?(?:t(?:{_AMOUNT}h)?
 _MONTHS_OR_YEARS = re.compile(r"[0-9]\s*(y|yrs?|years?|mos?|months?)\b|\Ap[0-9.]+[ym]")
 
 
-def parse_duration_ms(text: str | int, *, default_unit: str = "ms", months_plausible: bool = False) -> int:
+def parse_duration_ms(text: str | int, *, default_unit: str = "ms", could_mean_months: bool = False) -> int:
     """Parse a duration such as `90m`, `1h30m`, `7 days` or `PT1H`.
 
     Args:
         text: What the user wrote.
         default_unit: The unit of a bare number.
-        months_plausible: True if the user could mean months. The unit `M` is then refused instead of read as minutes.
+        could_mean_months: True if the user could mean months. The unit `M` is then refused instead of read as minutes.
 
     Returns:
         Milliseconds, negative if the text has a minus sign.
@@ -62,7 +62,7 @@ def parse_duration_ms(text: str | int, *, default_unit: str = "ms", months_plaus
         ConfigError: The text is not a duration, or is ambiguous.
     """
     text = str(text)
-    check_unambiguous(text, months_plausible=months_plausible)
+    check_unambiguous(text, could_mean_months=could_mean_months)
     total = _sum_terms(text, _DURATION_MS, default_unit, iso=True)
     if total is None:
         cause = " (months and years vary in length: use days)" if _MONTHS_OR_YEARS.search(_clean(text)) else ""
@@ -80,13 +80,13 @@ def parse_size(text: str | int) -> int:
     return total
 
 
-def check_unambiguous(text: str, *, months_plausible: bool = False) -> None:
+def check_unambiguous(text: str, *, could_mean_months: bool = False) -> None:
     """Raise `ConfigError` for a duration or size that has two plausible readings.
 
-    `1.000` could be one or a thousand. If `months_plausible` is set, `6M` could be six minutes or six months.
+    `1.000` could be one or a thousand. If `could_mean_months` is set, `6M` could be six minutes or six months.
     """
     text = text.strip()[:_MAX_LENGTH]
-    if months_plausible and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
+    if could_mean_months and (match := re.match(rf"[+-]?{_AMOUNT}\s*M(?![A-Za-z])", text)):
         raise ConfigError(
             f"{text!r} is ambiguous: M can mean minutes or months; write {match[1]}min, or days such as 180d"
         )

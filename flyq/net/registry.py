@@ -116,7 +116,7 @@ class ConnectionRegistry:
         """Connections outside `connections`, such as HTTP ones, whose clients are not reading their responses."""
         self.memory_waits = 0
         """The number of frames that were granted memory after waiting for it."""
-        self.waits = {"memory": 0.0}
+        self.wait_seconds_by_limit = {"memory": 0.0}
         """The total seconds that clients have waited, keyed by the limit that made them wait: `memory` or a quota."""
         self._until_next_sample: dict[str, int] = {}
         self._sweeper: asyncio.TimerHandle | None = None
@@ -188,7 +188,7 @@ class ConnectionRegistry:
 
     def record_throttle_time(self, limit: str, seconds: float) -> None:
         """Record that a client waits `seconds` because `limit` is exhausted."""
-        self.waits[limit] = self.waits.get(limit, 0.0) + seconds
+        self.wait_seconds_by_limit[limit] = self.wait_seconds_by_limit.get(limit, 0.0) + seconds
 
     def add(self, connection: TrackedConnection) -> None:
         self.connections.add(connection)

@@ -41,7 +41,7 @@ from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSe
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
-from flyq.replica.opening import damage_of, log_open_report, offline_errors
+from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
 from flyq.replica.partition import Partition
 from flyq.replica.reconcile import reconcile
 from flyq.storage.datadir.disk_reserve import DiskReserve
@@ -277,7 +277,7 @@ class PartitionManager:
         if self._log_dirs.removal_pending(partition_id):
             return
         replica = self.driver.add(log, state, self.directory.image.min_insync(state), self._config(topic))
-        damage = damage_of(log)
+        damage = describe_truncated_batches(log)
         self.context.damaged_replicas += bool(damage)
         partition = Partition(topic.name, replica, self.driver, self.context, damage)
         self.directory.online[partition_id] = partition

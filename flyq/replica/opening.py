@@ -65,7 +65,7 @@ def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
             )
 
 
-def damage_of(log: Log) -> str:
+def describe_truncated_batches(log: Log) -> str:
     """Describe the intact batches that recovery truncated from a log that is still served; empty if none."""
     if not log.report.saved_tail_path:
         return ""

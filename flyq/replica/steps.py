@@ -79,22 +79,23 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Discard the log and restart it empty at `step.offset` (F6).
 
-    `learned_in` is the current leader epoch, and `horizon` the offset below which the leader may have removed
-    tombstones. `restarted_for` saves the leader's epoch and compaction generation, so that the reset is not repeated.
+    `reported_in_epoch` is the current leader epoch, and `horizon` the offset below which the leader may have removed
+    tombstones. `reset_epoch_and_generation` saves the leader's epoch and compaction generation, so that the reset is
+    not repeated.
     """
     log.reset_to(
         step.offset,
         previous_epoch=step.previous_epoch,
-        learned_in=step.learned_in,
+        reported_in_epoch=step.reported_in_epoch,
         horizon=step.horizon,
-        restarted_for=(step.learned_in, step.generation),
+        reset_epoch_and_generation=(step.reported_in_epoch, step.generation),
         producers=step.producers,
     )
 
 
 def _move_start(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
-    """Advance the log start offset and return the number of segments deleted. `learned_in` is the leader epoch."""
-    log.advance_log_start(step.offset, step.learned_in)
+    """Advance the log start offset and return the number of segments deleted."""
+    log.advance_log_start(step.offset, step.reported_in_epoch)
     return log.delete_segments(log.deletable_segments()).count
 
 

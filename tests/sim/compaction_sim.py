@@ -280,7 +280,7 @@ class CompactionSim:
         initial_producers = self.log.producers.replicated_state() if rows else {}
         fresh = CompactedModel((), offset, offset, offset, offset, initial_producers)
         self.candidates = [Candidate(fresh, offset)]
-        self.log.reset_to(offset, previous_epoch=self.epoch, learned_in=self.epoch, producers=rows)
+        self.log.reset_to(offset, previous_epoch=self.epoch, reported_in_epoch=self.epoch, producers=rows)
         self.model = fresh
 
     # -- compaction -----------------------------------------------------------------------------------------

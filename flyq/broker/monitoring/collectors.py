@@ -92,8 +92,8 @@ class BrokerCollector:
         yield metric_snapshot("flyq_auth_failures_total", failures)
         yield single_snapshot("flyq_request_memory_bytes", registry.budget.used)
         yield single_snapshot("flyq_request_memory_waits_total", registry.memory_waits)
-        waits = [((limit,), seconds) for limit, seconds in registry.waits.items()]
-        yield metric_snapshot("flyq_quota_throttle_seconds_total", waits)
+        wait_seconds_by_limit = [((limit,), seconds) for limit, seconds in registry.wait_seconds_by_limit.items()]
+        yield metric_snapshot("flyq_quota_throttle_seconds_total", wait_seconds_by_limit)
         yield single_snapshot("flyq_unsent_answer_bytes", registry.unsent)
 
     def _cluster(self) -> Iterator[Snapshot | None]:
@@ -149,7 +149,7 @@ class BrokerCollector:
         yield single_snapshot("flyq_log_deleted_segments_total", partitions.context.deleted_segments)
         yield single_snapshot("flyq_log_damaged_copies_total", partitions.context.damaged_replicas)
         yield single_snapshot("flyq_scrub_read_bytes_total", partitions.scrubber.read_bytes)
-        yield single_snapshot("flyq_scrub_oldest_seconds", partitions.scrubber.oldest_seconds())
+        yield single_snapshot("flyq_scrub_oldest_seconds", partitions.scrubber.longest_unverified_seconds())
         if partitions.driver is not None:
             yield single_snapshot("flyq_isr_shrinks_total", partitions.driver.isr_changes.shrinks)
             yield single_snapshot("flyq_isr_expands_total", partitions.driver.isr_changes.expands)

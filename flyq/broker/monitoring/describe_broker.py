@@ -84,7 +84,7 @@ class BrokerDescriber:
                 certificates=list(certificates),
                 reasons=[ReasonInfo(code, text[:1000]) for code, text in not_healthy(facts)],
                 accelerator=accelerator.ENABLED,  # whether the compiled extension is in use
-                expired=context.metrics.expired_on_arrival(),  # per topic, records that arrived older than retention.ms
+                expired=context.metrics.topics_with_expired_records(),
             ),
             (metrics,) if metrics else (),
         )

@@ -172,7 +172,7 @@ class ProduceHandler:
         """Count a rejection by validator name. Third-party code can report any name, so unknown ones are "other"."""
         validator = error.details.get("validator")
         is_configured = validator in partition.config.validators.split(",")
-        self._metrics.refused_by(partition.topic, str(validator) if is_configured else "other")
+        self._metrics.validator_refusal(partition.topic, str(validator) if is_configured else "other")
 
     def _record_metrics(self, partition: ServedPartition, size: int, batches: Batches) -> None:
         topic_metrics = self._metrics.topic(partition.topic)

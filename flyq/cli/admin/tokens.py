@@ -160,8 +160,8 @@ def _expires_ms(text: str) -> int:
     """
     if text == NEVER:
         return 0
-    # `months_plausible` rejects `6M`, which could mean months or minutes.
-    duration_ms = parse_duration_ms(text, months_plausible=True)
+    # `could_mean_months` rejects `6M`, which could mean months or minutes.
+    duration_ms = parse_duration_ms(text, could_mean_months=True)
     if duration_ms < _MIN_LIFETIME_MS:
         raise UsageError(f"a token lifetime of {duration_ms} ms is too short; use a duration such as 30d")
     return SystemClock().wall_ms() + duration_ms

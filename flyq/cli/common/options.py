@@ -133,7 +133,7 @@ def parse_topic_configs(pairs: Iterable[str]) -> dict[str, str]:
         if key.endswith((".ms", ".bytes")):
             with usage_errors(key):
                 # For a retention period, reject `6M`, which could mean months or minutes.
-                check_unambiguous(text, months_plausible=is_retention_period(key))
+                check_unambiguous(text, could_mean_months=is_retention_period(key))
         with contextlib.suppress(ConfigError):  # the broker reports invalid values, for each topic
             configs[key] = rewrite_value(key, text)
     return configs

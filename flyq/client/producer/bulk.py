@@ -195,7 +195,7 @@ def _fill(accumulator: Accumulator, queue: PartitionQueue, cursor: _ColumnCursor
     return Span(batch, start, count)
 
 
-def bulk_room(columns: Columns, topic: TopicQueues) -> int:
+def buffer_space_needed(columns: Columns, topic: TopicQueues) -> int:
     """Return an upper bound of the buffer space that these records need.
 
     It includes a batch header for each partition they may go to and for each batch they may fill. Any two consecutive

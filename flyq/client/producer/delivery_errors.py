@@ -27,7 +27,7 @@ def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
         )
 
 
-def report(events: Notifier, failed: Iterable[Batch]) -> None:
+def report_failed_batches(events: Notifier, failed: Iterable[Batch]) -> None:
     """Emit a `delivery_failed` event for each failed batch.
 
     An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that

@@ -119,7 +119,7 @@ class Failover:
             self._awaiting_leader[queue] = epoch
             self._watch.report_failed_leader(queue.tp, broker, epoch, self._leader_found)
 
-    def found(self, queue: PartitionQueue) -> None:
+    def on_write_succeeded(self, queue: PartitionQueue) -> None:
         """Stop looking for a new leader for the queue, because a write succeeded."""
         if self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.attempts:
             self._new_leader_backoff.attempts.pop(queue, None)

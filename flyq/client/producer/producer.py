@@ -448,7 +448,7 @@ class Producer(Generic[K, V]):
         if columns is None or not bulk.all_fit(columns, queues.record_limit):
             await self._add_each(queues, chunk, positions, partition, parts)
             return
-        room = bulk.bulk_room(columns, queues)
+        room = bulk.buffer_space_needed(columns, queues)
         if room > accumulator.buffer_memory // 2 and len(chunk) > 1:
             half = len(chunk) // 2
             await self._add_chunk(queues, chunk[:half], positions[:half], partition, parts)

@@ -12,7 +12,7 @@ from flyq.client.cluster.metadata import PartitionView
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.compressor import Compressor, defer_compression
-from flyq.client.producer.delivery_errors import report, warn_of_duplicates
+from flyq.client.producer.delivery_errors import report_failed_batches, warn_of_duplicates
 from flyq.client.producer.failover import Failover, InFlightProduce
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
@@ -415,7 +415,7 @@ class Sender:
             result = response.partitions[index]
             if not result.error:
                 # The write succeeded, so stop any search for a new leader.
-                self._failover.found(queue)
+                self._failover.on_write_succeeded(queue)
                 if self._identity is None:
                     warn_of_duplicates(self._cluster.events, queue)
                 self._accumulator.succeeded(queue, result.base_offset, result.offsets, result.append_times)
@@ -444,4 +444,4 @@ class Sender:
                 self._send_ready()
 
     def _report(self, failed: list[Batch]) -> None:
-        report(self._cluster.events, failed)
+        report_failed_batches(self._cluster.events, failed)

@@ -13,7 +13,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
-from flyq.client.producer.delivery_errors import report
+from flyq.client.producer.delivery_errors import report_failed_batches
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
@@ -151,7 +151,7 @@ class Unrouted:
         if isinstance(outcome, FlyqError):
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
-            report(self._cluster.events, [entry.placeholder])
+            report_failed_batches(self._cluster.events, [entry.placeholder])
         else:
             self._append(entry, outcome)
         self._on_done()
@@ -181,5 +181,5 @@ class Unrouted:
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()
-        report(self._cluster.events, failed)
+        report_failed_batches(self._cluster.events, failed)
         self._sender.schedule_send(now)

@@ -172,12 +172,15 @@ class Follower:
 
         It is also the case if the log ends below the leader's tombstone horizon, the offset below which compaction has
         removed tombstones, because this replica may have missed deletions (S8). That reset happens only once per leader
-        epoch and compaction generation; `log.restarted_for` is the pair for which it last happened.
+        epoch and compaction generation; `log.reset_epoch_and_generation` is the pair for which it last happened.
         """
         log = self._store.log
         if log.log_end_offset < push.log_start and not log.log_start_offset == log.log_end_offset == start:
             return True
-        return log.log_end_offset < push.horizon and log.restarted_for != (push.leader_epoch, push.generation)
+        return log.log_end_offset < push.horizon and log.reset_epoch_and_generation != (
+            push.leader_epoch,
+            push.generation,
+        )
 
     def _reset(self, push: PartitionPush, start: int) -> bool:
         """Discard the log and restart at the leader's log start (F6).

@@ -101,7 +101,7 @@ class Reset(Step, frozen=True):
 
     Attributes:
         previous_epoch: The leader epoch of the record before `offset`.
-        learned_in: The epoch of the leader that requests the reset.
+        reported_in_epoch: The epoch of the leader that requests the reset.
         horizon: The offset below which the leader's compaction has removed tombstones.
         generation: The leader's compaction generation (S8).
         producers: The leader's producer state at `offset`.
@@ -109,7 +109,7 @@ class Reset(Step, frozen=True):
 
     offset: int
     previous_epoch: int
-    learned_in: int
+    reported_in_epoch: int
     horizon: int
     generation: int
     producers: Rows = ()
@@ -125,11 +125,11 @@ class SetAside(Step, frozen=True):
 class MoveStart(Step, frozen=True):
     """Durably advance the log start offset (L10). Result: the number of segments deleted below it.
 
-    `learned_in` is the current leader epoch.
+    `reported_in_epoch` is the current leader epoch.
     """
 
     offset: int
-    learned_in: int
+    reported_in_epoch: int
 
 
 class Swap(Step, frozen=True):

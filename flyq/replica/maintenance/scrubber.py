@@ -58,7 +58,7 @@ class Scrubber:
         self._stopping = threading.Event()
         self._times: dict[SealedSegment, int] | None = None
 
-    def oldest_seconds(self) -> float:
+    def longest_unverified_seconds(self) -> float:
         """Return the longest time since any sealed segment was verified or written, or 0.0 if there is none."""
         now_ms = self._context.clock.wall_ms()
         return max(0, now_ms - min((self._times or {}).values(), default=now_ms)) / 1000

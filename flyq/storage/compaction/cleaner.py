@@ -211,7 +211,7 @@ class CompactionPass:
         self._update_report(sources, record_filter, replacement)
         if replacement is None:
             return sources, None
-        return sources, PreparedSwap(tuple(sources), replacement, source.generation, record_filter.horizon)
+        return sources, PreparedSwap(tuple(sources), replacement, source.generation, record_filter.tombstone_horizon)
 
     def trim(self, kept_bytes: int) -> PreparedSwap | None:
         """Empty the batches of the oldest segment that are below the log start offset, without compacting (S7).

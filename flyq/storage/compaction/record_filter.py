@@ -61,7 +61,7 @@ class CompactionFilter:
         evicted: Container[int] = (),
     ) -> None:
         self.records_before = self.records_after = 0
-        self.horizon = 0
+        self.tombstone_horizon = 0
         """The offset after the last expired tombstone that was removed, or 0 if there was none."""
         self.last_tombstone = -1
         """The offset of the last tombstone that was kept."""
@@ -138,7 +138,7 @@ class CompactionFilter:
         for i in kept:
             if values[i] is None and keys[i] is not None:
                 if offsets[i] < self._tombstones_expired_below:
-                    self.horizon = max(self.horizon, offsets[i] + 1)
+                    self.tombstone_horizon = max(self.tombstone_horizon, offsets[i] + 1)
                     continue
                 self.last_tombstone = max(self.last_tombstone, offsets[i])
             remaining.append(i)

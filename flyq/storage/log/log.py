@@ -315,8 +315,8 @@ class Log:
             self._high_watermark = value
             self._high_watermark_epoch = max(self.leader_epochs.latest, 0)
 
-    def raise_high_watermark(self, value: int, learned_in: int) -> None:
-        """Advance the high watermark to `value`, as reported by the leader of epoch `learned_in` (F5).
+    def raise_high_watermark(self, value: int, reported_in_epoch: int) -> None:
+        """Advance the high watermark to `value`, as reported by the leader of epoch `reported_in_epoch` (F5).
 
         The log need not contain a record of that epoch. A lower value does nothing; one beyond the log end offset
         raises `OffsetOutOfRange` (I7).
@@ -325,7 +325,7 @@ class Log:
             raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
         if value > self._high_watermark:
             self._high_watermark = value
-            self._high_watermark_epoch = learned_in
+            self._high_watermark_epoch = reported_in_epoch
 
     @property
     def high_watermark_epoch(self) -> int:
@@ -343,7 +343,7 @@ class Log:
         return self._state.tombstone_horizon
 
     @property
-    def restarted_for(self) -> tuple[int, int]:
+    def reset_epoch_and_generation(self) -> tuple[int, int]:
         """The leader's (epoch, compaction generation) at this log's last reset (F6), or (-1, 0). See `reset_to`."""
         return self._state.restart_epoch, self._state.restart_generation
 
@@ -880,9 +880,9 @@ class Log:
         offset: int,
         *,
         previous_epoch: int = -1,
-        learned_in: int = 0,
+        reported_in_epoch: int = 0,
         horizon: int = 0,
-        restarted_for: tuple[int, int] = (-1, 0),
+        reset_epoch_and_generation: tuple[int, int] = (-1, 0),
         producers: Rows = (),
     ) -> None:
         """Durably discard all records and restart the log at `offset` (F6, L10). Runs in a worker with appends paused.
@@ -890,10 +890,10 @@ class Log:
         Args:
             offset: The new log start and end offset.
             previous_epoch: The leader epoch of the record at `offset - 1`, if known.
-            learned_in: The epoch of the leader that requests the reset.
+            reported_in_epoch: The epoch of the leader that requests the reset.
             horizon: The leader's tombstone horizon: the offset below which tombstones may have been removed.
-            restarted_for: The leader's (epoch, compaction generation), saved so that this reset is not repeated. The
-                compaction generation is a counter that the leader keeps, and is unrelated to this log's `generation`.
+            reset_epoch_and_generation: The leader's (epoch, compaction generation), saved so that this reset is not
+                repeated. The compaction generation is the leader's own counter, unrelated to this log's `generation`.
             producers: The leader's `producer_rows(offset)`.
 
         Raises:
@@ -907,11 +907,11 @@ class Log:
             self._status.check_usable()
             state = msgspec.structs.replace(
                 reset_state(self._current_state(), offset, previous_epoch),
-                high_watermark_epoch=max(previous_epoch, learned_in, 0),
-                start_learned=learned_in,
+                high_watermark_epoch=max(previous_epoch, reported_in_epoch, 0),
+                start_learned=reported_in_epoch,
                 tombstone_horizon=horizon,
-                restart_epoch=restarted_for[0],
-                restart_generation=restarted_for[1],
+                restart_epoch=reset_epoch_and_generation[0],
+                restart_generation=reset_epoch_and_generation[1],
             )
             table = ProducerTable()
             table.load(producers, self._now_ms())
@@ -986,11 +986,11 @@ class Log:
 
     # -- Retention ------------------------------------------------------------------------------------------------
 
-    def advance_log_start(self, offset: int, learned_in: int = 0) -> None:
+    def advance_log_start(self, offset: int, reported_in_epoch: int = 0) -> None:
         """Durably advance the log start offset (L10), making the segments entirely below it deletable.
 
-        Runs in a worker. `learned_in` is the epoch of the leader that requests it (F5). A lower offset does nothing.
-        Raises `OffsetOutOfRange` beyond the log end offset, `StorageFull` or `StorageFailed`.
+        Runs in a worker. `reported_in_epoch` is the epoch of the leader that requests it (F5). A lower offset does
+        nothing. Raises `OffsetOutOfRange` beyond the log end offset, `StorageFull` or `StorageFailed`.
         """
         with self._lock:
             self._status.check_usable()
@@ -1003,11 +1003,11 @@ class Log:
                 self._sync_active()  # otherwise a power failure could leave a log that ends before its start
                 self._flushed = end
             try:
-                self._save_log_start(offset, learned_in)
+                self._save_log_start(offset, reported_in_epoch)
             except OSError as error:
                 self._status.fail(error, "advancing the log start offset")
 
-    def _save_log_start(self, offset: int, learned_in: int) -> None:
+    def _save_log_start(self, offset: int, reported_in_epoch: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
         watermark = max(self._high_watermark, offset)
         self._save(
@@ -1016,7 +1016,7 @@ class Log:
                 log_start_offset=offset,
                 start_epoch=epoch,
                 high_watermark=watermark,
-                start_learned=max(self._state.start_learned, learned_in),
+                start_learned=max(self._state.start_learned, reported_in_epoch),
             )
         )
         self._range.start = offset

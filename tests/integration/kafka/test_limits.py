@@ -88,7 +88,7 @@ async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, 
         for offset in range(len(values) if acks else 0):
             assert produced(await raw.receive()) == (0, offset)
         assert await rig.stored(len(values)) == values
-    assert rig.registry.waits["bytes_in_per_second"] > 0
+    assert rig.registry.wait_seconds_by_limit["bytes_in_per_second"] > 0
 
 
 async def test_a_byte_quota_mutes_only_the_connection_that_writes(rig) -> None:

@@ -42,7 +42,7 @@ async def limited(secure: Any, **limits: int) -> Any:
 
 
 def waited(secure: Any, limit: str) -> float:
-    return float(secure.broker.core.registry.waits.get(limit, 0.0))
+    return float(secure.broker.core.registry.wait_seconds_by_limit.get(limit, 0.0))
 
 
 @pytest.mark.usefixtures("no_idle_credit")

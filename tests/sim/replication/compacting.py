@@ -219,7 +219,7 @@ class CompactingOracle(Oracle):
                 older[record.key] = offset
             elif newest[record.key] == offset:
                 assert record.value is None, f"S8: the newest record of its key, {where}, is missing"
-                assert offset < log.tombstone_horizon or log.restarted_for[0] >= 0, (
+                assert offset < log.tombstone_horizon or log.reset_epoch_and_generation[0] >= 0, (
                     f"S8: the horizon does not cover {where}"
                 )
                 assert record.key not in older, (

@@ -70,7 +70,7 @@ def test_ambiguous_times_are_refused(text: str, cause: str) -> None:
 )  # fmt: skip
 def test_ambiguous_durations_are_refused(text: str, cause: str) -> None:
     with pytest.raises(ConfigError, match=cause):
-        parse_duration_ms(text, months_plausible=True)
+        parse_duration_ms(text, could_mean_months=True)
 
 
 @pytest.mark.parametrize(

@@ -443,7 +443,7 @@ async def test_bytes_that_came_early_wait_for_memory_too() -> None:
         await asyncio.sleep(0.002)  # uvloop's clock knows whole milliseconds
         budget.release(MIB)
         assert broker.registry.memory_waits == 1
-        assert 0 < broker.registry.waits["memory"] < 60
+        assert 0 < broker.registry.wait_seconds_by_limit["memory"] < 60
         assert [len(seen.payload) for seen in broker.seen[1:]] == sizes
         assert budget.used == budget.limit - MIB
 

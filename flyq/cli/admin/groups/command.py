@@ -368,8 +368,8 @@ def reset_offsets(
 
 def _time_ago(duration: str) -> int:
     with usage_errors("--by-duration"):
-        # `months_plausible` rejects `6M`, which could mean months or minutes.
-        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, months_plausible=True)))
+        # `could_mean_months` rejects `6M`, which could mean months or minutes.
+        return max(0, SystemClock().wall_ms() - abs(parse_duration_ms(duration, could_mean_months=True)))
 
 
 async def _reset(

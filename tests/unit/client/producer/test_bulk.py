@@ -117,7 +117,7 @@ def test_the_same_records_arrive_in_order(
                     assert key is None or topic.partitioner.for_key(key, partitions) == number
     assert found == [(key, value, 7) for key, value in records]
     grown = acc.buffered - held
-    assert grown <= bulk.bulk_room(columns, topic)
+    assert grown <= bulk.buffer_space_needed(columns, topic)
     assert acc.buffered == sum(batch.size for batch in acc.unfinished())
     assert all(b.size <= topic.batch_limit or (b.count or len(b.values)) == 1 for b in acc.unfinished())
 

@@ -208,7 +208,7 @@ def test_f6_a_tombstone_horizon_restarts_once(bench: Bench) -> None:
     whole = [batch(0, 1), bytes(hole_batch(1, 6, 1)), batch(7, 1)]
     bench.push(*whole, horizon=6, generation=2)
     assert isinstance(bench.run()[0], Reset)
-    assert bench.log.restarted_for == (1, 2) and bench.log.tombstone_horizon == 6
+    assert bench.log.reset_epoch_and_generation == (1, 2) and bench.log.tombstone_horizon == 6
     assert bench.log.log_end_offset == 8
     bench.push(horizon=6, generation=2, prev=(7, 1))
     assert bench.run() == []
@@ -218,7 +218,7 @@ def test_f6_an_empty_replica_learns_the_horizon_at_its_start(bench: Bench) -> No
     """It stands at the batch that holds the leader's start, 1: the horizon has to come with what it takes (S8)."""
     bench.push(bytes(hole_batch(0, 5, 1)), batch(6, 1), log_start=1, horizon=6, generation=2)
     assert isinstance(bench.run()[0], Reset)
-    assert (bench.log.tombstone_horizon, bench.log.restarted_for) == (6, (1, 2))
+    assert (bench.log.tombstone_horizon, bench.log.reset_epoch_and_generation) == (6, (1, 2))
     assert (bench.log.log_start_offset, bench.log.log_end_offset) == (1, 7)
 
 

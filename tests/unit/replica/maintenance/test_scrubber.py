@@ -56,7 +56,7 @@ async def test_a_flipped_bit_is_found_without_any_reader(sim: Bench, fs: SimFile
     fs.flip_bit(stem_of(damaged.log.directory, damaged.log.segments[1].base_offset) + LOG_SUFFIX, 100)
     sim.clock.advance(6 * DAY)
     assert await scrub.round([damaged, whole]) == 0
-    assert scrub.oldest_seconds() == 6 * DAY
+    assert scrub.longest_unverified_seconds() == 6 * DAY
     sim.clock.advance(DAY)
     assert count < await scrub.round([damaged, whole]) < 2 * count
     assert "is damaged" in damaged.damage

@@ -109,16 +109,16 @@ def test_tombstones_stay_until_their_time_is_over() -> None:
     old = [batch(0, (b"a", b"1"), (b"a", None)), batch(2, (b"b", None)), batch(3, C)]
     written, thinner = filtered(old, expired=2)
     assert shape(written) == [(0, 2, []), (2, 3, [2]), (3, 4, [3])]
-    assert (thinner.horizon, thinner.last_tombstone) == (2, 2)
+    assert (thinner.tombstone_horizon, thinner.last_tombstone) == (2, 2)
     written, thinner = filtered(old)
     assert shape(written) == [(0, 2, [1]), (2, 3, [2]), (3, 4, [3])]
-    assert (thinner.horizon, thinner.last_tombstone) == (0, 2)
+    assert (thinner.tombstone_horizon, thinner.last_tombstone) == (0, 2)
 
 
 def test_a_superseded_tombstone_needs_no_horizon() -> None:
     written, thinner = filtered([batch(0, (b"a", None)), batch(1, A)], expired=5)
     assert shape(written) == [(0, 1, []), (1, 2, [1])]
-    assert thinner.horizon == 0
+    assert thinner.tombstone_horizon == 0
 
 
 def test_records_beyond_the_key_map_are_untouched() -> None:
