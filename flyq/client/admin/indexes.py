@@ -87,10 +87,15 @@ class IndexAdmin:
             if not kinds or i.OFFSETS_AND_TIMES in kinds
         ]
         by_id = {(state.topic_id, state.partition): state for state in states}
+        undescribed = {(broker, *key) for key, state in by_id.items() for broker in state.replicas}
         for broker_index in await self.describe_indexes(states):
             index = broker_index.index
+            undescribed.discard((broker_index.broker_id, index.topic_id, index.partition))
             if index.kind != i.OFFSETS_AND_TIMES and (not kinds or index.kind in kinds):
                 targets.append((broker_index.broker_id, by_id[index.topic_id, index.partition], index.kind))
+        # A replica whose broker did not respond must be reported with its error, not pass as verified.
+        for broker, topic_id, partition in sorted(undescribed):
+            targets += [(broker, by_id[topic_id, partition], kind) for kind in kinds if kind != i.OFFSETS_AND_TIMES]
         limit = asyncio.Semaphore(4)
 
         async def verify_index(broker_id: int, state: PartitionDescription, kind: str) -> IndexCheck:
