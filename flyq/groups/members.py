@@ -15,7 +15,7 @@ from flyq.model.messages.core import Message
 from flyq.model.messages.group import JOIN, GroupHeartbeatRequest, Subscription
 
 FAILOVER_GRACE_SECONDS = 1.5
-"""A new coordinator extends sessions by this much, because its predecessor may have responded until it was fenced."""
+"""A new coordinator extends sessions by this much, because its predecessor could renew them until it was fenced."""
 PROPOSAL_RETRY_SECONDS = 1.0
 """A proposal is repeated if the metadata does not show it after this long."""
 
@@ -81,7 +81,7 @@ class PendingMember:
         self.request = request
         self.proposed_at = now
         self.abandoned = False
-        """The member left before its join was applied, and must be removed once it appears."""
+        """Whether the member left before its join was applied. If so, it is removed once it is in the metadata."""
 
 
 class ActiveMember:
@@ -94,6 +94,7 @@ class ActiveMember:
     `release_deadline` is when the member must have released its revoked partitions.
     `seq` is the sequence number of the last heartbeat recorded in the current epoch, or -1.
     `pending_leave` is a request to leave that has not had its response yet.
+    `next_check_at` is when the coordinator will next check the member's deadlines.
     """
 
     __slots__ = (
@@ -147,7 +148,7 @@ class ActiveMember:
         return before is None or self.owned != before
 
     def sent(self, assigned: frozenset[PartitionKey]) -> None:
-        """Record the assignment sent in a heartbeat response. Only KIP-848 members need this."""
+        """Do nothing. `ActiveKafkaMember` overrides this to record the assignment sent in a heartbeat response."""
 
     def released(self, state: MemberState) -> frozenset[PartitionKey]:
         """Return the assigned partitions that the member no longer owns, whether or not they were revoked (O4)."""

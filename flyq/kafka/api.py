@@ -39,7 +39,7 @@ class Api:
         serve: Handles a request body. An exception closes the connection, unless `error_response` can report it.
         throttled: Whether requests are delayed while the client exceeds a rate quota.
         pipelined: Whether a request may start while earlier requests of this API are in flight on its connection.
-        errors: Overrides for the error codes that `error_response` sends. If None, errors close the connection.
+        errors: The Kafka codes that `error_response` uses instead of the defaults. If None, it reports no errors.
     """
 
     key: int

@@ -75,7 +75,7 @@ class ByteBudget:
         return self.used - self._waiter_bytes > self._hard_limit
 
     def take(self, size: int) -> None:
-        """Count bytes without checking for room, such as those already read into the shared buffer."""
+        """Take `size` bytes without checking for room, for example after reading them into the shared buffer."""
         self.used += size
         if size > self._large_threshold:
             self._large_frame_bytes += size
@@ -149,7 +149,8 @@ class ByteBudget:
 
     def _grant_waiters(self) -> None:
         if self._granting:
-            return  # re-entered because a granted waiter released bytes; the `while` loop below will use them
+            # A `granted` callback has released bytes. The outer call is still in the loop below, and will grant them.
+            return
         self._granting = True
         try:
             while (waiter := self._next()) is not None:

@@ -82,7 +82,7 @@ class StandaloneNode(ClusterNode):
         self._restart_index: int | None = None
 
     async def barrier(self) -> int:
-        """See `Consensus.barrier`. Only waits for the pending proposals, because no other node can propose any."""
+        """See `Consensus.barrier`. It is enough to wait for this node's proposals, as there are no other nodes."""
         self._check_open()
         await self._tickets.drained()
         if self._failure is not None:
@@ -142,6 +142,7 @@ class StandaloneNode(ClusterNode):
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
         self._restart_index = applied
-        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None  # only peers would read its body
+        # The snapshot's body can be empty, because Raft would only use it to send it to other nodes.
+        base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None
         unapplied = machine.entries(applied + 1, machine.commit)
         return self._start_engine(LoadedState(snapshot=base, entries=unapplied, commit=machine.commit))

@@ -67,7 +67,8 @@ class OffsetsLogs:
         if image.groups is not None:
             try:
                 await self._open(image.groups)
-            except (StorageFull, PartitionOffline) as error:  # `_write_loop` retries; other topics are served
+            except (StorageFull, PartitionOffline) as error:
+                # The broker still starts, so that it can serve other topics. `_write_loop` tries again later.
                 _log.warning("the offsets logs cannot be created yet: %s", error.message)
             if self._stale or self._queue or not self.partitions:
                 self._changed.set()
@@ -184,7 +185,7 @@ class OffsetsLogs:
         groups = self._groups
         if groups is None:
             return
-        # A rebuild empties the log first, so it must have space to finish.
+        # Do not start on a full disk: a rebuild would empty the log and then be unable to refill it.
         if disk_full_reason := self._context.disk_full:
             raise StorageFull(disk_full_reason)
         if not self.partitions:
@@ -231,7 +232,8 @@ class OffsetsLogs:
         partition_id = PartitionId(topic_id, number)
         partition, state = self.partitions[partition_id], groups.partitions[number]
         partition.rebuilding = True
-        self._stale.discard(number)  # before writing, because a snapshot may make the log stale again meanwhile
+        # Clear the stale mark before writing, because a metadata snapshot may set it again during the write.
+        self._stale.discard(number)
         try:
             self._size_after_rebuild[number] = await self._context.run(self._rewrite, partition.log, state)
         except BaseException:

@@ -14,7 +14,7 @@ _EMPTY_HISTOGRAM: Histogram = ((), (0,))
 
 
 class Totals(NamedTuple):
-    """Counters and histograms since the broker started."""
+    """Counters and latency histograms, accumulated since the broker started."""
 
     received_bytes: float = 0
     received_records: float = 0

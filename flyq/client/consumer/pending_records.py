@@ -67,7 +67,7 @@ class PollBuffer:
         start = self._starts.get(tp)
         if start is not None and start.state is not state:
             self.drop(tp)  # the records collected so far were read under an earlier assignment
-        # `moves` counts seeks and offset resets. After either, a cancelled poll must restore the new position.
+        # `moves` counts seeks and offset resets. Save the position again after one, so that cancelling cannot undo it.
         if start is None or start.state is not state or start.moves != state.moves:
             self._starts[tp] = _StartPosition(state)
         records = chunk.take(limit)

@@ -3,7 +3,7 @@
 An assigned partition starts at its committed offset, fetched with a read barrier so that it is not stale (O2). A
 revoked partition is released once the application has processed the records that it received, the rebalance listener
 has returned and the offset is committed. A lost partition is dropped immediately, because its commits would be
-rejected. A start offset is stored for a partition that has no commit yet, and records where the group began reading.
+rejected. A *start offset* records where the group began reading a partition that has no commit yet.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Rebalance:
         self.should_store_start_offsets = False
         """Whether to store where the group starts, so that a crash before the first commit skips no records."""
         self.fallback_starts: Mapping[PartitionKey, Reset] = {}
-        """Partitions whose end offset was unavailable when the consumer subscribed start at that moment's timestamp."""
+        """If a partition's end offset was unavailable at subscription, it is read from the time of subscription."""
         self.listener_enabled = asyncio.Event()
         """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit
@@ -117,7 +117,7 @@ class Rebalance:
         }
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
-        """Remember where to start reading each of the `expected_partitions`, once it is assigned to this member."""
+        """Remember the offsets given for `expected_partitions`. Each is applied when its partition is assigned."""
         self._seeks = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
 
     def _not_yet_fetching(self) -> set[PartitionKey]:

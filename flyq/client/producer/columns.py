@@ -22,10 +22,10 @@ _ARRAY_HEADS = [item_head(ARRAY, count) for count in range(24)]
 
 
 class _HeaderNameCache(dict[str, tuple[bytes, int]]):
-    """Maps a header name to the CBOR bytes before the header's value, and to their share of `record_size`."""
+    """Maps a header name to the CBOR bytes that precede the value, and the header's `record_size` without the value."""
 
     def __missing__(self, name: str) -> tuple[bytes, int]:
-        size = 11 + len(name.encode())  # 11: the overhead that `record_size` counts for each header
+        size = 11 + len(name.encode())  # `record_size` counts 11 bytes of overhead for each header
         entry = (_ARRAY_HEADS[2] + encode(name), size)
         if size < 256 and len(self) < 1000:
             self[name] = entry

@@ -23,7 +23,7 @@ from flyq.storage.segment.torn_tail import SAVED_TAIL_SUFFIX
 DIRECTORY_META = "flyq.meta"
 SET_ASIDE_DIRECTORY = "set-aside"
 FORMAT_VERSION = 1
-"""The format of the whole data directory. An unsupported newer format is refused before any data is changed."""
+"""The format of the whole data directory. A broker refuses a format that is too new before it changes any data."""
 GROWN_FORMAT_VERSION = 2
 """The format after `flyq admin cluster grow` has added Raft voters. Older FlyQ versions would ignore the `voters` file
 that lists them, so this version number makes them refuse to open the directory (RF21)."""

@@ -208,6 +208,7 @@ class GroupAdminHandlers:
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         if ASSIGNOR in message.set_configs:
+            # This lookup raises an error if the assignor is unknown.
             ASSIGNORS.get(message.set_configs[ASSIGNOR])
         if (await self._directory.groups()).group(message.group) is None:
             await self._proposer.refresh(deadline)
