@@ -64,7 +64,8 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
     features = (("flyq.feature.level", HIGHEST_LEVEL, level), ("group.version", 1, 1))
     response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]
     response.finalized_features = [FinalizedFeature(name, active, active) for name, _, active in features]
-    response.finalized_features_epoch = level  # the level rises whenever a finalized feature changes
+    # The feature level can serve as the epoch, because it rises whenever a finalized feature changes.
+    response.finalized_features_epoch = level
     return response
 
 

@@ -232,7 +232,8 @@ class PartitionIndex:
                     if part not in field_index.parts:
                         field_index.put(part)
             pace(header.size)
-            if any(part.size >= MAX_PART_BYTES for part in parts):  # a compressed batch can have many terms
+            # Check the size after every batch, because even a small batch can add many terms if it is compressed.
+            if any(part.size >= MAX_PART_BYTES for part in parts):
                 return
 
     def _extractor(self, field_indexes: Sequence[FieldIndex]) -> Extractor:

@@ -29,7 +29,7 @@ if TYPE_CHECKING or accelerator.ENABLED:
     from flyq.client.producer import _records
 
 _GRACE_SECONDS = 1.0
-"""Extra seconds that a timed-out `send` waits for the outcome if the loop is just passing a record to the producer."""
+"""How much longer a timed-out `send` waits for its outcome while the loop is passing a record to the producer."""
 
 log = logging.getLogger("flyq.client")
 
@@ -59,11 +59,12 @@ class Delivery:
         self._headers = headers
         self._partition = partition
         self._timestamp = timestamp
+        # The asyncio producer's own delivery for this record. It is set when the producer takes the record.
         self._inner: batch.Delivery | None = None
         self._error: FlyqError | None = None
         self._event: threading.Event | None = None
         self._tell: list[Callable[[], None]] | None = None  # completion callbacks; `_records.pyx` uses this name
-        self._urgent = False  # a thread is waiting for the result
+        self._urgent = False  # set once a thread waits for the result, so that the record skips the linger time
 
     # -- public API ---------------------------------------------------------------------------------------
 
@@ -172,7 +173,8 @@ class Delivery:
             raise
         if not self._withdraw_now(_GRACE_SECONDS):
             raise TimeoutError(f"the send to {self._topic} timed out after {limit:g} s; it may still be delivered")
-        if self._inner is None:  # otherwise there was room at the last moment
+        # If `_inner` is set, the producer took the record before it could be withdrawn, so nothing is raised.
+        if self._inner is None:
             raise TimeoutError(f"the buffer was still full after {limit:g} s; the record was not sent")
 
     def _withdraw_now(self, timeout: float) -> bool:
@@ -196,7 +198,7 @@ class Delivery:
     def _pass_to_producer(self, producer: AsyncProducer) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         if self._error is not None:
-            return  # withdrawn
+            return  # the sender has withdrawn the record
         try:
             inner = producer._send_or_defer(
                 self._topic,
@@ -295,7 +297,7 @@ class Inbox:
         self._close_timeout_ms = close_timeout_ms
         self._max_bytes = producer.settings.buffer_memory
         self._entries: deque[Entry] = deque()
-        self._awake = False  # the loop is processing entries, or is scheduled to
+        self._awake = False  # whether the loop is processing entries, or is scheduled to
         self._space_waiter: asyncio.Task[None] | None = None
         self._close_task: asyncio.Task[None] | None = None
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
@@ -446,7 +448,8 @@ class Inbox:
         with suppress(ClientClosed):  # `_transfer` will fail the record with the same error
             await self._producer.room(entry._size)
         self._space_waiter = None
-        self._process_entries()  # immediately, because the space is reserved only until another task runs
+        # Call this directly instead of scheduling it, because the space is reserved only until another task runs.
+        self._process_entries()
 
     def _complete_entry(self, entry: Entry, error: FlyqError | None) -> None:
         if not isinstance(entry, Delivery):

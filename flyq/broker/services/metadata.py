@@ -30,7 +30,7 @@ from flyq.model.topic_config import describe_config, parse_topic_config
 PAGE_PARTITIONS = 10_000
 """A page ends after the topic that brings its total to this many partitions.
 
-A page can thus have up to twice as many partitions. That is about 2 MiB, within a client's limit of 4 MiB.
+A page can thus exceed this number, by at most a factor of two. That is about 2 MiB, within a client's 4 MiB limit.
 """
 PAGE_TOPICS = 1_000
 """Topics per page, which limits a request to about 10 ms on the event loop."""
@@ -147,7 +147,8 @@ def _names_after(names: Sequence[str], after: str, *, ordered: bool) -> Iterator
     elif ordered:
         start = bisect_right(names, after)
     else:
-        names = list(dict.fromkeys(names))  # a duplicate would lead back to an earlier page
+        # Remove duplicates, or `index` could find an earlier occurrence of `after` and repeat a page.
+        names = list(dict.fromkeys(names))
         start = names.index(after) + 1 if after in names else 0
     for index in range(start, len(names)):
         yield names[index]

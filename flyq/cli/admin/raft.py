@@ -76,7 +76,7 @@ def node_rows(by_node: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict
                 # The index at which the Raft log starts; earlier entries are only in the snapshot.
                 "base": response.base if response else None,
                 "behind": leader.last - match_index if leader is not None and match_index >= 0 else None,
-                # A node is not a full member, and does not vote, while it rejoins the cluster.
+                # `full` means that the node is a full member. A rejoining node is not one yet, and does not vote.
                 "votes": response.full if response else None,
                 "lease": response.has_lease if response else None,
                 "pending_proposals": response.pending_proposals if response else None,

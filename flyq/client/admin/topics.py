@@ -138,7 +138,8 @@ class TopicAdmin:
                     apis.DESCRIBE_LOGS,
                     request,
                     m.DescribeLogsResponse,
-                    timeout=None if details else self._executor.broker_timeout,  # details are read from disk
+                    # The broker reads details from disk, which may take longer than `broker_timeout`.
+                    timeout=None if details else self._executor.broker_timeout,
                 )
                 infos += response.partitions
                 page = response.next_page

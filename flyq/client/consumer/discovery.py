@@ -104,7 +104,7 @@ class TopicDiscovery:
         return self._matcher.select(names)
 
     async def _is_readable(self, topic: TopicView) -> bool:
-        """Test the read permission with a fetch, because metadata also lists topics that the client may only write.
+        """Test the read permission with a fetch, because metadata also lists topics that the client cannot read.
 
         The fetch can go to any broker, because a broker checks ACLs even if it is not the leader.
         """

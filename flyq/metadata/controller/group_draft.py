@@ -113,7 +113,9 @@ class GroupDraft:
         self.classic_index = self._base.classic_index
         """The Raft index of the last `SetClassicGroup` command."""
         self._emptied_ms = self._base.emptied_ms
-        self._changed_ms = 1  # the time of this change; `after` stores it as the `emptied_ms` of an unused group
+        self._changed_ms = 1
+        """The time of this change, which `after` stores as the `emptied_ms` of an unused group. It is at least 1,
+        because a snapshot that contains an unused group with an `emptied_ms` of 0 is rejected as corrupt."""
         self._remove_if_unused = False
 
     def configure(self, configs: Mapping[str, str], time_ms: int) -> None:
@@ -126,7 +128,8 @@ class GroupDraft:
     def is_configured(self) -> bool:
         """Whether the group has settings.
 
-        An assignor stored by an earlier command does not count, because a joining member can set it implicitly.
+        The assignor setting counts only if this command changed the configuration. An assignor stored earlier may have
+        been set implicitly by a joining member.
         """
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)

@@ -30,7 +30,7 @@ RETRY_SPACING_SECONDS = 0.0005
 """The minimum interval between the retries of different partitions that wait for the same peer. Thousands of
 partitions may be waiting, and the peer may never respond."""
 _MAX_TRACKED_FRAMES = 4_096
-"""The most in-flight frames tracked per peer. Covers 3 s (L8) at a thousand frames a second."""
+"""The most in-flight frames tracked per peer. At 1,000 frames a second, this covers `UNREACHABLE_SECONDS` (L8)."""
 
 
 class _SentFrame(msgspec.Struct, frozen=True, gc=False):

@@ -47,7 +47,7 @@ class ReadAhead(Step, frozen=True):
     """Read batches to push to a follower, if they are not in the page cache or begin at the log start.
 
     Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
-    producer state before that batch (F6). Otherwise it is None.
+    producer state before that batch, in the format of a producer snapshot (F6). Otherwise it is None.
 
     `round` counts the times that the leader has gone back to an earlier offset for this follower.
     """
@@ -59,9 +59,10 @@ class ReadAhead(Step, frozen=True):
 
 
 class MarkUnflushed(Step, frozen=True):
-    """Add the partition to the `unflushed` marker file before it appends with flush.policy `interval` or `os` (B3).
+    """Add the partition to the `unflushed` marker file (B3).
 
-    That file lists the partitions that may lose acknowledged records if the machine crashes.
+    That file lists the partitions that may lose acknowledged records if the machine crashes. A partition whose
+    flush.policy is `interval` or `os` must be listed before it appends.
     """
 
 
@@ -135,7 +136,7 @@ class MoveStart(Step, frozen=True):
 class Swap(Step, frozen=True):
     """Replace segments with their compacted version (S8). Reads in progress finish on the old segments.
 
-    Result: True if they were replaced, or False if they have changed since compaction or the disk is full.
+    Result: True if they were replaced, or False if the disk is full or they have changed since compaction.
     """
 
     prepared: PreparedSwap

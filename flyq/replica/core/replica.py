@@ -59,9 +59,9 @@ class Replica:
         self._drop_requested_at = float("-inf")
         self._must_mark_damage = False
         self._early_push: tuple[int, PartitionPush] | None = None
-        """The sender and the latest push without a payload that arrived while this replica had no role. Discarding a
-        new leader's first push would delay replication until the leader resends it, 0.5 s later. A stale push is
-        harmless, because its leader epoch is still checked (F1)."""
+        """The latest payload-free push that arrived while this replica had no role, as (sender, push). It is handled
+        when the follower role starts, because discarding a new leader's first push would delay replication until the
+        leader resends it, 0.5 s later. A stale push is harmless, because its leader epoch is still checked (F1)."""
         self._retry_at = FOREVER
         """When to retry a step that found the disk full. The log stays busy until that step succeeds."""
         self._update_flush()
@@ -276,6 +276,7 @@ class Replica:
         elif isinstance(result, FlyqError) and not isinstance(result, OffsetOutOfRange):
             self.store.fail(result)
         elif isinstance(self.role, Leader):
+            # `rows` is the producer state before the first batch, or None (see `ReadAhead`).
             batches, rows = (None, None) if isinstance(result, FlyqError) else result
             self._call_role(lambda role: role.read_done(step, batches, rows, now), now)
 

@@ -84,7 +84,7 @@ def verify_password(credential: ScramCredential | None, secret: bytes, user: str
     try:
         computed_key = make_credential(password, stored_credential.salt, stored_credential.iterations).stored_key
     except UsageError:
-        return False  # no stored password can be one that SASLprep forbids
+        return False  # SASLprep forbids this password, so no user can have it
     return hmac.compare_digest(computed_key, stored_credential.stored_key) and credential is not None
 
 
@@ -268,7 +268,7 @@ def _text(message: bytes) -> str:
 
 
 def _fields(text: str, *names: str) -> tuple[str, ...]:
-    """Parse exactly these fields, in order. Extensions are rejected: FlyQ sends none, and they may be mandatory."""
+    """Parse exactly these fields, in order. Reject extensions: FlyQ sends none, and ignoring one may be unsafe."""
     found = re.fullmatch(",".join(f"{name}=([^,]*)" for name in names), text)
     if found is None:
         raise AuthenticationFailed("expected a SCRAM message with the fields " + ", ".join(names))

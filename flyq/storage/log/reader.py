@@ -38,7 +38,7 @@ _MAX_READ_AHEAD = 256 * KIB
 
 
 class SegmentChanged(Exception):
-    """The segment was replaced or deleted during the read, which its `retired` flag usually shows."""
+    """The segment was replaced or deleted during the read, so the read must be retried."""
 
 
 class LogReader:
@@ -220,7 +220,7 @@ class LogReader:
             except FileNotFoundError:
                 if segment.retired and segment.next_offset > self._range.start:
                     raise SegmentChanged from None
-                return  # deleted concurrently, so now below the log start offset
+                return  # the segment was deleted during the read, so it is now below the log start offset
             except OSError as error:
                 self._status.raise_read_error(error)
 
