@@ -81,7 +81,8 @@ class TlsAcceptor:
 
     async def _accept(self, listening: socket.socket) -> None:
         rate_limiter = HandshakeRateLimiter()
-        with listening:  # closed here, after the event loop has stopped watching it
+        # This task closes the socket, so that it is closed only after the event loop has stopped watching it.
+        with listening:
             while True:
                 while self._queued >= MAX_QUEUED_HANDSHAKES:
                     self._queue_advanced.clear()

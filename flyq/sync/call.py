@@ -77,7 +77,8 @@ class Call(Generic[T]):
         try:
             if not self._done.acquire(timeout=limit):
                 self._cancel_after_timeout(schedule)
-        except BaseException:  # includes the timeout, after which a busy loop may still produce a result
+        except BaseException:
+            # Abandon the call after a timeout too, because an overloaded event loop may still produce a result.
             schedule(self.abandon)
             raise
         if self._error is not None:

@@ -100,7 +100,7 @@ class BrokerRegistrar:
     async def _write(self, write: Callable[[], None]) -> None:
         """Run `write`, which stores incarnation state, in a thread. On a full disk, release the reserve and retry.
 
-        If no reserve is left, wait for space with `retry_errors` (a cluster member), or else raise `StorageFull`.
+        If no reserve is left, raise `StorageFull`, unless `retry_errors` is set (in a cluster): then wait for space.
         """
         while True:
             try:

@@ -128,6 +128,7 @@ class ClusterPoller:
         ]
         exported = entries[:MAX_POSITIONS]
         lagging: dict[tuple[int, int, int], TopicPartition] = {}
+        # Each row is a position and the (topic ID, partition, offset) of the group's next unread record.
         rows = []
         for group, entry in exported:
             key = (entry.topic_id, entry.partition)

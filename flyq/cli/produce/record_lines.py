@@ -149,7 +149,7 @@ def parse_json(line: bytes) -> Message:
         try:
             record = _JSON.decode(line)
         except msgspec.DecodeError:
-            # Concatenated files have byte order marks after the first line too.
+            # Try the other layouts. In concatenated files, any line may start with a byte order mark.
             record = _convert_record(_JSON_OBJECT.decode(line.removeprefix(codecs.BOM_UTF8)))
         key, value = bytes_from_raw_json("key", record.key), bytes_from_raw_json("value", record.value or _NULL)
         headers = [(name, bytes_from_raw_json("a header", raw)) for name, raw in record.headers or ()]

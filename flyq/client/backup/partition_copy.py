@@ -69,7 +69,7 @@ class PartitionCopy:
         )
 
     async def check_truncation(self, previous: PartitionBackup) -> None:
-        """Set `truncated` if the log has lost records that `previous` holds. For use before a full copy."""
+        """Set `truncated` if the log has lost records that `previous` holds. Call this before a full copy."""
         try:
             await self._read_after(previous, 0)
         except LogTruncated:
@@ -78,8 +78,8 @@ class PartitionCopy:
     async def _extend(self, backup: PartitionBackup, on_progress: Callable[[int], None]) -> bool:
         """Copy up to the log end. Return False if `backup` must be discarded.
 
-        The log's `tombstone_horizon` is the offset below which tombstones may have expired. The reused files are those
-        that `backup` keeps from an earlier backup.
+        The log's `tombstone_horizon` is the offset below which tombstones may have expired. `reused_bytes` is the size
+        of the files that `backup` keeps from an earlier backup.
         """
         target, harmless_horizon, reused_bytes = MAX_OFFSET, 0, backup.size
         while backup.end_offset < target:

@@ -127,7 +127,7 @@ class RestoreRun:
                 # `START_MEMBER` is the reserved member ID that marks a commit as a starting position.
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
                 response, _ = await call(apis.OFFSET_COMMIT, request)
-                # Ignore the two errors listed here, because a group of Kafka clients rejects starting positions.
+                # A group of Kafka clients rejects starting positions, so ignore `OffsetConflict` and `GroupHasMembers`.
                 _raise_first_error(response.partitions, OffsetConflict, GroupHasMembers)
         if group.configs:
             with suppress(UnknownGroup):  # brokers before 0.3.0 cannot store the configs of a group without offsets

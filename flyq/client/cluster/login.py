@@ -128,7 +128,8 @@ class LoginBackoff:
         if last_failure is not None:
             if self._clock() < last_failure.retry_at:
                 raise AuthenticationFailed(last_failure.message)
-            self._failures[address] = last_failure._replace(retry_at=float("inf"))  # blocks concurrent attempts
+            # Until this attempt ends, other attempts to connect to the address fail as they do during the backoff.
+            self._failures[address] = last_failure._replace(retry_at=float("inf"))
         try:
             connection = await self._connector(address)
         except AuthenticationFailed as error:

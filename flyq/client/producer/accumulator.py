@@ -93,7 +93,8 @@ class Accumulator:
         self._delivery_timeout = delivery_timeout
         self._backoff = backoff
         self.codec = codec
-        self.queue_for_compression: Callable[[Batch], None] | None = None  # queues a full batch for compression
+        # If this callback is set, it is called with each full batch.
+        self.queue_for_compression: Callable[[Batch], None] | None = None
         self._loop = asyncio._get_running_loop()
         self._active: dict[PartitionQueue, None] = {}  # queues with batches waiting or in flight
         self.recreated: dict[TopicQueues, None] = {}  # recreated topics whose records `reroute` must move
@@ -197,7 +198,8 @@ class Accumulator:
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
-        if not queue.in_flight:  # otherwise the response to the request in flight wakes the `Sender`
+        # While a request is in flight, no wakeup is needed, because the response wakes the `Sender`.
+        if not queue.in_flight:
             wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
             if wake_at < self.wake_at:
                 self.wake_at = wake_at
@@ -344,7 +346,8 @@ class Accumulator:
         for index, batch in enumerate(batches):
             if len(offsets) == len(batches):
                 base_offset = offsets[index]
-            if not batch.done:  # otherwise it has already expired
+            # A batch is already done if it expired while in flight.
+            if not batch.done:
                 if len(append_times) == len(batches) and append_times[index] >= 0:
                     batch.replace_timestamps(append_times[index])
                 self._finish(batch, base_offset, None)
@@ -385,12 +388,14 @@ class Accumulator:
                 batch.send_alone = True
             queue.batches.extendleft(reversed(batches))
         elif len(batches) == 1 and (limit := _split_limit(batches[0], error)):
-            dropped += batches  # the smaller batches reuse its sequence numbers
+            # Split the oversized batch. It counts as dropped, so that its parts reuse its sequence numbers.
+            dropped += batches
             queue.batches.extendleft(reversed(self._rebatch(batches[0], limit)))
         else:
             queue.attempts = 0
             for batch in batches:
-                batch.unknown += unknown  # a possibly written batch's sequence numbers are not reused
+                # Counting an unknown outcome keeps the batch's sequence numbers from being reused.
+                batch.unknown += unknown
                 self._finish(batch, -1, _with_unknown_outcome(error) if batch.unknown else error)
             failed = batches
         failed += self._repair_sequences(queue, [*dropped, *failed], sequence_error)
@@ -424,7 +429,8 @@ class Accumulator:
         topic.old_queues = []
         parts: list[Batch] = []
         for batch in batches:
-            if batch.unknown:  # consumers may have read it from the deleted topic
+            # Do not resend a batch that may have been written: consumers may have read it from the deleted topic.
+            if batch.unknown:
                 message = f"topic {topic.name} was recreated; the records may have been written to the deleted topic"
                 yield batch, DeliveryUnknown(message, {"outcome": "unknown", "attempts": batch.attempts})
                 continue

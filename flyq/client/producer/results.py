@@ -41,7 +41,8 @@ class SendResults(Sequence[SendResult]):
             if isinstance(outcome, list):
                 span_start = 0
                 for span in outcome:
-                    # The records of a batch share one outcome, unless they were moved to other batches.
+                    # The records of a batch share one outcome, so checking the first is enough, unless they were
+                    # moved to other batches.
                     for index in range(span.length if span.batch.moved else 1):
                         if (error := span.batch.failure(span.start + index)) is not None:
                             failed.append((positions[span_start + index], error))

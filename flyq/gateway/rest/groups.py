@@ -85,7 +85,8 @@ class RestGroups:
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
         found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
         rows = []
-        for listing, info in zip(page.groups, found.groups, strict=False):  # a large response omits the last groups
+        # `found.groups` may be the shorter list, because a response that would be too large omits the last groups.
+        for listing, info in zip(page.groups, found.groups, strict=False):
             committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
             if committed or any(topic.name in member.topics for member in info.members):
                 rows.append(_summary(listing) | _topic_lag(await self._offsets(request, committed, {})))
@@ -128,8 +129,8 @@ class RestGroups:
 
         A trend is the list of a group's earlier lag values.
 
-        If a group has committed offsets in more partitions than its `GroupTrend.partitions` counts, its total lag
-        is unknown.
+        `GroupTrend.partitions` counts the partitions included in the sum. If the group has committed offsets in more
+        partitions than that, its total lag is unknown.
         """
         message = h.DescribeHistoryRequest(samples=False, events=False, groups=True)
         responses = await self._dispatch.broadcast(request, apis.DESCRIBE_HISTORY, message)

@@ -25,7 +25,7 @@ class Rejoin:
     2. the node has stored the highest of these terms with a vote for itself, as it may have voted in that term before;
     3. after that, a leader has reported its last index;
     4. the durable log matches the leader's up to that index;
-    5. the marker file, which makes the node a full member, has then been written durably.
+    5. the node has then durably written the marker file, which makes it a full member.
 
     A `*_seq` value is the number of a write in the queue of `PersistentState`. The write is durable once `done_seq`
     has reached that number.

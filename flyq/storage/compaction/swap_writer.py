@@ -1,4 +1,4 @@
-"""Writes a compacted segment and its index under temporary `.swap` names, until they replace the source.
+"""Writes a compacted segment and its index. They have temporary `.swap` names until they replace the source.
 
 Writing starts only when the output differs from the source, so an unchanged segment is not rewritten.
 """

@@ -137,7 +137,8 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
         return results.report_errors()
-    # (whether to show, rows, columns). The group summary is omitted if only one of --members and --offsets is given.
+    # Each entry is (whether to show the table, rows, columns). The group summary is omitted if only one of --members
+    # and --offsets is given.
     tables = [
         (members == offsets, documents, GROUP_COLUMNS),
         (members or not offsets, list(_flatten(documents, "members")), MEMBER_COLUMNS),
@@ -287,7 +288,7 @@ def remove_members(
             await client.admin.remove_group_members(group, to_remove, timeout_ms=client.settings.request_timeout_ms)
         for member in current if everyone else wanted:
             missing = unknown_member(group, member) if member not in current else None
-            # JSON output reports "on its way out" unchanged; text output shows it as "removal requested".
+            # "on its way out" is the value in JSON output. Text output translates it to "removal requested".
             results.add(member_text(member), "would be removed" if dry_run else "on its way out", missing)
         return results
 
