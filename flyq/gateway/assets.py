@@ -22,7 +22,7 @@ _TYPES = {
     ".svg": "image/svg+xml",
 }
 SECURITY_HEADERS = {
-    # No external resources, no inline scripts or styles, and no conversion of strings to markup.
+    # This policy forbids external resources, inline scripts and styles, and the conversion of strings to markup.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
     "Cross-Origin-Opener-Policy": "same-origin",

@@ -114,6 +114,7 @@ class GatewayProtocol(RequestHandler):
         self._counts = counts
         self._registry = registry
         self._paced: PacedTls | None = None
+        """The wrapper that adds flow control for writes to a TLS transport, or None for plain text."""
         self._unread_response: UnreadResponse | None = None
         self._is_counted_as_open = False
         self._state = _State.START
@@ -185,7 +186,11 @@ class GatewayProtocol(RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send a response. Close after a refused upgrade or an unread produce body, as the next bytes are not HTTP."""
+        """Send a response.
+
+        The connection is then closed if an upgrade was refused or a produce body was not fully read, because the bytes
+        that follow are not an HTTP request.
+        """
         unread = request.content is self._produce_body and not request.content.at_eof()
         if unread or request.path == _UPGRADE_PATH:
             resp.force_close()

@@ -27,7 +27,7 @@ BACKLOG_SECONDS = 2.0
 MAX_REQUEST_THROTTLE_SECONDS = 1.0
 """Kafka's longest throttle time for a request quota."""
 _POLL_SECONDS = 1.0
-"""How soon a muted connection notices a raised quota or a shortage of memory."""
+"""The interval at which a muted connection checks for a raised quota or a shortage of memory."""
 
 
 class ClientQuota(Protocol):
@@ -158,7 +158,9 @@ class ConnectionThrottle:
         rates, self._refuse_next_request = policy.rates.get(key), False
         if frame.header.kind != Kind.REQUEST or not rates:
             return False
-        if key not in self._seen_apis:  # apply the client's existing debt, or reconnecting would escape the quota
+        # The connection's first request of each API waits for the client's existing debt. Otherwise a client could
+        # escape its quota by reconnecting.
+        if key not in self._seen_apis:
             self._seen_apis.add(key)
             debt = bounded_throttle_time(self._quota.wait(now, 0, rates), rates)
             self._mute(now, debt if policy.refuses_held_requests else min(debt, MAX_HOLD_SECONDS))
@@ -192,7 +194,8 @@ class ConnectionThrottle:
         is_write = header.api_key == self._policy.produce
         if self._refuse_next_request:
             self._refuse_next_request = False
-            if is_write:  # also read and refuse the writes pipelined behind it, or they would overtake its retry
+            # The writes pipelined behind a refused write are read and refused too, so that none overtakes its retry.
+            if is_write:
                 self.refused_writes += 1
                 self._refuses_writes_until = now + BACKLOG_SECONDS
                 self.reads_paused = False

@@ -38,7 +38,7 @@ def mark_untrusted_replicas(
 
 
 def mark_all_untrusted(owned: Iterable[PartitionId], image: MetadataImage, markers: Markers) -> None:
-    """Mark every replica as untrusted, because the flush at startup after a crash failed.
+    """Mark every replica as untrusted, because the flush that runs at startup after a crash has failed.
 
     `owned` lists the partitions that have a replica on this broker. The startup flush covers all their logs before any
     log is open, so it is not known which logs had unflushed data.

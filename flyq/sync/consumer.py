@@ -55,6 +55,7 @@ class Consumer(Generic[K, V]):
         self._start_lock = threading.Lock()
         self._polling = threading.Lock()
         self._cursor = _NO_RECORDS
+        """The records of the current batch that have not been returned yet."""
 
     # -- lifecycle ----------------------------------------------------------------------------------------
 
@@ -181,7 +182,8 @@ class Consumer(Generic[K, V]):
                     chunk.append(record)
                     if len(chunk) == _RECORDS_PER_CALL:
                         break
-            except FlyqError as error:  # raised after the records that precede it
+            except FlyqError as error:
+                # The error is raised later, once the records that precede it have been yielded.
                 errors.append(error)
             return chunk
 

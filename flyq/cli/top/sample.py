@@ -91,7 +91,7 @@ async def _groups(
             )
             listings = [entry for entry in all_groups if selected is None or entry.group in selected]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
-            # `listing.partitions` is a group's number of committed offsets, by which `describe` sizes its requests.
+            # `listing.partitions` counts a group's committed offsets. `describe` uses it to size its requests.
             expected = {listing.group: listing.partitions for listing in wanted}
             return listings, await client.admin._groups.describe(expected)
     except TimeoutError:

@@ -93,7 +93,8 @@ class IndexAdmin:
             undescribed.discard((broker_index.broker_id, index.topic_id, index.partition))
             if index.kind != i.OFFSETS_AND_TIMES and (not kinds or index.kind in kinds):
                 targets.append((broker_index.broker_id, by_id[index.topic_id, index.partition], index.kind))
-        # A replica whose broker did not respond must be reported with its error, not pass as verified.
+        # The indexes of these replicas are unknown, because their brokers did not respond. Try the requested kinds
+        # anyway, so that each replica is reported with its error and does not appear to be verified.
         for broker, topic_id, partition in sorted(undescribed):
             targets += [(broker, by_id[topic_id, partition], kind) for kind in kinds if kind != i.OFFSETS_AND_TIMES]
         limit = asyncio.Semaphore(4)

@@ -54,8 +54,8 @@ _YIELD_INTERVAL = 0.0005
 """Seconds after which `send` yields to the event loop. The compiled fast path checks this only once a millisecond."""
 
 _MAX_EXPEDITED_BATCHES = 32
-"""With adaptive batching, `send_many` skips the linger time if it has at most this many batches. Otherwise they
-all linger, so that other calls can fill them."""
+"""With adaptive batching, `send_many` skips the linger time if its records are in at most this many batches.
+Otherwise all those batches linger, so that other calls can fill them."""
 
 _STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
@@ -282,7 +282,8 @@ class Producer(Generic[K, V]):
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery:
-        if self._yield.deferred:  # some task was cancelled while its previous `send` yielded to the event loop
+        # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
+        if self._yield.deferred:
             await self._yield.deliver_cancellation()
         if self._space_waiters:
             await self.room(size_of(key, value, headers) + EMPTY_SIZE)
@@ -570,13 +571,13 @@ class Producer(Generic[K, V]):
         try:
             await entry[1]
         finally:
-            if entry in self._space_waiters:  # cancelled
+            if entry in self._space_waiters:  # the wait was cancelled before space was granted
                 self._space_waiters.remove(entry)
             elif not entry[1].cancelled() and entry[1].exception() is None:
                 # Release the reservation. The caller uses the space before any other task can run.
                 self._accumulator.buffered -= size
             self._loop.call_soon(self._grant_buffer_space)
-        if self._closing:  # closed after the space was granted
+        if self._closing:  # the producer was closed after the space was granted
             raise ClientClosed("the producer is closed")
 
     def _grant_buffer_space(self) -> None:

@@ -40,7 +40,7 @@ def allocate_producer_ids(image: MetadataImage, index: int, command: AllocatePro
 def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerEpoch) -> Decision:
     """Give the producer its next epoch, or a new id (M6).
 
-    A repeated request gets a higher epoch again, because a retry cannot be distinguished from a second producer with
+    A repeated request raises the epoch again, because a retry cannot be distinguished from a second producer with
     the same id. Skipping an epoch is harmless.
     """
     producers = image.producers

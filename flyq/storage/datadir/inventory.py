@@ -87,7 +87,7 @@ def open_manifest(
     """Load the manifest, create an empty one in a new data directory, or rebuild it at an operator's request.
 
     The manifest lists the partitions that the data directory should contain. A rebuild is reported through `note`.
-    Raises `ForeignFolder` if the directory belongs to another cluster or broker, `CorruptState` and `OSError`.
+    Raises `CorruptState`, `OSError`, or `ForeignFolder` if the directory belongs to another cluster or broker.
     """
     if not check_directory_meta(fs, data_dir, cluster_id, broker_id):
         manifest = Manifest.create(fs, data_dir, {})

@@ -85,7 +85,7 @@ def segment_limit(config: TopicConfig) -> int:
 def roll_for_space(active: SegmentInfo, log_start: int, *, disk_low: bool) -> bool:
     """Return whether the active segment must be sealed so that its deleted records can be freed.
 
-    That is the case if all its offsets are below `log_start`, or more than half of them and the disk is low on space.
+    That is the case if all its offsets are below `log_start`. If the disk is low on space, more than half is enough.
     A segment smaller than `MIN_RECLAIM_BYTES` is left alone.
     """
     return active.size >= MIN_RECLAIM_BYTES and (
@@ -126,7 +126,11 @@ class RetainedLog(Protocol):
 
 
 class ExpiredSegments(NamedTuple):
-    """Delete the oldest `segments`, so that the log starts at `next_offset`. `more` means another step is needed."""
+    """The segments to delete in one step.
+
+    `segments` is their number, counted from the oldest, and `next_offset` is where the log starts after the deletion.
+    `more` is true if another step is needed.
+    """
 
     segments: int
     next_offset: int

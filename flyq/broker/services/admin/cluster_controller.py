@@ -177,7 +177,8 @@ class ClusterController:
             required_feature_level(configs, for_topic=False),
         )
         level = SetFeatureLevel(required_level) if active_level < required_level else None
-        # The compression and timestamp settings cannot be set below their feature level, so there is none to remove.
+        # Below `RECORD_SETTINGS_LEVEL`, the compression and timestamp settings cannot have been set, so a request to
+        # remove them is ignored.
         unsupported_keys = RECORD_SETTINGS if active_level < RECORD_SETTINGS_LEVEL else ()
         removed = [key for key in request.remove_configs if key not in unsupported_keys]
         command = AlterClusterConfigs(configs, removed, request.expected)

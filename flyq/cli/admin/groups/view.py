@@ -68,7 +68,10 @@ async def measure_group_lags(
 
 
 def split_lag_requests(wanted: Iterable[Mapping[TopicPartition, int]]) -> list[dict[TopicPartition, int]]:
-    """Split the distinct offsets into requests, each with at most one per partition. -1 (no commit) counts as 0."""
+    """Split the groups' distinct offsets into requests, each with at most one offset per partition.
+
+    An offset of -1, which means that nothing is committed, is treated as 0.
+    """
     distinct: dict[TopicPartition, dict[int, None]] = {}
     for group_positions in wanted:
         for tp, offset in group_positions.items():
