@@ -270,7 +270,8 @@ class Growth:
     def _creates_authority(self) -> bool:
         """Whether this run must create a certificate authority (CA), because a standalone broker has none.
 
-        The CA key is written last, so a resumed run may replace a CA certificate that has no key.
+        The CA key is written after the certificate, so an interrupted run can leave a certificate without a key.
+        A resumed run is allowed to replace that certificate.
         """
         sole_voter = self._sole_voter
         if (

@@ -163,8 +163,11 @@ class FileSystem(Protocol):
         ...
 
     def sync_all(self, path: str) -> None:
-        """Flush everything below the directory `path`. A failed write of file data may go unreported, so records
-        are acknowledged only after `File.sync`."""
+        """Flush everything below the directory `path`.
+
+        This call may not report a failed write of file data, so it cannot replace `File.sync` for making records
+        durable.
+        """
         ...
 
     def write_back(self, path: str) -> None:

@@ -15,7 +15,7 @@ from flyq.model.errors import InvalidConfig
 from flyq.model.feature_levels import KAFKA_LEVEL, RECORD_SETTINGS_LEVEL
 
 LONG_MAX = str(2**63 - 1)
-"""How Kafka writes "never"."""
+"""Java's `Long.MAX_VALUE`, which Kafka's settings use to mean "no limit"."""
 
 
 class KafkaOnlyKey(NamedTuple):

@@ -111,7 +111,8 @@ class Sender:
         """Run `_send_ready` no later than `when`. If it is already scheduled earlier, nothing changes."""
         if when >= self.next_send_at or self._stopped:
             return
-        if when <= self._loop.time():  # leave any timer running, or a new timer would be needed after every record
+        if when <= self._loop.time():
+            # Any timer is left running. Cancelling it here would mean creating a new timer after every record.
             self.next_send_at = -_NEVER
             self._scheduled_send = self._loop.call_soon(self._run_scheduled_send)
             return
@@ -217,7 +218,7 @@ class Sender:
         self._send_ready()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
-        """Fail the batches of partitions with no request in flight, because the client reached a different cluster."""
+        """Handle the client reaching a different cluster: fail the batches of partitions with no request in flight."""
         self._report(self._accumulator.drop_waiting(error))
         self._on_done()
 

@@ -254,8 +254,8 @@ class ClassicCoordinator:
         if entry.group.members:
             del self._unstored_bytes[entry.group_id]
         elif entry.group.issued_ids:
-            # The group has only member ids that were issued to clients that have not joined with them yet.
-            # Keep the group in `_unstored_bytes`, whose length `_reserve_unstored_bytes` also limits.
+            # The group has no members, but it has issued member ids to clients that have not joined with them yet.
+            # It stays in `_unstored_bytes` so that it counts towards the group limit in `_reserve_unstored_bytes`.
             self._unstored_bytes[entry.group_id] = 0
         else:
             self._forget(entry)

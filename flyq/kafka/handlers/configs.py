@@ -129,7 +129,8 @@ async def alter(call: Call, request: t.IncrementalAlterConfigsRequest, replace: 
             await _alter(call, resource_request, replace, request.validate_only)
         except e.FlyqError as error:
             report(result, error, _ERRORS.get(resource_request.resource_type, RETRY_ERRORS))
-        await asyncio.sleep(0)  # a refused change may never yield to the event loop, and there can be thousands
+        # Yield to the event loop. A change can be refused without yielding, and a request can have thousands of them.
+        await asyncio.sleep(0)
     return t.AlterConfigsResponse(0, results)
 
 

@@ -69,9 +69,8 @@ class Machine:
         self._rejoin = (
             None if loaded.full_member or config.observer else self._new_rejoin(loss_accepted=loaded.loss_accepted)
         )
-        if (
-            config.observer and not loaded.full_member
-        ):  # an observer needs no rejoin: it never votes or counts for commits
+        # An observer becomes a full member without a rejoin, because it never votes or counts towards a commit.
+        if config.observer and not loaded.full_member:
             state.set_marker(True)
         self.log, self.peers, self.other_voters = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
@@ -318,9 +317,9 @@ class Machine:
     is_leader = has_lease
 
     def transfer_finished(self) -> bool:
-        """Whether this node may shut down after it began a leadership transfer.
+        """Whether a leadership transfer that this node began is over, so that the node may shut down.
 
-        Until then, the new candidate may need this node's vote.
+        The node must keep running during the election, because the candidate may need its vote.
         """
         connected = self._peers.connected()
         electing = len(connected) + 1 >= self._peers.majority and self.vote in (None, *connected)

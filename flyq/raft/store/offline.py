@@ -29,7 +29,7 @@ def read_log(fs: FileSystem, directory: str) -> tuple[Snapshot | None, list[Entr
 
 
 def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> None:
-    """Validate the files and make them durable, as starting the node does (RF3, RF3a)."""
+    """Validate the files and make them durable, in the same way as when the node starts (RF3, RF3a)."""
     if fs.exists(f"{directory}/term"):
         member = MemberStore(fs, directory, cluster_id, node_id)
         member.load_member()

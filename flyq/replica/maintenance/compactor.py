@@ -37,8 +37,8 @@ T = TypeVar("T")
 RETRY_SECONDS = 60.0
 """Retry delay after a log's compaction has failed, for example on a full disk."""
 SLICE_SECONDS = 0.002
-"""A pass alternates between working and sleeping for this long. Staying below the 5 ms GIL switch interval keeps the
-event loop responsive: during a pass, a 1 ms timer fired every 2.6 ms instead of every 6.7 ms."""
+"""A pass sleeps each time it has worked for this long. The value is below the 5 ms GIL switch interval, to keep the
+event loop responsive. Measured during a pass, a 1 ms timer fired every 2.6 ms with the sleeps and 6.7 ms without."""
 MAX_SLEEP_SECONDS = 0.05
 """A pass sleeps as long as it has just worked. This caps that sleep after a large batch or a machine suspend."""
 

@@ -102,7 +102,9 @@ class TlsPipe:
         try:
             while filled < len(buffer):
                 size = cast(int, self._ssl_object.read(len(buffer) - filled, buffer[filled:]))  # returns a count
-                if not size:  # close_notify; `SSLZeroReturnError` is raised only if this end has closed too
+                # A read of 0 bytes means that the peer sent close_notify. If this end has closed too, the read raises
+                # `SSLZeroReturnError` instead.
+                if not size:
                     self.ended = True
                     break
                 filled += size

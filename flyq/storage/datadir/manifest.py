@@ -1,7 +1,8 @@
 """The list of partitions that this broker stores (B1).
 
 An entry is added after its directory is durable and before the first append, and is removed before the directory is
-deleted. A missing directory is therefore reported as damage instead of being replaced with an empty log.
+deleted. A listed partition must therefore have a directory. If the directory is missing, that is reported as damage,
+and no empty log is created in its place.
 """
 
 from __future__ import annotations

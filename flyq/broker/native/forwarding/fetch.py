@@ -2,8 +2,8 @@
 
 All partitions are read first. If there is too little data, each leader gets a long poll whose response omits the
 records. The first leader with data or an error ends the wait, and all partitions are read again. An idle consumer
-therefore uses no memory for records, an idle partition never delays a response, and reads are short enough to limit
-how many are in flight to one leader.
+therefore uses no memory for records, and an idle partition never delays a response. Because reads never wait for data,
+the number in flight to one leader can be limited without idle consumers blocking the others.
 """
 
 from __future__ import annotations

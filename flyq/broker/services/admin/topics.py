@@ -221,8 +221,8 @@ class TopicController:
     async def alter(self, spec: TopicAlteration, deadline: float, *, dry_run: bool = False) -> Change:
         """Change a topic's configuration and partition count.
 
-        Both commands are validated before either is proposed. Partitions are added first, because the configuration
-        change can then fail only if the topic is deleted in between.
+        These are two commands, and both are validated before either is proposed. Partitions are added first, which
+        makes a partial change unlikely: the configuration change can then fail only if the topic is deleted in between.
         """
         topic = await self._changeable_topic(spec.name, deadline)
         if RESTORED_FROM in spec.remove_configs or RESTORE_INCOMPLETE in spec.remove_configs:
@@ -265,7 +265,7 @@ class TopicController:
     def _feature_level_command(
         self, configs: Mapping[str, str], replicas: list[list[int]], level: int = 1
     ) -> SetFeatureLevel | None:
-        """Return a command that raises the feature level to `level` or to what the other arguments need, if higher.
+        """Return a command that raises the feature level to at least `level`, and enough for `configs` and `replicas`.
 
         Return None if the cluster's feature level is already high enough.
         """
