@@ -48,7 +48,7 @@ class AliasImporter:
     """Import hook that makes an old path and the current path the same module object."""
 
     def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
-        # Deriving from importlib.abc.Loader would slow down `import flyq`.
+        # The type error arises because this class does not inherit importlib.abc.Loader, which is slow to import.
         return ModuleSpec(name, self) if name in ALIASES else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> None:

@@ -33,7 +33,7 @@ class NamePattern:
         return not self._is_simple and self._re2 is None
 
     def select(self, names: Iterable[str]) -> list[str]:
-        """Return the names that match in full. Only the last call's results are cached; other names may block."""
+        """Return the names that match in full. This may block for names that were not in the previous call."""
         previous_results = self._results
         results = {
             name: previous_results[name] if name in previous_results else self._match_in_process(name) for name in names

@@ -63,7 +63,8 @@ def _from_number(text: str, now_ms: int) -> int:
         )
     if length in (9, 11, 12, 13) or digits.startswith("0"):
         return min(int(digits), _MAX_TIME_MS)
-    if length > 13 and (set(digits) == {"9"} or int(digits) in (_MAX_TIME_MS, 2**63 - 1)):  # means "no limit"
+    # Users write these large numbers to mean "no limit".
+    if length > 13 and (set(digits) == {"9"} or int(digits) in (_MAX_TIME_MS, 2**63 - 1)):
         return _MAX_TIME_MS
     if length in (10, 16, 19) and (ms := int((digits + fraction).ljust(13, "0")[:13])) <= now_ms + _YEAR_MS:
         return ms

@@ -114,8 +114,8 @@ class BaseServerConnection(FrameConnection):
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._serving = False
-        self._closing = False  # the connection is closing
-        self._failure: FlyqError | None = None  # why it is closing; once set, only writes get responses
+        self._closing = False
+        self._failure: FlyqError | None = None  # the reason for closing; once set, only writes get responses
         self._draining = False  # closing, but writes with acks=0 are still read and appended
         self._linger_timer: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
         self._eof = False
@@ -278,7 +278,7 @@ class BaseServerConnection(FrameConnection):
         if settled is None or settled.done():
             budget.release(cost)
         else:
-            settled.add_done_callback(lambda _: budget.release(cost))  # the request's buffer outlives its response
+            settled.add_done_callback(lambda _: budget.release(cost))
         if self._closing:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
@@ -308,7 +308,7 @@ class BaseServerConnection(FrameConnection):
         self._close_when_done()
 
     def shut_down(self) -> None:
-        """Close after responding to the requests in flight. Drop unstarted ones if the client reads no responses."""
+        """Close after responding to the requests received. Drop unstarted ones if the client reads no responses."""
         if not self._closing:
             self._stop_receiving(self._registry.is_closing)
         if self._writing_paused:
@@ -339,7 +339,7 @@ class BaseServerConnection(FrameConnection):
         # Send no error frame while draining, because it would make the client discard its unsent acks=0 writes.
         if failure is not None and not self._draining:
             self._report(failure)
-        # `_paced` is set only on TLS connections, which cannot be half-closed.
+        # `_paced` is the flow-control wrapper of a TLS transport, or None without TLS. TLS cannot be half-closed.
         if self._eof or not (self._draining or (self._has_written and self._paced is None)):
             self.close()
             return
@@ -398,7 +398,8 @@ class BaseServerConnection(FrameConnection):
         if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
-            self._session_expired()  # postponed while requests are backlogged: one may be the client's new login
+            # A session does not expire while requests are backlogged, because one of them may be a new login.
+            self._session_expired()
 
     def _session_expired(self) -> None:
         self._fail(AuthenticationFailed("the session has expired: log in again"), drain=True)
@@ -532,7 +533,8 @@ class ServerConnection(BaseServerConnection):
         """Send a request's response, record its metrics and release its memory."""
         header, cost, code = frame.header, frame.cost, 0
         if stages is not None:
-            stages.mark("")  # ends an unnamed stage, so that the metrics time the reply stage from here
+            # The "reply" stage starts here. The empty name discards the time since the previous stage ended.
+            stages.mark("")
         settled = result.settled if type(result) is Reply else None
         if type(result) is Reply:
             try:

@@ -65,7 +65,8 @@ class _Body(msgspec.Struct, array_like=True):
 
 
 def _check_types(columns: object) -> _Body:
-    return msgspec.convert(columns, _Body, builtin_types=(bytes,))  # otherwise text would be decoded as Base64
+    # Without `builtin_types`, msgspec would accept text where bytes are required, and decode it as Base64.
+    return msgspec.convert(columns, _Body, builtin_types=(bytes,))
 
 
 def encode_body(
@@ -172,7 +173,8 @@ def decode_body(body: Buffer, record_count: int) -> Columns:
 def _decode_small_body(body: Buffer, count: int) -> Columns | None:
     """Decode all columns in one call. Return None if they must be decoded one by one to diagnose an error."""
     try:
-        decoded = _check_types(decode(body, max_depth=4, immutable=True))  # tuples cost the garbage collector less
+        # `immutable` decodes arrays as tuples, which cost the garbage collector less than lists.
+        decoded = _check_types(decode(body, max_depth=4, immutable=True))
     except (MalformedCbor, msgspec.ValidationError):
         return None
     keys, values, headers = decoded.keys, decoded.values, cast("list[Headers | None] | None", decoded.headers)

@@ -26,8 +26,8 @@ MAX_LOOKUP_BLOCKS = 128
 class _Mapped:
     """A verified memory map of an index file, unmapped when its last reference is dropped.
 
-    `table`, `names` and `marks` are sections of the file (see `file_format`): the position of each block, the first
-    term of each block, and the CRC-16 of each entry's term.
+    `table`, `names` and `marks` are sections of the file (see `file_format`). `table` holds the position of each
+    block, `names` the first term of each block, and `marks` the CRC-16 of each entry's term.
     """
 
     __slots__ = ("_map", "footer", "marks", "names", "table", "view")

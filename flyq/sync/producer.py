@@ -124,8 +124,8 @@ class Producer(Generic[K, V]):
         """
         if self._background.forked:
             self._reopen()
-        # `handoff` is the compiled fast path. Its `put` works only while the clock still reads `handoff.now_ms`, and
-        # returns None for a record that the Python code below must handle.
+        # `handoff` is the compiled fast path. Its `put` returns None if the Python code below must handle the record,
+        # which is always the case once the clock has moved past the millisecond `handoff.now_ms`.
         handoff = self._inbox.handoff
         if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)

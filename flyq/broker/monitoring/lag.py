@@ -24,7 +24,7 @@ from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 
 MAX_ROWS = 10_000
-"""The limit on rows per refresh. A row is one group's lag in one partition. Further rows are only counted."""
+"""The limit on rows per refresh. A row is one group's lag in one partition. Excess rows count as `left_out`."""
 MAX_READS = 2_000
 """The limit on log reads per refresh. Once it is reached, rows that need a read report no lag in seconds."""
 MAX_CACHED_TIMESTAMPS = 50_000
@@ -81,7 +81,7 @@ class GroupLag:
                     if (row := await self._compute_row(*item)) is not None:
                         rows.append(row)
                     if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
-                        await asyncio.sleep(0)  # rows that need no disk read never yield by themselves
+                        await asyncio.sleep(0)  # let other tasks run even if no row waits for a disk read
 
             await asyncio.gather(*(compute_rows() for _ in range(MAX_CONCURRENT_READS)))
             self.rows = rows

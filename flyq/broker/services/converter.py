@@ -222,7 +222,8 @@ class Converter:
         if not isinstance(converted, budget.BudgetLock):
             return converted
         read = result = None
-        async with self._large_job:  # uses no slot of `_jobs`, so that other conversions continue
+        # A large job takes no slot of `_jobs`, so that other conversions can continue.
+        async with self._large_job:
             read = await await_read(reread())
             if not len(read.data):
                 return read

@@ -100,7 +100,7 @@ class ProduceHandler:
     def _start_ack_timing(
         self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
     ) -> AckStages | None:
-        """Start timing the acknowledgement, unless a batch is appended later by a task and so cannot be timed."""
+        """Start timing the acknowledgement. A request with a queued append, which runs later, is not timed."""
         message, stages = request.message, request.stages
         if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
             return None

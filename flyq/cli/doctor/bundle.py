@@ -44,7 +44,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "indexes.json": _json([{"broker": broker, **info} for broker, info in document["indexes"]]),
         "health.json": _json(_health(facts)),
         "versions.json": _json(_versions(facts)),
-        # The checks that could not be run. The file name is kept because scripts may depend on it.
+        # This file lists the checks that could not be run. Do not rename it: scripts may depend on the name.
         "not_told.json": _json(document["failed_checks"]),
     }
     return found | {f"metrics/broker-{broker}.txt": text for broker, text in sorted(facts.metrics.items())}

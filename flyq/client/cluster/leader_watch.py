@@ -171,7 +171,8 @@ class LeaderWatch:
         now = self._loop.time()
         due = {tp: entry for tp, entry in self.lost_leaders.items() if entry.next_poll_at <= now}
         avoid = {entry.broker for entry in due.values() if entry.broker is not None}
-        with contextlib.suppress(FlyqError):  # already reported as a `metadata_failed` event
+        # A failed refresh can be ignored here, because it is already reported as a `metadata_failed` event.
+        with contextlib.suppress(FlyqError):
             await self._cluster.refresh({tp.topic for tp in due}, avoid)
         callbacks: dict[Callable[[], None], None] = {}
         now = self._loop.time()

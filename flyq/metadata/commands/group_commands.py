@@ -51,7 +51,7 @@ class CreateOffsetsTopic(msgspec.Struct, frozen=True, tag="create-offsets-topic"
 
 
 class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fields=True, omit_defaults=True):
-    """O4: add a member. A member id that is already in the group changes nothing.
+    """O4: add a member. If the member id is already in the group, the command changes nothing.
 
     Attributes:
         session_ms: The session timeout, which is fixed for as long as the member stays in the group.
@@ -115,7 +115,7 @@ class SetGroup(msgspec.Struct, frozen=True, tag="set-group", forbid_unknown_fiel
     remove: Annotated[list[Text], Meta(max_length=20)] = []
     expected: Annotated[dict[Text, Text | None], Meta(max_length=20)] | None = None
     time_ms: TimeMs | None = None
-    """Needs feature level 6. If set, a group that does not exist is created."""
+    """If this is set, the command creates the group unless it exists. Setting it needs feature level 6."""
 
 
 class DeleteGroup(msgspec.Struct, frozen=True, tag="delete-group", forbid_unknown_fields=True):

@@ -61,7 +61,10 @@ class Sessions:
         self._fenced_index: dict[int, int] = {}
 
     def record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
-        """Record a heartbeat without checking its incarnation against the metadata. Return whether to respond."""
+        """Record a heartbeat, and return whether to respond to it.
+
+        The heartbeat's incarnation is not checked against the metadata here.
+        """
         session = self._session(broker)
         if heartbeat.incarnation < session.incarnation:
             return True

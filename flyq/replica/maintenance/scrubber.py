@@ -29,7 +29,7 @@ T = TypeVar("T")
 ROUND_SECONDS = 60.0
 """How often due segments are listed and progress is saved. At most this much work is repeated after a crash."""
 SLEEP_RATIO = 4.0
-"""How long the scrubber sleeps, as a multiple of the time it worked. High, because all other work has priority."""
+"""How long the scrubber sleeps, as a multiple of the time it worked. It is high to give other work priority."""
 
 _log = logging.getLogger("flyq.replica")
 

@@ -56,7 +56,8 @@ class Library:
     def find(self, rule: str) -> Validator:
         """Return the validator for a rule such as `python:NAME`. Raises `InvalidConfig`, or any error from loading."""
         name, _, argument = rule.partition(":")
-        if name in FILES:  # maps each kind of file-based validator to its file extension
+        # `FILES` maps each kind of file-based validator to its file extension.
+        if name in FILES:
             return self._file(rule, argument + FILES[name], _load_schema if name == JSON_SCHEMA else _load_function)
         if name in RULES:
             return built_in(rule)
@@ -162,7 +163,7 @@ def handle_request(library: Library, data: bytes) -> bytes:
 
 
 def main(directory: str, seconds: str, memory: str) -> None:
-    """Serve validation requests. `seconds` is the time limit per request, and `memory` limits growth, in bytes."""
+    """Serve validation requests. `seconds` limits each request's time; `memory` limits memory growth, in bytes."""
     serve_requests(partial(handle_request, Library(directory)), float(seconds), int(memory))
 
 

@@ -37,7 +37,8 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
     """
     stem = stem_of(directory, base)
     if fs.exists(stem + LOG_SUFFIX + SWAP_SUFFIX):
-        for suffix in reversed(SEGMENT_SUFFIXES):  # log file last: its rename implies that the indexes are done
+        # Rename the log file last. Once its `.swap` name is gone, the indexes are known to have been renamed too.
+        for suffix in reversed(SEGMENT_SUFFIXES):
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
         fs.sync_dir(directory)
