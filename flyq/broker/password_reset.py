@@ -38,7 +38,11 @@ VALID_MS = 60_000
 
 
 class ResetRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`verifier` holds the user name and new credential. `operator` is the OS user who ran the command (unverified)."""
+    """A request to reset one user's password.
+
+    `verifier` holds the user name and the new credential. `operator` is the OS user who ran the command; the broker
+    does not verify that name.
+    """
 
     verifier: str
     operator: Annotated[str, msgspec.Meta(max_length=200)]

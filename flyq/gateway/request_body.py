@@ -104,7 +104,8 @@ class BodyReader:
                 data += chunk
                 if registry.meter is not None:  # quotas are configured
                     registry.client_quota(peer).received(len(chunk), clock(), requests=0)
-                await asyncio.sleep(0)  # reading a compressed body may never yield to the event loop
+                # Yield explicitly, because reads of a compressed body can keep returning without ever yielding.
+                await asyncio.sleep(0)
         except TimeoutError:
             raise web.HTTPRequestTimeout(reason="the request body did not arrive in time") from None
         except (ConnectionError, web.RequestPayloadError, HttpProcessingError):

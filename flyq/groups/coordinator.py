@@ -187,7 +187,7 @@ class GroupCoordinator:
     def _track_member(self, group: ActiveGroup, member: MemberState, expires_at: float) -> ActiveMember:
         live = ActiveMember(expires_at) if member.kafka is None else ActiveKafkaMember(expires_at, member)
         group.live[member.member_id] = live
-        # A static member that has left temporarily keeps its partitions.
+        # A static member that has left temporarily counts as leaving, but keeps its partitions until its session ends.
         live.left_temporarily = live.leaving = member.left_temporarily
         self._schedule_check(group.group_id, member.member_id, live, expires_at)
         return live
@@ -248,7 +248,8 @@ class GroupCoordinator:
                     live.topics = None
             if live is not None and member.left_temporarily and not live.left_temporarily:
                 self._static_member_left(group, member, live, moment)
-        group.mark_for_reconcile(changed)  # members that wait for a freed partition are already in `to_reconcile`
+        # Only the changed members need marking: those that wait for a freed partition are still in `to_reconcile`.
+        group.mark_for_reconcile(changed)
         if not len(state.members):
             del self._groups[group_id]
 

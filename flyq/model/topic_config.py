@@ -170,7 +170,7 @@ def _choice(*allowed: str) -> Callable[[str], str]:
 
 
 def _name(text: str) -> str:
-    """Check the syntax of a strategy name. Only the broker knows which strategies exist, so it checks that."""
+    """Check the syntax of a strategy name. The broker checks separately that the strategy exists."""
     if not text or len(text) > 100 or not all(c.isalnum() or c in "-_." for c in text):
         raise ConfigError(f"{text[:100]!r} is not a valid strategy name")
     return text

@@ -42,7 +42,7 @@ _JSON_TYPE = re.compile(rb"\r\ncontent-type: *application/json", re.IGNORECASE)
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]{1,9})", re.IGNORECASE)
 _TLS_ALERT = b"\x15\x03"
 _HEARTBEAT_SECONDS = 15.0
-"""How often an idle connection sends a heartbeat. The connection closes if nothing arrives within the next interval."""
+"""Seconds between heartbeats on an idle connection. It is closed if nothing arrives this long after a heartbeat."""
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]

@@ -1,6 +1,7 @@
 """The entry point of every protocol adapter: applies an operation's policies and calls its handler.
 
-The order is rate quotas, ACLs, audit, creation quotas, handler, so a change that exceeds its quota is audited too.
+A request passes through the rate quotas, ACLs, auditing, creation quotas and handler, in that order. Auditing comes
+before the creation quotas so that a change that exceeds them is audited too.
 No task is created here: an operation that can complete immediately returns its reply synchronously.
 """
 

@@ -37,7 +37,7 @@ class CompactionOutcome(msgspec.Struct):
 
     `attempt` is the sequence number of the requested compaction on that replica. If it is 0, nothing was started and
     `reason` says why. If the caller waited for compaction to finish, `done` describes the completed pass (one
-    run of compaction). The pass has `pass_segments` segments to read, `pass_bytes` in total. Of those bytes,
+    run of compaction). The pass reads `pass_segments` segments, which hold `pass_bytes` bytes. Of those bytes,
     `cleanable_bytes` have not been compacted before.
     """
 

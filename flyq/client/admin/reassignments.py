@@ -40,7 +40,7 @@ _ITEMS_PER_REQUEST = 500
 """A number of partitions or topic names that always fits in one request."""
 _POLL_SECONDS = 0.2
 _HEADROOM_FRACTION, _MAX_HEADROOM = 0.05, 1 << 30
-"""A move must leave this fraction of a disk free for metadata and new records, or `_MAX_HEADROOM` bytes if less."""
+"""A move must leave room for metadata and new records: this fraction of the disk, but at most `_MAX_HEADROOM` bytes."""
 _UPGRADE_MESSAGE = "a broker is too old to reassign partitions; upgrade all brokers first"
 
 
@@ -168,7 +168,8 @@ class ReassignmentAdmin:
                     planner.resize(tp, factor, assignment.isr)
             planner.drain(selected, drain)
 
-        await asyncio.to_thread(compute)  # takes seconds for the largest clusters
+        # Planning takes seconds for the largest clusters, so it must not run on the event loop.
+        await asyncio.to_thread(compute)
         return await self._with_progress(_retargeted(selected, planner.replicas))
 
     async def reassign(
@@ -288,7 +289,7 @@ class ReassignmentAdmin:
         selected = {(assignment.topic_id, assignment.partition) for assignment in assignments}
         states = {}
         for topics in _chunks(sorted({assignment.topic for assignment in assignments})):
-            with suppress(UnknownTopic):  # deleted meanwhile
+            with suppress(UnknownTopic):  # a topic may have been deleted since it was listed
                 described = await self._cluster.describe_partitions(topics, unhealthy_only=False)
                 states.update({key: s for s in described if (key := (s.topic_id, s.partition)) in selected})
         logs = await self._cluster.leader_logs(states.values())

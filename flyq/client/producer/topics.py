@@ -62,7 +62,10 @@ class Topics:
         return self._all.get(name) if name in self._cluster.cache.topics else None
 
     async def look_up(self, name: str, timeout: float) -> TopicQueues:
-        """Return a topic's queues, with recent metadata. Raises as `Cluster.topic`, and for an unknown partitioner."""
+        """Return a topic's queues, with recent metadata.
+
+        Raises the errors of `Cluster.topic`. It also raises if the topic's partitioner is unknown.
+        """
         if name in self._cluster.cache.topics and self._is_stale(name):
             await asyncio.wait([self._cluster.refresh_soon((name,))], timeout=min(_METADATA_WAIT_SECONDS, timeout / 2))
         await self.wait_for_recheck(name, timeout / 2)

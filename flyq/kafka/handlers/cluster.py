@@ -25,7 +25,7 @@ _UNCLEAN_ELECTION_MESSAGE = "an unclean election can lose records; use flyq admi
 
 
 async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.DescribeClusterResponse:
-    # An empty Metadata request checks the client's permission: it reveals the same brokers as DescribeCluster.
+    # Metadata reveals the same brokers as DescribeCluster, so an empty Metadata request serves as the permission check.
     await call.run(m.MetadataRequest([]), m.MetadataResponse)
     broker, live = call.broker, call.nodes()
     if request.endpoint_type != _BROKERS:

@@ -186,8 +186,8 @@ class Journal:
     def seal(self) -> None:
         """Append an empty group, so that corruption of any record can be distinguished from a torn write.
 
-        Skipped on a full disk, and after a failed write: that write may have left complete records in the file, so the
-        byte position and the durable index that the empty group is encoded with could be wrong.
+        This does nothing on a full disk or after a failed write. A failed write may have left complete records in the
+        file, so the empty group could be encoded with the wrong byte position and durable index.
         """
         if self._sealed or self._failed:
             return

@@ -93,9 +93,9 @@ class Pusher:
             throttle.take(size)
 
     def pause_new_replica(self, peer: int, error: CorruptLog, now: Now) -> bool:
-        """Pause pushes to `peer` after the leader found its own log corrupt, if the leader is the sole replica (A9).
+        """Pause pushes to `peer` if the leader, whose log is corrupt, has the only complete replica (A9).
 
-        Return False if the leader is not the sole replica. The caller must then mark the leader's replica as damaged.
+        Return False if it is not the only one. The caller must then mark the leader's replica as damaged.
         """
         progress = self.followers.get(peer)
         if not self._state.is_sole_replica(self._shared.me):
@@ -217,14 +217,15 @@ class Pusher:
     def read_done(self, step: ReadAhead, batches: ReadResult | None, producer_state: Rows | None, now: Now) -> None:
         """Push the batches that a worker has read, with their producer state if it was needed.
 
-        `batches` is None if the offset is no longer in the log. If the log start has reached the batches in the
-        meantime, they are read again with producer state.
+        `batches` is None if the offset is no longer in the log. If the log start offset advanced to these batches
+        during the read, they are read again with producer state.
         """
         progress = self.followers.get(step.peer)
         if progress is None or not progress.reading or progress.round != step.round:
             return
         progress.reading = False
         if step.peer not in self._members:
+            # `max_bytes` were charged before the read, so charge or refund only the difference.
             self._charge_throttles(progress, (len(batches.data) if batches is not None else 0) - step.max_bytes)
         if (
             batches is not None

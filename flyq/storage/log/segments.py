@@ -61,7 +61,8 @@ class LogSegments:
         freed = 0
         while self.deleted and self.deleted[0][1] <= cutoff_ms:
             segment = self.deleted[0][0]
-            segment.retired = True  # before unlinking, or a concurrent reader would take the missing file as corruption
+            # Set this flag before unlinking, or a concurrent reader would mistake the missing file for corruption.
+            segment.retired = True
             for suffix in SEGMENT_SUFFIXES:
                 self._fs.unlink(segment.stem + suffix + DELETED_SUFFIX)
             segment.retire()

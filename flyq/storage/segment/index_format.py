@@ -137,7 +137,7 @@ def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int
     """Decode a journal up to its last valid check entry.
 
     For the offset journal, `links` are the time journal's successive checksums. Each block must have been encoded with
-    one of these checksums: the same as the previous block, or a later checksum.
+    the same checksum from `links` as the previous block, or with a later one.
     """
     width, first = kind.entry.size, _first_field(kind)
     view = memoryview(data)

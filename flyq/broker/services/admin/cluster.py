@@ -117,7 +117,8 @@ def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters:
         leads=counts.leads[broker.broker_id],
         replicas=counts.replicas[broker.broker_id],
         in_sync=counts.in_sync[broker.broker_id],
-        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,  # added as observers
+        # The founding brokers are voters. `roster.added` lists the brokers that joined later, as observers.
+        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,
         draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,

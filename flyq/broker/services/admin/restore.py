@@ -85,11 +85,11 @@ class RestoreHandlers:
         if not isinstance(partition, Partition) or not partition.config.restoring:
             raise InvalidRequest(f"topic {partition.topic} is not being restored")
         end = partition.log_end_offset
-        # An append can wait in the leader's queue, before the log end offset includes its records.
+        # The log end offset does not include an append that is still in the leader's queue, so check `_in_flight` too.
         if partition_id in self._in_flight or partition.high_watermark < end:
             raise NotReady("earlier restored records are not committed yet; check the in-sync replicas")
         if batches and batches[0][1].base_offset == end:
-            # -1 is acks=all.
+            # The argument -1 means acks=all.
             outcome = partition.produce(data, batches, -1, message.leader_epoch, restore=True)
             if isinstance(outcome, asyncio.Future):
                 self._in_flight[partition_id] = outcome
