@@ -5,7 +5,7 @@ DIR/client.toml (0600)                             CLI settings for `--config`; 
 DIR/<id>/flyq.toml                                 for `flyq serve -c`; paths are relative to this file
 DIR/<id>/authority.pem, node.pem, node.key (0600)  TLS files for peers and clients
 DIR/<id>/first-user (0600)                         initial superuser; removable after the first start
-DIR/<id>/data/raft                                 Raft state; tells a new broker from one that lost its disk
+DIR/<id>/data/raft                                 Raft state; distinguishes a new broker from one that lost its disk
 """
 
 from __future__ import annotations

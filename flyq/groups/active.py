@@ -107,7 +107,10 @@ class ActiveGroup:
     # -- reconciliation -------------------------------------------------------------------------------------
 
     def reconcile(self, members: Iterable[bytes], leader_epoch: int, now: float) -> Iterator[SetMember]:
-        """Yield a `SetMember` that moves each member towards its target. Skip members with a recent proposal."""
+        """Yield the `SetMember` commands that move members towards their targets.
+
+        A member is skipped if a command for it was proposed less than `PROPOSAL_RETRY_SECONDS` ago.
+        """
         if self.target is None:
             return
         for member_id in sorted(members):

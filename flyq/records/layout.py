@@ -118,7 +118,7 @@ class NativeLayout:
         return sum([starts[number] for starts in self._columns if starts is not None])
 
     def select(self, runs: Iterable[range]) -> Iterator[Buffer]:
-        """Return the pieces of a body that has only the given records. Iterates over `runs` repeatedly."""
+        """Return the pieces of a body that has only the given records. `runs` must be iterable more than once."""
         count = sum(map(len, runs))
         yield _BODY_HEAD + (_NULL if self._timestamps is None else item_head(_BYTES, _TIMESTAMP.size * count))
         if self._timestamps is not None:

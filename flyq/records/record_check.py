@@ -77,7 +77,8 @@ class InlineCheck:
             batch, header
         ):
             return None
-        self._remaining_bytes = 0  # stays 0 on failure, because a failed attempt may have done all the allowed work
+        # The allowance stays at 0 if reading the body fails, because the attempt may have done all the allowed work.
+        self._remaining_bytes = 0
         try:
             body = bounded.small_body(batch, header, limit)
             if body is None:
@@ -200,7 +201,7 @@ def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
         return kafka_body.scan_body(body, count, keyed)
     header = BatchHeader(0, 0, 0, MAGIC, 0, 0, count - 1, 0, 0, -1, -1, -1, count)
     largest, keyless, first = -(2**63), array("i"), 0
-    # A small body may be scanned on the event loop, which must not wait for the memory budget.
+    # A small body skips `slice_body`, which may wait for the memory budget, because the event loop may be the caller.
     with nullcontext(Slices(header, body)) if len(body) <= INLINE_BYTES else slice_body(header, body) as slices:
         for _, columns, _ in slices:
             largest = max(largest, max(columns.timestamps or (0,)))

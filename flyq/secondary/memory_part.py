@@ -25,7 +25,7 @@ _OFFSET_OVERHEAD = 9
 MAX_PART_BYTES = 32 * MIB
 """A larger part is written to a file, because freeing or sorting it at once would hold the GIL for milliseconds."""
 MAX_PREFIX_OFFSETS = 256 * 1024
-"""A prefix lookup with more candidate offsets scans the log instead."""
+"""A prefix lookup that matches more offsets than this scans the log instead of using the index."""
 SORT_RUN_TERMS = 4_096
 _BOUNDARY_INTERVAL = 512
 _BOUNDARIES_PER_CHUNK = SORT_RUN_TERMS // _BOUNDARY_INTERVAL

@@ -288,7 +288,8 @@ class ClusterConsensus:
             raise InvalidRequest(f"a command can have at most {MAX_COMMAND_BYTES} bytes, not {len(payload)}")
         try:
             applied = await self.propose_locally(bytes(payload))
-        except asyncio.CancelledError:  # the network is stopping, but the command may still commit
+        except asyncio.CancelledError:
+            # The handler is cancelled when the peer network stops, but the command may still commit.
             raise OutcomeUnknown(
                 "the broker stopped before the command was confirmed; check the current state"
             ) from None

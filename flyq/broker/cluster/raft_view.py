@@ -145,7 +145,7 @@ class ClusterRaftView:
             has_lease=status.has_lease,
             # A full member is a voter that is not rejoining the cluster (RF18).
             full=status.full_member and not observer,
-            # `base`, `durable` and `last` are indexes in this node's Raft log.
+            # This node has the Raft entries after index `base` up to `last` in memory, and up to `durable` on disk.
             base=status.base_index,
             durable=status.durable,
             last=status.last_index,

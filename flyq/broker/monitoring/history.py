@@ -25,7 +25,7 @@ TREND_MS = 20_000
 MAX_TREND_POINTS = 45
 """15 minutes of lag values."""
 MAX_TRENDS = 10_000
-"""The limit on (group, partition) pairs that have a trend, at 360 bytes each. Others report only the current lag."""
+"""At most this many (group, partition) pairs have a trend, which takes 360 bytes. Others have only a current lag."""
 _ROWS_PER_YIELD = 200
 
 

@@ -214,7 +214,8 @@ def _locked(path: str) -> Iterator[None]:
     """Lock the data directory that contains `path`, if any. Raises `DataFolderLocked` if a broker is using it."""
     # A symbolic link can lead into a data directory, or out of one if a partition was moved to another disk.
     for directory in (os.path.abspath(path), os.path.realpath(path)):
-        for _ in range(3):  # log file, partition directory, data directory
+        # The data directory is at most two levels above `path`, which may be a log file in a partition directory.
+        for _ in range(3):
             if FS.exists(f"{directory}/{DIRECTORY_META}"):
                 lock = FS.lock_directory(directory)
                 try:

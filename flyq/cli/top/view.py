@@ -128,7 +128,7 @@ def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
     """Build a row for each group, with its lag in records over the sampled topics.
 
     The lag is None if a high watermark is unknown or the sample lacks the group's offsets. Without `every_group`,
-    groups that have no committed offset in the sampled topics are omitted.
+    groups that have no committed offset in the sampled topics are omitted. The command fills in `lag_seconds` later.
     """
     ends = {(s.topic_id, s.partition): s.high_watermark for s in current.states}
     rows = []
@@ -183,7 +183,10 @@ def order(sort: str, name: Callable[[Row], Any]) -> Callable[[Row], tuple[Any, .
 
 
 def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
-    """Return the sort key for groups: by name, or largest lag first. TROUBLE starts with lagging empty groups."""
+    """Return the sort key for groups: by name, or largest lag first.
+
+    With `TROUBLE`, groups that have lag but no members come before all others.
+    """
     if sort == NAME:
         return lambda row: (row["group"],)
     if sort == TROUBLE:

@@ -234,7 +234,7 @@ class Membership:
             self._process_outputs([HeartbeatFailed(error, fatal=True)] if fatal else self._failure_events(error))
 
     def _failure_events(self, error: FlyqError) -> list[Event]:
-        """Return an event for the error, or none if the last reported error since a success had the same type."""
+        """Return an event for the error, unless it repeats the type last reported and no heartbeat succeeded since."""
         if self._reported_error_type is type(error):
             return []
         self._reported_error_type = type(error)

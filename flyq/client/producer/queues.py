@@ -97,7 +97,7 @@ class TopicQueues:
         )
 
     def keyless_queue(self, limit: int) -> PartitionQueue:
-        """Choose the queue for a keyless record. The record fits into an open batch of at most `limit` bytes."""
+        """Choose the queue for a keyless record. An open batch larger than `limit` bytes has no room for the record."""
         queue = self.queues[self.partitioner.for_keyless(self.count)]
         if self.partitioner.keyless_run(self.count):  # the partitioner is sticky
             # Switch partitions if the open batch is full, or if the partition has no open batch and none in flight.

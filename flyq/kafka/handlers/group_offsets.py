@@ -42,7 +42,8 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
         message = KafkaCommitRequest(
             group_id(request.group_id),
             offsets,
-            request.member_id.encode()[:MAX_MEMBER_ID],  # an overlong id must fail as unknown, not as invalid
+            # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
+            request.member_id.encode()[:MAX_MEMBER_ID],
             request.generation_id_or_member_epoch,
             optional_bytes(request.group_instance_id),
         )
@@ -80,7 +81,8 @@ async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
         offsets = (await call.run(message, NamedOffsetsResponse)).partitions
     except FlyqError as error:
         code = kafka_code(error, GROUP_ERRORS)
-        if code is Code.COORDINATOR_NOT_AVAILABLE:  # not every client retries this code for OffsetFetch
+        # Not every client retries an OffsetFetch after COORDINATOR_NOT_AVAILABLE, so send NOT_COORDINATOR instead.
+        if code is Code.COORDINATOR_NOT_AVAILABLE:
             code = Code.NOT_COORDINATOR
     # Repeat the group's error for each partition. Otherwise a client that checks only the partitions would conclude
     # that nothing is committed, and reset its position.

@@ -143,7 +143,7 @@ class Leader:
     def _check_isr_disk_space(self) -> None:
         """Reject a write if too few ISR members have disk space (L2).
 
-        The write would only make the members with a full disk fall out of the ISR.
+        Accepting the write would achieve nothing, except that the members with a full disk would fall out of the ISR.
         """
         image = self._shared.image
         live = image.impaired.intersection(self.state.replicas) - image.fenced
@@ -269,7 +269,7 @@ class Leader:
             isr, log = self.state.isr, self._store.log
             new_isr: set[int] | None = None
             for broker, progress in self.pusher.followers.items():
-                # A lagging follower must not join either, or it would flap in and out of the ISR.
+                # A lagging follower is removed from the ISR, and is never added, or it would flap in and out.
                 if must_leave(progress, log.log_end_offset, now.seconds):
                     if broker in isr:
                         new_isr = set(isr) if new_isr is None else new_isr

@@ -112,7 +112,8 @@ class Progress:
         if size:
             self.in_flight.append((end, size))
             self.in_flight_bytes += size
-            if now < self.next_watermark_push_at:  # under steady writes, the high watermark can go with later records
+            # Under steady writes, keep postponing a separate high watermark push: later records can carry the value.
+            if now < self.next_watermark_push_at:
                 self.next_watermark_push_at = now + WATERMARK_SECONDS
 
     def acknowledged(self, matched: int, flushed: int, log_start: int, high_watermark: int) -> None:
@@ -138,7 +139,7 @@ class Progress:
         self.in_flight_bytes = 0
 
     def note_caught_up(self, log_end: int, now: float) -> None:
-        """Update `caught_up_at`: the follower has every record that the leader had at that time (L7)."""
+        """Update `caught_up_at` (L7). The follower has every record that the leader had at the time `caught_up_at`."""
         if self.matched >= log_end:
             self.caught_up_at, self.catch_up_target, self.catch_up_target_at = now, log_end, now
         elif self.matched >= self.catch_up_target:

@@ -12,7 +12,8 @@ SUSPECT_SECONDS = 0.5
 """A write that takes this long makes the disk suspect and starts probes (small test writes). A slow write does not
 prove a stall, because the write may just be large."""
 SLOW_PROBE_SECONDS = 0.7
-"""A probe that takes this long is slow: creating a partition takes about ten flushes, and must fit in 10 s (I20)."""
+"""A probe that takes this long is slow. The limit is this low because creating a partition takes about ten flushes,
+which must finish within 10 s (I20)."""
 SLOW_PROBES = 2
 """This many consecutive slow probes are a stall."""
 HUNG_PROBE_SECONDS = 2.0

@@ -70,7 +70,10 @@ class CompactionStrategy(Protocol):
 
 
 class DirtyRatio:
-    """Compacts all segments at min.cleanable.dirty.ratio, after max.compaction.lag.ms, or when tombstones expire."""
+    """Compacts all segments when the dirty ratio reaches min.cleanable.dirty.ratio.
+
+    It also does so when the first uncompacted record is older than max.compaction.lag.ms, or when tombstones expire.
+    """
 
     def choose(self, view: CompactionView, config: TopicConfig, now_ms: int) -> int:
         if view.tombstones_due:
