@@ -192,7 +192,7 @@ def topic_default(key: str) -> Parser:
 
 def topic_default_keys() -> dict[str, Key]:
     """Return one `log.*` key, such as `log.segment_bytes`, for each topic configuration."""
-    # `broker_defaults` drops the keys that only the cluster as a whole can set.
+    # `broker_defaults` drops the keys that can be set only for the whole cluster. Those are described as "no effect".
     meanings = broker_defaults({key: f"default for {key}: {known.meaning}" for key, known in TOPIC_CONFIG_KEYS.items()})
     return {
         f"log.{field_name(key)}": Key(topic_default(key), meanings.get(key, f"no effect; set {key} for the cluster"))

@@ -33,7 +33,8 @@ async def listen_addresses(host: str) -> list[str]:
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     usable = [info for info in found if info[0] != socket.AF_INET6 or _has_ipv6(info[4])]
-    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV  # no lookup, and the IPv6 scope is kept
+    # With these flags, `getnameinfo` only formats an address, including its IPv6 scope. It does no DNS lookup.
+    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
     return list(dict.fromkeys(socket.getnameinfo(info[4], numeric)[0] for info in usable or found))
 
 

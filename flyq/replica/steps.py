@@ -53,7 +53,8 @@ def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tupl
     """Read batches to send to a follower. Return them and a producer state, which may be None.
 
     If the batches begin at a nonzero log start offset, the follower also needs the producer state as of that point
-    (F6). The test uses the first batch's base offset, because that batch may begin before the requested offset.
+    (F6). The first batch may begin before the requested offset, so its base offset is what is compared with the log
+    start offset.
     """
     batches = log.read(step.offset, step.max_bytes, log.log_end_offset)
     if batches is None or not 0 < batches.start_offset <= log.log_start_offset:
@@ -64,9 +65,10 @@ def _read_ahead(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> tupl
 def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Truncate the log (F5).
 
-    The follower never requests a truncation below the high watermark. If the log refuses the truncation anyway, a
-    corrupt header may make a batch seem to span the high watermark, so the whole log is verified. Corruption only marks
-    the replica as damaged (S5), whereas a real attempt to truncate committed records stops the broker (I8).
+    The follower never requests a truncation below the high watermark. If the log still refuses one, the cause may be a
+    corrupt header that makes a batch seem to span the high watermark. The whole log is then verified to find out,
+    because corruption only marks the replica as damaged (S5), whereas a real attempt to truncate committed records
+    stops the broker (I8).
     """
     try:
         log.truncate_to(step.offset)
@@ -116,8 +118,8 @@ def _swap(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> bool:
 def _apply_config(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     """Apply a topic configuration and flush the log.
 
-    The partition is added to the `unflushed` marker file before unflushed records can be acknowledged. It is removed
-    only once the log is flushed and flush.policy is `group` (B3).
+    The partition is added to the `unflushed` marker file before unflushed records can be acknowledged. It is taken out
+    of that file only once the log is flushed and flush.policy is `group` (B3).
     """
     before, after = needs_unflushed_marker(log.config.flush_policy), needs_unflushed_marker(step.config.flush_policy)
     if after and not before:

@@ -31,7 +31,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
 
 class FlushPolicy:
-    """The flush state of one log. Invariant: marks increase in every field and lie above `flushed_offset`."""
+    """The flush state of one log. Invariant: `_marks` is in append order and covers only unflushed offsets."""
 
     def __init__(self, config: TopicConfig, flushed_offset: int) -> None:
         self._flushed_offset = flushed_offset

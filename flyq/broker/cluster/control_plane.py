@@ -92,7 +92,7 @@ class ControlPlane(ABC):
         self.machine = MetadataMachine(context.cluster_id)
 
     async def start(self) -> None:
-        """Load the metadata and start Raft (B1). Raises as `Consensus.start`, and `ConfigError`."""
+        """Load the metadata and start Raft (B1). Raises `ConfigError` and the errors of `Consensus.start`."""
         await self.consensus.start()
         self._watch.started()
 

@@ -163,7 +163,8 @@ class FetchHandler:
         partition = self._partitions.get(
             tuple.__new__(PartitionId, (fetch_partition.topic_id, fetch_partition.partition))
         )
-        # Detect truncation. A client that has read no record sends `position_epoch`, in which its offset was valid.
+        # Detect truncation from `last_epoch`, the leader epoch of the last record that the client read. A client that
+        # has read no record sends `position_epoch` instead: a leader epoch in which its offset was valid.
         epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
         if epoch >= 0 and (epoch < partition.leader_epoch or fetch_partition.offset > partition.log_end_offset):
             state = self._context.image().partition(partition.id)
@@ -232,9 +233,9 @@ class _Slot:
         self.size = 0
         self.has_records = False
         self.scanned = False
-        """The pending read scans past empty batches (`read_to_records`), so its result must not start another scan."""
+        """Whether the pending read scans past empty batches (`read_to_records`). If so, no second scan follows it."""
         self.idle = False
-        """The partition has not changed since the fetch began to sleep."""
+        """Whether the partition is unchanged since the fetch began to sleep, and so need not be read again."""
         self.error: FlyqError | None = None
 
 
@@ -251,7 +252,9 @@ class WaitingFetch:
         self._loop = asyncio.get_running_loop()
         self._reply: EagerFuture[Reply[FetchResponse]] = EagerFuture(loop=self._loop)
         self._total_bytes = self._discarded_bytes = 0
-        self._first_slot = 0  # earlier slots are skipped, so that this slot's oversized batch is first in the response
+        # Reading starts at this slot. Earlier slots are skipped so that an oversized batch can come first in the
+        # response, which is the only place where a batch may exceed the size limits.
+        self._first_slot = 0
         self._original_max_bytes = max_bytes  # `_add_result` may lower `_max_bytes` to respond early
         self._data_dropped = False  # data was released before sleeping and must be read again
         self._final = False  # the next response is sent without sleeping or reading again
@@ -450,7 +453,8 @@ class WaitingFetch:
         if ready or not (watched := [slot for slot in self._slots if not slot.size or self._remaining_bytes(slot) > 0]):
             self._respond()
             return
-        self._cancel_watches()  # old watches are cancelled only now or in `_clean_up`, to keep responses fast
+        # Old watches are cancelled here or in `_clean_up`, not when the fetch wakes, which would delay the response.
+        self._cancel_watches()
         for slot in watched:
             assert slot.partition is not None  # otherwise `_failed` would be set
             slot.idle = True

@@ -231,7 +231,7 @@ class Cluster:
         return result
 
     def _is_replaced(self, errors: Sequence[FlyqError]) -> bool:
-        """Whether a different cluster responded at all bootstrap addresses, or at most of the brokers' addresses.
+        """Whether a different cluster responded at all bootstrap addresses, or at a majority of broker addresses.
 
         Fewer such responses prove nothing, because another cluster may just have reused an address.
         """
@@ -400,7 +400,8 @@ class Cluster:
         view = self.cache.topics.get(name)
         if view is not None:
             return view
-        # Several topics share one metadata request, so a name that cannot be encoded would fail the others too.
+        # Validate the name first. Topics share one metadata request, so a name that cannot be encoded would make the
+        # request fail for the other topics too.
         if not isinstance(name, str):
             raise InvalidName(f"a topic name must be str, not {type(name).__name__}")
         check_topic_name(name)

@@ -1,6 +1,6 @@
 """Consumer lag in records and seconds.
 
-An unavailable partition has an error as its result. Such a partition delays the others by at most one request.
+The result for an unavailable partition is an error. Such a partition delays the others by at most one request.
 """
 
 from __future__ import annotations

@@ -94,7 +94,8 @@ class MemberStore(RaftStore):
                 self._create_missing_files()
             state = self._load_term()
             # The hint is a lower bound on the commit index, used to detect a truncated journal.
-            hint = self._hints.load() if full_member else 0  # a rejoining node may lack committed entries
+            # A rejoining node ignores its hint, because it is allowed to lack committed entries.
+            hint = self._hints.load() if full_member else 0
             snapshot, entries = self._load(hint)
             self._hints.replace(hint)
             # A new node has not voted since `cluster init` or `cluster grow` wrote its files. It may still have to

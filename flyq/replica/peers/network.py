@@ -41,7 +41,7 @@ from flyq.security.tls.peer_tls import PeerTls
 _log = logging.getLogger("flyq.replica.peers")
 
 PEER_PROTOCOL = 1001
-"""The protocol number in the hello, a connection's first message. It stands for version 1 of the peer messages.
+"""The protocol number sent in the hello (a connection's first message). 1001 means version 1 of the peer messages.
 
 Raft uses other numbers, so a connection to the wrong port is rejected.
 """

@@ -26,11 +26,11 @@ NEW = -1
 _HALF_SEQUENCE_RANGE = SEQUENCES // 2
 """Sequences wrap around, so a distance of at least this much means behind rather than ahead."""
 _DEFAULT_DELIVERY_TIMEOUT_MS = 120_000
-"""The default delivery timeout: a producer that wrote more recently may still be retrying."""
+"""The default delivery timeout. A producer that last wrote less than this long ago may still be retrying."""
 
 
 class ResumingBatches(list[tuple[int, BatchHeader]]):
-    """A list of one batch, which may start at any sequence number if its producer is unknown (P6)."""
+    """A one-batch list whose type tells `check_sequences` to accept any sequence from an unknown producer (P6)."""
 
     __slots__ = ()
 

@@ -54,7 +54,8 @@ def select(
             expected = next_offset
             continue
         if next_offset > limit:
-            if start < 0:  # verify before returning nothing: a corrupt offset delta could also exceed the limit
+            # If nothing is selected yet, verify this batch: a corrupt offset delta may be why it ends beyond `limit`.
+            if start < 0:
                 if cursor + size > available:
                     return Selection(cursor, cursor, expected, expected, size)
                 problem = _validate_batch(data, cursor, size, fields, UNKNOWN_EPOCH)

@@ -37,7 +37,7 @@ def details_of(fs: FileSystem, segment: Segment, compacted_to: int, has_time: Ca
     """Read a segment's details. Runs in a worker thread.
 
     A segment that starts below the offset `compacted_to` has been compacted, so its records are counted from the batch
-    headers; the count is -1 once `has_time` returns False. In other segments every offset is a record.
+    headers. If `has_time` returns False during that scan, the count is -1. In other segments every offset is a record.
     If the segment is deleted concurrently, the times that could not be read are -1.
     """
     is_open, index = segment.file_if_open() is not None, segment.index

@@ -43,7 +43,7 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def verify(fs: FileSystem, path: str, *, deep: bool = False) -> Iterator[Problem]:
-    """Yield the problems in a partition directory or log file. Raises as `find_segments` does.
+    """Yield the problems in a partition directory or log file. Raises the errors of `find_segments`.
 
     Checks checksums, offset contiguity within and between segments, leader epochs against the epoch file, and indexes
     against the log. With `deep`, also decodes every batch body.
