@@ -59,7 +59,7 @@ class LoginPage:
 
     async def submit(self, request: web.Request) -> web.Response:
         """Set the cookie and redirect to `home`, or show the form again with the error."""
-        # Other charsets can be slow to decode, which would block the event loop.
+        # Only UTF-8 is accepted, because other charsets can be slow to decode and would block the event loop.
         charset = (request.charset or "utf-8").lower()
         if request.content_type != "application/x-www-form-urlencoded" or charset != "utf-8":
             raise InvalidRequest("expected the form submitted by the login page")

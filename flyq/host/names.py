@@ -43,7 +43,8 @@ def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
             future = Future()
             future.set_running_or_notify_cancel()  # so that one cancelled waiter cannot cancel the shared future
             threading.Thread(target=_run_lookup, args=(key, future), name="flyq-names", daemon=True).start()
-            _in_flight[key] = future  # safe after the start: the thread needs the lock to remove the entry
+            # The thread is already running, but it cannot remove this entry until the lock is released.
+            _in_flight[key] = future
         return future
 
 

@@ -49,7 +49,7 @@ class PatternProcess:
         self._helper: Helper | None = None
 
     def match(self, pattern: str, flags: int | None, names: Sequence[str]) -> Progress:
-        """Match whole names against the pattern, in order, until a short time slice ends, but at least one name.
+        """Match whole names against the pattern, in order, until a short time slice ends. At least one name is tried.
 
         `flags` holds the `re` flags, or is None if the pattern has Kafka's syntax. Raises `OSError` and `EOFError`.
         """

@@ -52,7 +52,7 @@ def parse_index_field(text: str) -> IndexField:
 def index_fields(text: str) -> tuple[IndexField, ...]:
     """Parse a comma-separated list of fields.
 
-    Raises `ConfigError`. Its message may lack a subject, because callers put the setting and its value in front.
+    Raises `ConfigError`. Callers prefix its message, such as "names key twice", with the setting and its value.
     """
     fields: list[IndexField] = []
     for part in text.split(","):

@@ -79,7 +79,7 @@ class FrameAssembler:
 
     @property
     def buffered(self) -> int:
-        """While `awaited_bytes` is set, the bytes of the budget that the start of the frame occupies."""
+        """The bytes taken from the budget for the part of the frame received so far, while `awaited_bytes` is set."""
         return self._charged_bytes
 
     def get_buffer(self) -> memoryview:
@@ -107,7 +107,8 @@ class FrameAssembler:
         frames: list[Frame] = []
         position, header = self._split_frames(frames, end)
         if not position and header is not None and self._charged_bytes == header.size:
-            self._partial = bytes(self._shared[:end])  # more of a small frame whose memory is already reserved
+            # The read only added bytes to an incomplete small frame, whose memory is already reserved.
+            self._partial = bytes(self._shared[:end])
             return frames
         before, self._charged_bytes, self._partial = self._charged_bytes, 0, b""
         if position:

@@ -127,7 +127,8 @@ class MetadataCheck:
             await asyncio.gather(self._task, return_exceptions=True)
 
     async def _run(self) -> None:
-        interval = _INITIAL_INTERVAL_SECONDS  # differences most often appear at startup
+        # The first checks are more frequent, because differences most often appear at startup.
+        interval = _INITIAL_INTERVAL_SECONDS
         while True:
             busy, self._busy_seconds = self._busy_seconds, 0.0
             await asyncio.sleep(max(interval, busy / _MAX_CPU_FRACTION))
@@ -208,7 +209,8 @@ class MetadataCheck:
             except StopIteration as done:
                 return int(done.value)
             if (spent := self._clock.monotonic() - started_at) >= _SLICE_SECONDS:
-                self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)  # capped in case of a process pause
+                # The time is capped so that a pause of the whole process does not postpone the next check for long.
+                self._busy_seconds += min(spent, _INTERVAL_SECONDS / 10)
                 await asyncio.sleep(0)
                 started_at = self._clock.monotonic()
 

@@ -27,7 +27,7 @@ _NO_RECORDS = bytes(4)
 
 
 def has_no_records(data: Buffer) -> bool:
-    """Return whether `data` consists of batches, all of them empty."""
+    """Return whether `data` holds at least one batch and all of its batches are empty."""
     if data[HEADER_SIZE - 4 : HEADER_SIZE] != _NO_RECORDS:
         return False
     return not any(header.record_count for _, header in iter_headers(data))

@@ -263,7 +263,8 @@ async def _drain_and_remove(
             plan = await admin.plan_reassignments(drain=[broker_id])
         except UnknownBroker:  # the broker never started, or is already removed
             return
-        plan_format = form if preview else JSON  # with JSON, `run_plan` does not print the table again
+        # The preview has already shown the plan. Passing JSON keeps `run_plan` from printing its table a second time.
+        plan_format = form if preview else JSON
         await run_plan(admin, plan, throttle=throttle, dry_run=preview, yes=True, wait=True, form=plan_format)
 
     await admin.drain_broker(broker_id, validate_only=True)

@@ -272,7 +272,10 @@ class GroupConsumer(Consumer[K, V]):
         raise_if_lost(await self._without_deleted(lost))
 
     async def _without_deleted(self, partitions: list[TopicPartition]) -> list[TopicPartition]:
-        """Omit the partitions of deleted topics that this member read: their records cannot be redelivered."""
+        """Return `partitions` without those whose topic was deleted after this member read it.
+
+        Losing such a partition is not an error, because its records cannot be redelivered.
+        """
         names = {tp.topic for tp in partitions} & self._session.assignments.topics_read
         if not names or self._session.membership is None:
             return partitions
@@ -422,7 +425,9 @@ class GroupConsumer(Consumer[K, V]):
         self, collected: PollBuffer, limit: int, deadline: float | None, *, wait_for_first_only: bool
     ) -> None:
         await super()._collect(collected, limit, deadline, wait_for_first_only=wait_for_first_only)
-        if self._fetcher is not None:  # a deleted topic's offsets must not be committed for the recreated topic
+        # If a topic was recreated during the poll, drop the old topic's records, so that their offsets are not
+        # committed for the new topic.
+        if self._fetcher is not None:
             collected.drop_stale(self._fetcher.state.partitions)
 
     def _deliver(self, collected: _Records) -> _Records:
@@ -443,9 +448,10 @@ class GroupConsumer(Consumer[K, V]):
             super()._rewind_undelivered(tp, offset)
 
     def _still_assigned(self, collected: _Records) -> dict[AssignedPartition, list[AnyRecord]]:
-        """Return the records that may still be delivered (O3), since the poll may have waited after collecting them.
+        """Return the collected records that may still be delivered (O3).
 
-        The other records are fetched again if their partitions stay assigned.
+        The assignment can change while a poll waits for more records. The records that are left out are fetched again
+        if their partitions stay assigned.
         """
         deliverable: dict[AssignedPartition, list[AnyRecord]] = {}
         for tp, records in collected.items():

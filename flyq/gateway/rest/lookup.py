@@ -107,7 +107,7 @@ def _parse_query(query: Any) -> LookupRequest:
 
 
 def _cursor(text: str, partition_ids: list[int]) -> tuple[int, int]:
-    """Parse a cursor into an index of `partition_ids` and the offset at which to continue."""
+    """Parse a cursor into a position in the list `partition_ids` and the offset at which to continue."""
     if not text:
         return 0, DEFAULT_START
     partition, _, start = text.partition(":")

@@ -98,7 +98,8 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     user = _require_user(view, command.name)
     scram, sha512 = user.scram, user.scram_sha512
     if scram and sha512 and not user.separate_passwords:
-        scram = sha512 = None  # both come from one password, so keeping either would keep the old password valid
+        # Both credentials were derived from one password, so keeping either would keep the old password valid.
+        scram = sha512 = None
     # `command.only`, if set, limits the change to the credential for that hash function.
     if command.only is not ScramHash.SHA_512:
         scram = _credential(command.scram)

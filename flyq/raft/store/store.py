@@ -184,7 +184,7 @@ class RaftStore(ABC):
         self.journal.append_group(entries)
 
     def _load(self, hint: int) -> tuple[SnapshotData | None, tuple[Entry, ...]]:
-        """Load the snapshot and later entries, and make them durable. They must cover the committed index `hint`."""
+        """Load the snapshot and later entries, and make them durable. They must reach the committed index `hint`."""
         snapshot = self._load_snapshot()
         snapshot_index = snapshot.index if snapshot else 0
         check = partial(self._check_journal, snapshot_index, hint)
@@ -250,7 +250,8 @@ class RaftStore(ABC):
             if name.endswith(".tmp"):
                 self._fs.unlink(f"{self._directory}/{name}")
         self._fs.sync_dir(self._directory)
-        self._fs.sync_dir(self._directory.rpartition("/")[0])  # after a crash, the directory's entry may not be durable
+        # Sync the parent too: an earlier run may have crashed before the Raft directory's entry in it was durable.
+        self._fs.sync_dir(self._directory.rpartition("/")[0])
 
     @contextlib.contextmanager
     def _translate_os_errors(self) -> Iterator[None]:

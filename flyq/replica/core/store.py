@@ -64,6 +64,7 @@ class ReplicaLog(Protocol):
         self,
     ) -> tuple[int, int]: ...  # the leader's (epoch, compaction generation) at the last reset
 
+    # `producer_rows` returns the producer state before `start_offset`, as the rows of a producer snapshot.
     def producer_rows(self, start_offset: int) -> Rows: ...
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool) -> list[int] | None: ...
     def raise_high_watermark(self, value: int, reported_in_epoch: int) -> None: ...
@@ -133,8 +134,9 @@ class Store:
     def synced(self, step: Sync, end: int) -> bool:
         """Record a completed flush, and return whether it applies to the current log.
 
-        A flush is also ignored during a truncation or reset, because a checkpoint would then cover records that are
-        about to be removed. If a full disk prevents the truncation, the next flush reports the flushed offset again.
+        A flush of an earlier generation is ignored. So is one that completes during a truncation or reset, because a
+        checkpoint would then cover records that are about to be removed. If a full disk prevents the truncation, the
+        next flush reports the flushed offset again.
         """
         self.syncing = None
         if step.generation != self.generation or isinstance(self.busy, Truncate | Reset):

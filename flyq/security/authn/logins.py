@@ -54,8 +54,8 @@ class Logins:
             `certificate`, `refused` or `paused` (rate-limited). It is also called with the outcome `metrics` when a
             request for metrics is denied.
         starting: Returns whether the security metadata may not be loaded yet.
-        private: Hide metrics and health details from all clients during startup, while the metadata loaded so far shows
-            access control as disabled.
+        private: If set, metrics and health details are hidden from all clients while the broker is starting and access
+            control appears disabled, because the metadata that enables it may not be loaded yet.
     """
 
     def __init__(

@@ -47,8 +47,8 @@ class CompactionFilter:
         expired: Tombstones below this offset are removed.
         protected: The base offsets of batches that must not become holes.
         log_start: Holes are not merged across this offset.
-        evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too, or
-            a replica that catches up would mistake a retry for a new batch.
+        evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too.
+            Otherwise a replica that catches up would mistake a retry for a new batch.
     """
 
     def __init__(

@@ -65,7 +65,8 @@ class FileCache:
                 return found
         opened = opener()
         with self._lock:
-            if token.forgotten:  # caching it would keep a deleted file's disk space allocated
+            # A forgotten file was deleted or replaced. Caching it would keep its disk space allocated.
+            if token.forgotten:
                 return opened
             # If another thread cached the file first, keep its entry. `opened` then closes when it is unreferenced.
             kept: T = self._entries.setdefault(token, opened)

@@ -195,7 +195,7 @@ class IndexJournal:
         self._start_new_files = True
 
     def read(self) -> tuple[bytes, bytes]:
-        """Return the valid offset and time entries. If either file has an invalid part, both are rewritten later."""
+        """Return the valid offset and time entries. If either file is partly invalid, `write` will replace both."""
         time_data, offset_data = self._bytes(TIMES), self._bytes(OFFSETS)
         times = decode_journal(TIMES, time_data, self._times.seed)
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
