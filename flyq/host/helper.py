@@ -74,8 +74,8 @@ class Helper:
 def serve_requests(handle: Callable[[bytes], bytes], seconds: float, memory: int) -> None:
     """Serve requests in the helper process until the parent closes the connection.
 
-    The process terminates if a request takes much longer than `seconds`, even if the parent is gone. On Linux,
-    growing by more than `memory` bytes after this call raises `MemoryError`.
+    The process terminates if a request takes much longer than `seconds`, even if the parent is gone. On Linux, the
+    process may grow by at most `memory` bytes from now on; an allocation beyond that raises `MemoryError`.
     """
     with socket.socket(fileno=os.dup(0)) as connection:
         devnull = os.open(os.devnull, os.O_RDWR)

@@ -307,7 +307,7 @@ def _boot_id() -> str:
 
 
 def _mount_identity(path: str) -> str:
-    """Return the id of the mount of `path`, or an empty string if the system reports none (B3).
+    """Return the id of the mount that contains `path`, or an empty string if the system reports none (B3).
 
     Since Linux 6.8 the id is never reused. Older kernels provide only the id in /proc, which a later mount may reuse.
     """

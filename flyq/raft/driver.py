@@ -204,7 +204,8 @@ class Driver:
             self._writer.put(ready.steps)
         previous, body = None, b""
         for peer, message in ready.messages:
-            if message != previous:  # followers that keep up all get the same append
+            # Encode a repeated message only once: all followers that keep up get the same append message.
+            if message != previous:
                 previous, body = message, messages.encode(message)
             self._transport.send(peer, body)
         if ready.restore is not None:

@@ -228,8 +228,8 @@ class ReplicationDriver:
     def _run_or_stop_broker(self, function: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None:
         """Run background work, and stop the broker if it raises.
 
-        No caller would see the error, and the disk operations and heartbeats that the work had yet to start would never
-        run. Stopping lets other brokers take over this broker's partitions.
+        If the broker kept running, no caller would see the error, and the disk operations and heartbeats that the work
+        had yet to start would never run. Stopping lets other brokers take over this broker's partitions.
         """
         try:
             function(*args, **kwargs)

@@ -122,7 +122,7 @@ class Partition:
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
-        """Return how far the segment indexes match the configuration, without I/O."""
+        """Return the extent to which the segment indexes match the configuration, without I/O."""
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:
@@ -335,7 +335,8 @@ class Partition:
         if self.replica.damage is not None:
             return False
         start = log.log_start_offset
-        more = await self._apply_retention(now.wall_ms)  # first, because a roll needs disk space
+        # Apply retention before rolling, because a roll needs disk space.
+        more = await self._apply_retention(now.wall_ms)
         # `store.busy` is the disk operation that is in progress on this log, if any.
         if self.replica.store.busy is None and self._close_reason is None:
             log.expire_producers()

@@ -187,7 +187,7 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
-        # Wait, so that the broker holds its lease, which heartbeat responses renew, when the first requests arrive.
+        # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.
         await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
         return self._lease
 

@@ -39,9 +39,9 @@ class OffsetRewinder:
         self._proposer = Proposer(context)
         self._topics: Mapping[int, TopicState] | None = None
         self._recovered_partitions: dict[PartitionKey, PartitionState] = {}
-        """The partitions that this broker leads and that have ever had an unclean recovery."""
+        """The partitions that this broker leads and that have had at least one recovery."""
         self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
-        """By partition and recovery epoch, the metadata index at which this broker first saw itself as the leader."""
+        """Maps (partition, recovery epoch) to the metadata index at which this broker first saw that recovery."""
         self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
 
     async def stop(self) -> None:

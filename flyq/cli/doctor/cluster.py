@@ -194,7 +194,7 @@ def _value(topic: TopicDescription, key: str) -> str:
 
 
 def failed_checks(facts: Facts) -> Iterator[Finding]:
-    """Report failed requests, except those to brokers that already have a finding for not responding."""
+    """Report the checks whose requests failed. Skip brokers that already have a finding for not responding."""
     advice = "resolve the other findings and run flyq doctor again"
     # `broker.about` holds the broker's diagnostics. It is None if the broker did not return them.
     unresponsive = tuple(f" of broker {number}" for number, broker in facts.brokers.items() if broker.about is None)

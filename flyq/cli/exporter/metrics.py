@@ -192,6 +192,7 @@ def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
 
 
 def _rows(snapshot: ClusterSnapshot) -> list[tuple[tuple[str, ...], Position]]:
+    """Return each group's position in each partition, paired with its labels: group, topic and partition."""
     return [((group_text(row.group), row.topic, str(row.partition)), row) for row in snapshot.positions]
 
 

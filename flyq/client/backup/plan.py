@@ -74,7 +74,8 @@ class RestorePlan:
         if self._options.topics is not None:
             return {}
         missing = {key: value for key, value in self._source.configs.items() if key not in self._target.configs}
-        if self._target.topics:  # a new default such as retention.ms could delete records of existing topics
+        # Add no defaults to a cluster that has topics: a new default such as retention.ms could delete their records.
+        if self._target.topics:
             missing = {}
         for key, value in self._source.configs.items():
             if (self._target.configs | missing).get(key) != value:
@@ -98,7 +99,8 @@ class RestorePlan:
         configs = {key: value for key, (value, _) in original.items() if value != inherited[key][0]}
         configs |= {**topic.configs, **self._options.configs}
         factor = topic.replication_factor
-        # A small original cluster may have limited the replication factor, so raise it to at least the default.
+        # If the topic had a replica on every broker, the size of the original cluster may have limited its replication
+        # factor. In that case, raise the factor to at least the default.
         if factor >= source.brokers:
             factor = max(factor, _DEFAULT_REPLICATION_FACTOR)
         factor = self._options.replication_factor or min(factor, target.brokers)

@@ -111,8 +111,8 @@ async def _send_until_leader_changes(
             leader_changed.set_result(None)
 
     try:
-        # The leader has not failed yet. The report takes effect only if there is no response within `suspect_seconds`:
-        # `cluster.watch` then starts to poll other brokers for a newer leader.
+        # Report the leader as failed in advance. The report takes effect only if there is no response within
+        # `suspect_seconds`: `cluster.watch` then starts to poll other brokers for a newer leader.
         for ref in partitions:
             cluster.watch.report_failed_leader(
                 ref.tp, broker, ref.leader_epoch, on_new_leader, after=cluster.watch.suspect_seconds

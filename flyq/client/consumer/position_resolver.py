@@ -219,7 +219,8 @@ class PositionResolver:
             return False
         results = await list_offsets(self._cluster, targets, timeout=_LOOKUP_SECONDS)
         ends = [tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0]
-        if ends:  # no record at or after the timestamp: continue at the end
+        # The partitions in `ends` have no record at or after the timestamp, so they continue at the latest offset.
+        if ends:
             results |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
             # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
             repeated = await list_offsets(self._cluster, {tp: targets[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)

@@ -35,7 +35,7 @@ _PAGE_SECONDS = 1.5
 _MAX_CONCURRENT = 2
 """The limit on concurrent requests, and also on the partitions that one request reads concurrently."""
 _RESPONSE_BYTES = 8 * MIB
-"""The size limit of the records' JSON, over all partitions. A single record may exceed it."""
+"""The size limit of the records' JSON, over all partitions. The first record is returned even if it is larger."""
 _READ_BYTES = 256 * KIB
 _MAX_TIMESTAMP_MS = 2**53
 

@@ -49,7 +49,8 @@ def check_kafka_level(image: MetadataImage) -> None:
 def coordinator_draft(partition: OffsetsPartition, leader_epoch: int, index: int) -> PartitionDraft:
     """Return a draft of the partition for a command from its coordinator in `leader_epoch`.
 
-    Raises `NotCoordinator` if that epoch is not current, which fences an earlier coordinator's commands in flight (O4).
+    Raises `NotCoordinator` if that epoch is not current. This rejects the commands that an earlier coordinator still
+    has in flight (O4).
     """
     if partition.leader_epoch != leader_epoch:
         raise NotCoordinator(

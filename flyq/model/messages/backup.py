@@ -155,6 +155,6 @@ class RestoreRecordsRequest(PartitionRef):
 
 
 class RestoreRecordsResponse(PartitionResult):
-    """The offset at which to continue. Everything below it is committed."""
+    """`next_offset` is the offset at which the restore continues. All records below it are committed."""
 
     next_offset: int = 0

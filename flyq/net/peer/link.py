@@ -91,7 +91,8 @@ class Link(asyncio.BufferedProtocol):
         else:
             self._receive_ciphertext(self._pipe, self._receive_buffer[:size])
         if not self._trusted and self._secured.done():
-            self._set_reading(False)  # until the owner has validated the certificate
+            # Pause reading until the owner has validated the certificate.
+            self._set_reading(False)
 
     def _receive_ciphertext(self, pipe: TlsPipe, data: Buffer) -> None:
         try:
@@ -259,7 +260,8 @@ class Link(asyncio.BufferedProtocol):
             if size < len(buffer):
                 break
         self._flush_tls()  # reading may have produced TLS protocol messages
-        if pipe.ended and self._can_parse():  # before `open`, stay connected so that buffered frames are delivered
+        # If the peer ends the TLS session before `open`, delay the abort so that buffered frames are still delivered.
+        if pipe.ended and self._can_parse():
             self.abort()
 
     def _deliver(self) -> None:
@@ -279,7 +281,8 @@ class Link(asyncio.BufferedProtocol):
                 raise MalformedFrame("the first frame must be a hello")
             self.hello = decode_hello(frame.body, self._settings.protocol)
             self._hello.set_result(self.hello)
-            self._set_reading(False)  # until the owner has validated the hello
+            # Pause reading until the owner has validated the hello.
+            self._set_reading(False)
         elif frame.kind == KIND_MESSAGE:
             self._on_message(frame.body if self._settings.zero_copy else bytes(frame.body))
         elif frame.kind == KIND_PING:

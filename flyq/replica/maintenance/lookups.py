@@ -31,7 +31,7 @@ MAPPED_FILES = 256
 SLICE_SECONDS = 0.002
 """How long a thread works between sleeps. Shorter than the GIL switch interval, so that the event loop waits less."""
 MAX_WORKED_SECONDS = 0.05
-"""A sleep is proportional to the time worked before it, but time worked beyond this limit is not counted."""
+"""The most work time that counts towards one sleep. `IoThrottle` sleeps in proportion to the time worked."""
 VERIFY_SECONDS = 5.0
 """Approximate time limit for one request to verify an index."""
 

@@ -242,7 +242,8 @@ class CompactionPass:
         except OSError as error:
             with contextlib.suppress(OSError):
                 writer.abandon()
-            if first.retired:  # removed from the log; the partition's directory may have been deleted too
+            # A retired segment has been removed from the log, and the partition's directory may have been deleted too.
+            if first.retired:
                 raise CompactionAborted from None
             raise storage_error(error, f"compacting {self.source.directory}") from error
         except BaseException:

@@ -111,7 +111,7 @@ class SegmentDescription(msgspec.Struct, frozen=True):
 
 
 class IndexGap(msgspec.Struct, frozen=True):
-    """An offset range [base_offset, next_offset) that lacks an up-to-date index. `size` is its bytes of log."""
+    """An offset range [base_offset, next_offset) that lacks an up-to-date index. `size` is in bytes of log data."""
 
     base_offset: int
     next_offset: int
@@ -120,7 +120,7 @@ class IndexGap(msgspec.Struct, frozen=True):
 
 
 class IndexState(msgspec.Struct, frozen=True):
-    """How far a log's indexes match its configuration.
+    """The extent to which a log's indexes match its configuration.
 
     Attributes:
         tag: The configured strategy and its parameters.

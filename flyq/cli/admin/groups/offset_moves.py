@@ -194,7 +194,8 @@ async def apply_plans(
                     move.tp.partition,
                     move.after,
                     metadata=move.metadata,
-                    expected=move.commit_index,  # the Raft index of the commit on which the plan was based
+                    # The reset fails unless the offset's latest commit still has the Raft index seen during planning.
+                    expected=move.commit_index,
                 )
                 for move in group_plan.moves
             ]
@@ -222,7 +223,7 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
             partition=move.tp.partition,
             before=move.before,
             after=move.after,
-            # The requested offset. `after` is this offset, clamped to the log's range.
+            # `asked` is the requested offset, and `after` is that offset clamped to the log's range.
             asked=move.requested,
             lag=move.lag,
         )
