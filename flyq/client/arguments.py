@@ -81,7 +81,8 @@ def check_records(records: object) -> None:
     """Check the argument of `send_many`, without looking at each record."""
     if not _is_iterable(records):
         raise wrong_type("records", "a list of records", records)
-    if isinstance(records, Mapping):  # not an error, because earlier FlyQ versions accepted it
+    # A mapping is probably a mistake, but it causes only a warning, because earlier FlyQ versions accepted it.
+    if isinstance(records, Mapping):
         log.warning("send_many was given a dict and sends only its keys, as values; pass list(records.items())")
 
 
@@ -147,7 +148,8 @@ def _mapping_of(key: Callable[[Any], bool], item: Callable[[Any], bool]) -> Call
 def _predicate(hint: Any) -> Callable[[Any], bool]:
     if is_typeddict(hint):  # accept any string key, because the broker may know more keys than this client
         return _mapping_of(_predicate(str), _predicate(_value_type(hint)))
-    if getattr(hint, "_is_protocol", False):  # a rebalance listener: accept anything; `check_listener` warns
+    # A `Protocol` hint describes a rebalance listener. Any value is accepted here; `check_listener` warns if needed.
+    if getattr(hint, "_is_protocol", False):
         return _predicate(Any)
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin in (Union, UnionType):

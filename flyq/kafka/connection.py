@@ -140,7 +140,8 @@ class KafkaConnection(BaseServerConnection):
         if self._session.login_penalty:
             self.close()
         else:
-            # Drop queued requests instead of failing them: a failed request would drop the acks=0 writes behind it too.
+            # Drop all queued requests except acks=0 writes. If the others were left to fail, the first failure would
+            # close the connection and discard the writes behind it.
             self._drop_waiting(keep_unacknowledged=True)
             super().shut_down()
 
@@ -149,6 +150,7 @@ class KafkaConnection(BaseServerConnection):
         self._expired_login = self.peer.session
 
     def _is_unacknowledged(self, frame: Frame) -> bool:
+        """Whether the frame is a Produce request with acks=0."""
         version = frame.header.api_version
         # `mechanism` is set only while a SASL exchange is in progress.
         if frame.header.api_key != _PRODUCE or version < 3 or self._session.mechanism:

@@ -50,7 +50,7 @@ FRAME_TIMEOUT_MS = 60_000
 MEMORY_TIMEOUT_MS = 25_000
 """Longest wait for request memory, below the 30 s after which a client resends. It does not apply to acks=0 writes."""
 STALL_TIMEOUT_MS = 10_000
-"""Longest time that a client may pause in the middle of a frame. It may leave responses unread for six times as long.
+"""Longest time that a client may pause in the middle of a frame. A client may leave responses unread six times as long.
 Both are limited because partial frames and unsent responses occupy memory that other connections need."""
 CONTENDED_STALL_TIMEOUT_MS = 1_000
 """Replaces `STALL_TIMEOUT_MS` for a large frame once connections have been waiting for memory for a whole
@@ -180,7 +180,7 @@ MAX_OFFSETS_TOMBSTONES = 50_000
 
 # -- raft -------------------------------------------------------------------------------------------------
 MAX_PENDING_PROPOSAL_BYTES = 16 * MIB
-"""In-flight proposals per node, including PROPOSAL_OVERHEAD; beyond it, `propose` fails with BrokerBusy (RF13)."""
+"""Bytes of in-flight proposals per node, with `PROPOSAL_OVERHEAD`. More fail with `BrokerBusy` (RF13)."""
 PROPOSAL_OVERHEAD = 512
 """Memory of a pending proposal in addition to its command."""
 MAX_JOURNAL_GROUP_BYTES = 4 * MIB
@@ -208,7 +208,7 @@ RAFT_LINK_IDLE_MS = 500
 MAX_UNAUTHENTICATED_PEERS = 32
 """Unauthenticated peer connections, about 40 KiB each. At the limit, the oldest is evicted."""
 MAX_RAFT_HELLO = 1_024
-"""Bytes of a hello frame: all that is read before the peer has been accepted."""
+"""Bytes of a hello frame. Nothing else is read from a peer until it has been accepted."""
 MAX_RAFT_UNSENT = 16 * MIB
 """Bytes queued for one peer: twice `RAFT_WINDOW_BYTES`. Further messages are dropped, as on a congested network."""
 RAFT_BATCH_BYTES = 2 * MIB

@@ -160,23 +160,26 @@ class LogManager:
             found = [partition for partition in assigned if partition in self._directories]
             report.missing = [partition for partition in manifest if partition not in self._directories]
             report.not_created = [p for p in assigned if p not in self._directories and p not in manifest]
-            if not incarnation_tracker.was_clean:  # `sync_all` (syncfs) above may have missed a write error
+            if not incarnation_tracker.was_clean:
+                # Also sync each directory, because `sync_all` (syncfs) above may not have reported a write error.
                 sync_directory = partial(self._flush_after_crash, self._fs.sync_dir)
                 parallel_map(
                     sync_directory, [self._data_dir, *(self._directories[partition] for partition in found)], threads
                 )
             # B1: add a manifest entry after the directory is durable and before the first append.
             manifest.add({p: assigned[p][0] for p in found if p not in manifest})
+            # A crash in `remove` may have left a marker that lists partitions which are no longer in the manifest.
             for marker in (
                 incarnation_tracker.unflushed,
                 incarnation_tracker.lossy,
                 incarnation_tracker.damaged,
-            ):  # a crash in `remove` may leave a marker listing partitions that are no longer in the manifest
+            ):
                 marker.discard(marker.partitions.difference(manifest))
             if note := self._recovery_points.load(manifest):
                 report.notes.append(note)
             self._open_all(found, assigned, threads, report, directory_synced=not incarnation_tracker.was_clean)
-            # Checkpoint now: a stale high watermark must not be restored after new records reuse lost offsets.
+            # Checkpoint now. If a log lost records, new ones will reuse their offsets, and a later restart must not
+            # apply the old high watermark to those new records.
             self._recovery_points.write(self._open_logs_by_id())
             return report
 

@@ -60,7 +60,8 @@ async def _find(
     partition: ServedPartition = context.partitions.get(partition_id)
     check_epoch(partition, lookup_partition.leader_epoch)
     field = indexed_field(partition, message.field)
-    partition.latest_offset()  # raises if this leader's high watermark may be stale (C2, L9)
+    # This call is only a check: it raises if this leader's high watermark may be stale (C2, L9).
+    partition.latest_offset()
     size_limit = context.response_size_limit()
     if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
         raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")

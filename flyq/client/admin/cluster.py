@@ -138,7 +138,7 @@ class ClusterAdmin:
         return health
 
     async def health(self) -> dict[int, list[str] | FlyqError]:
-        """Return each broker's health problems. A DescribeLogs response has them even if no topic was requested."""
+        """Return each broker's health problems. Every DescribeLogs response includes them, so no topic is requested."""
         responses = await self._executor.broadcast(apis.DESCRIBE_LOGS, m.DescribeLogsRequest([]))
         return {
             broker: response if isinstance(response, FlyqError) else response.health

@@ -346,7 +346,7 @@ class Consumer(Generic[K, V]):
             partition: An assigned partition.
 
         Returns:
-            The high watermark in the latest fetch response, or -1 before the first response.
+            The highest value that any fetch response has reported, or -1 before the first response.
 
         Raises:
             UsageError: A partition is not assigned to this consumer.

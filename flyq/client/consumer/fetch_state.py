@@ -314,7 +314,8 @@ class FetchState:
     def _trim(self, broker: int, states: Sequence[_Routed], room: int, now: float) -> Sequence[_Routed]:
         """Leave out partitions that would get no data because the known backlog of others fills the response."""
         partition_limit, expected = self._settings.max_partition_fetch_bytes, 0.0
-        enough = min(2 * room, UNSENT_BYTE_BUDGET)  # more than a broker sends, since the estimate may be too high
+        # Aim for more bytes than the response can hold (`room`), because `expected` may be an overestimate.
+        enough = min(2 * room, UNSENT_BYTE_BUDGET)
         chosen: list[_Routed] = []
         for state, view in states:
             if (backlog := state.reported_end - state.fetch_from) > 0:
@@ -348,7 +349,7 @@ class FetchState:
             )
             for state, view in states
         ]  # fmt: skip
-        # The broker fills the response in request order, which `_move_to_end` rotates.
+        # The broker fills the response in request order. `_move_to_end` rotates that order, so no partition starves.
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 

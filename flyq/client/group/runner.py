@@ -180,7 +180,8 @@ class Runner:
             async with asyncio.timeout_at(deadline):
                 await self._ended.wait()
         except TimeoutError:
-            self._abort()  # the partitions are about to be released
+            # No handler may keep running, because the consumer is about to release its partitions.
+            self._abort()
 
     def _abort(self) -> None:
         """Cancel the handlers in flight and start no others."""
@@ -221,7 +222,7 @@ class Runner:
             async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
                 await self._session.commit_processed()
         except (TimeoutError, ClientClosed):
-            pass  # closing the consumer retries the commit and reports a failure
+            pass  # the commit is retried when the consumer closes, and any failure is reported then
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
             owned.sync_with_tracker()
@@ -506,7 +507,8 @@ class Runner:
 async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None:
     """Stand in for a handler call that a pass has already made: raise its exception, if there was one."""
     if failures:
-        raise failures.pop()  # a remaining reference would form a cycle with the traceback
+        # Remove the exception from the list, which would otherwise form a reference cycle with its traceback.
+        raise failures.pop()
 
 
 def _context_unchanged(context: Context) -> bool:

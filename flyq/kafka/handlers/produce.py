@@ -28,7 +28,7 @@ _RESULT = struct.Struct(">ihqq")
 _LOCAL_TIMEOUT_MS = 30_000
 """The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
 _MAX_RECORD_ERROR_MESSAGES = 10
-"""How many record errors repeat the error message. For the others, clients report the partition's message."""
+"""How many of a partition's record errors carry the message. For the rest, clients use the partition's message."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
 """The code for temporary failures, because every Kafka client retries it and knows that nothing was written."""
 _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
@@ -129,7 +129,7 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
 
 
 def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
-    # If an append timed out, the request's buffer stays in use until the future `settled` completes.
+    # An append that timed out may still be using the request's buffer. The `settled` future completes once it is free.
     call.settled = reply.settled
     for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
@@ -137,7 +137,8 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
                 write.invalid_records = _invalid_records(result)
             elif write.code == Code.TOPIC_AUTHORIZATION_FAILED:
-                write.message = ""  # the same response as for a topic that does not exist
+                # Omit the message, so that an unauthorized client cannot tell whether the topic exists.
+                write.message = ""
             continue
         write.offset = result.base_offset
         if result.append_times:

@@ -215,7 +215,8 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
         entry = replace(current, offset=rewind.offset, leader_epoch=-1, log_offset=draft.next_offset)
         try:
             group.write(key, entry if entry.member == START_MEMBER else replace(entry, member=REWOUND_MEMBER, seq=0))
-        except GroupFull:  # the id that marks the entry as rewound does not fit, so keep the original member id
+        except GroupFull:
+            # Storing `REWOUND_MEMBER` as the member id would exceed the size limit, so keep the original id.
             group.write(key, entry)
         changed.append(True)
     records = [record for _, draft in sorted(drafts.items()) for record in draft.record(image)]

@@ -82,7 +82,8 @@ class _Journal(Journal):  # type: ignore[misc]
     def deleteEntriesFrom(self, row: int) -> None:  # noqa: N802
         # Defect eager-truncation: every append deletes all later entries, even acknowledged ones. Nothing is deleted
         # here; `add` truncates, and only at a conflict.
-        # Defect unverified-commit: a follower commits up to the end of its log, so the later entries are hidden.
+        # Defect unverified-commit: a follower commits up to the end of its log, even entries that the leader has not
+        # verified. Setting `end` hides those entries from the library.
         self.end = self._log.base_index + row - 1
 
     def add(self, command: Propose | bytes, index: int, term: int, entry: Entry | None = None) -> None:
@@ -147,7 +148,7 @@ class _SyncObj(pysyncobj.SyncObj):  # type: ignore[misc]
         return _NEVER  # the original draws from the global random generator, which the application may have seeded
 
 
-# The library accepts only a file name for its journal.
+# The library accepts only a file name for its journal, so patch its factory to accept a `_Journal` too.
 _create_journal = syncobj.createJournal
 syncobj.createJournal = lambda source: source if isinstance(source, _Journal) else _create_journal(source)
 
@@ -190,7 +191,8 @@ class Library:
         raft._SyncObj__raftLastApplied = 0
         self.next: dict[int, int] = raft._SyncObj__raftNextIndex
         self.match: dict[int, int] = raft._SyncObj__raftMatchIndex
-        self._transport._onNodeConnected(own_node)  # the library campaigns only while connected to some node
+        # The library campaigns only while it is connected to some node, so report this node as connected to itself.
+        self._transport._onNodeConnected(own_node)
 
     def _deliver(self, peer: int, message: dict[str, Any]) -> list[dict[str, Any]]:
         self._transport._onMessageReceived(self._nodes[peer], message)
@@ -232,6 +234,7 @@ class Library:
         else:
             self._deliver(requested_by, {"type": "timeout_now", "term": term})
         # Defect sole-voter-commit: a sole voter wins and commits its no-op in this tick, before the no-op is durable.
+        # A commit index beyond the end of the log leaves the library nothing to commit.
         self._raft._SyncObj__raftCommitIndex = _UNLIMITED
         self._raft.doTick()
         requests = self._transport.take()

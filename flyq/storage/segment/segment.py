@@ -124,8 +124,8 @@ class Segment:
     def newest_ms(self, now_ms: int) -> int:
         """Return the time from which the segment's age is measured, normally its largest timestamp.
 
-        While the largest timestamp is in the future, the time of the last append is used instead. That append time is
-        used only temporarily, because the broker's clock may have been slow at the append.
+        While the largest timestamp is in the future, the time of the last append is used instead. Once the clock
+        catches up, the timestamp applies again, because the broker's clock may have been slow at the append.
         """
         if self.last_append_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
             return min(self.max_timestamp, self.last_append_ms)
@@ -251,7 +251,8 @@ class Segment:
         return position
 
     def _undo_write(self, file: File) -> None:
-        self._synced_size = -1  # the truncation needs a sync too
+        # The truncation needs a sync too. -1 never equals `size`, so the file counts as unsynced.
+        self._synced_size = -1
         try:
             file.truncate(self.size)
         except OSError as error:

@@ -68,7 +68,8 @@ def _describe(
         try:
             partition = context.partitions.get(state.id)
             watermark, end = partition.high_watermark, partition.log_end_offset
-        except FlyqError:  # report this only if the log is offline, not if the leader is still starting
+        except FlyqError:
+            # The lookup also fails while the leader is still starting. Only an offline log is reported as a problem.
             reason = context.partitions.offline.get(state.id)
             offline = reason.message if reason is not None else ""
     min_insync = image.min_insync(state)
