@@ -128,10 +128,12 @@ class PartitionCollector:
             if not follower_lags:
                 continue
             labels, offset_range = _labels(partition), partition.log_end_offset - partition.log_start_offset
-            new_replicas = partition.new_replica_problems()  # keyed by the replicas being added that are not in sync
+            # The keys are the replicas that a reassignment is adding and that are not yet in the ISR.
+            new_replicas = partition.new_replica_problems()
             for follower, (_, lag, lag_seconds) in follower_lags.items():
-                # A new replica of a reassignment is far behind, and must not trigger lag alerts. A negative lag means
-                # that the follower has not responded in this leader epoch, and counts as the whole log.
+                # A new replica must not trigger lag alerts, so its lag is reported as bytes left to copy instead.
+                # A follower that has not responded in this leader epoch has a negative lag, and is treated as lacking
+                # the whole log.
                 if follower in new_replicas:
                     remaining += partition.log.size_bytes * (lag if lag >= 0 else offset_range) // max(offset_range, 1)
                     continue

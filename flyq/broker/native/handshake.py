@@ -32,6 +32,7 @@ def api_versions(context: ClusterContext) -> Callable[[Request[ApiVersionsReques
 
     def handle(request: Request[ApiVersionsRequest]) -> Reply[ApiVersionsResponse]:
         request.peer.client_id = request.message.client_id  # for logs and metrics
+        # With `forward`, the client asks this broker to forward its requests to the partitions' leaders.
         request.peer.forward = request.message.forward
         return reply
 

@@ -51,7 +51,8 @@ class KafkaOffsetHandlers:
     async def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Reply[NamedOffsetsResponse]:
         """Commit offsets. Only the coordinator accepts them."""
         message, driver = request.message, self._directory.driver
-        commit_number = next(driver.commit_numbers)  # before any wait, so that pipelined commits keep their order
+        # Number the commit before the first `await`, so that pipelined commits keep their order.
+        commit_number = next(driver.commit_numbers)
         partition = (await self._directory.kafka_groups()).partition_of(message.group)
         self._directory.check_coordinator(partition, request)
         image = self._context.image()
@@ -100,7 +101,8 @@ class KafkaOffsetHandlers:
 
     async def delete(self, request: ServiceRequest[DeleteOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Delete the offsets of topics that no member subscribes to."""
-        await self._directory.kafka_groups()  # raises the feature level to the one that Kafka groups need
+        # This call upgrades the cluster's feature level to the one that Kafka groups need.
+        await self._directory.kafka_groups()
         message, image = request.message, await self._latest_image()
         group = image.groups.group(message.group) if image.groups is not None else None
         if group is None:

@@ -60,9 +60,9 @@ class Proposer:
     ) -> dict[str, Any]:
         """Commit a command, and return its result once this broker has applied it.
 
-        Raises `RequestTimedOut` after `timeout_ms`; the outcome is then unknown (R6). In a cluster, consensus times out
-        at `deadline` (event loop time, by default just before the timeout), with `NotAvailable` if the command was
-        certainly not proposed.
+        Raises `RequestTimedOut` after `timeout_ms`; the outcome is then unknown (R6). In a cluster, the consensus call
+        gives up at `deadline` (event loop time, by default just before the timeout). It raises `NotAvailable` if the
+        command was certainly not proposed.
         """
         if isinstance(command, CreateTopic | AddPartitions):
             await self._check_disk_space(command)
@@ -90,7 +90,8 @@ class Proposer:
         if context.disk_full is None or not all(broker.fenced or broker.disk_full for broker in other_brokers):
             return
         if reason := await context.disk_full():
-            self.validate(command)  # the command's own error, such as `TopicExists`, takes precedence
+            # If the command is also invalid, raise that error (such as `TopicExists`) instead of `StorageFull`.
+            self.validate(command)
             raise StorageFull(reason)
 
     async def raise_level(self, level: int, deadline: float | None) -> None:

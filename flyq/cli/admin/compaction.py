@@ -168,7 +168,7 @@ def _cells(row: dict[str, Any], now_ms: int) -> dict[str, Any]:
 COLUMNS = (
     *REPLICA_ID_COLUMNS,
     Column("STATE", "state"),
-    Column("RATIO", "ratio", number=True),  # the dirty ratio, then min.cleanable.dirty.ratio
+    Column("RATIO", "ratio", number=True),  # shown as "dirty ratio/min.cleanable.dirty.ratio"
     Column("CLEAN", "clean_bytes", format_size, number=True),
     Column("DIRTY", "dirty_bytes", format_size, number=True),
     Column("CLEANABLE", "cleanable_bytes", format_size, number=True),

@@ -1,6 +1,6 @@
 """`flyq admin users`: manage users and passwords.
 
-Passwords are never taken as arguments, which other users of the machine could read.
+Passwords are never taken as command-line arguments, because other users of the machine could read those.
 """
 
 from __future__ import annotations
@@ -133,7 +133,8 @@ def reset_password(name: str, broker_config: str, password_file: str | None, dry
     Run this on the machine of a running broker, with access to its TLS key and data directory. The reset is
     recorded in that broker's audit log.
     """
-    from flyq.app import password_reset  # imports the broker, which the other commands do not need
+    # Import this module late, because it loads the broker's code, which the other commands do not need.
+    from flyq.app import password_reset
 
     config, _ = load_config(broker_config, os.environ, {})
     run_async(password_reset.reset_password(config, name, new_password(password_file), validate_only=dry_run))

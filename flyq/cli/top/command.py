@@ -144,7 +144,8 @@ async def _live(client: Client, watch: _Watch, interval_seconds: float) -> None:
     loop = asyncio.get_running_loop()
     document = await watch.poll(client, console.height)
     with Live(screen(document), console=console, screen=True, auto_refresh=False) as live:
-        next_poll = loop.time() + min(interval_seconds, 0.5)  # throughput needs a second sample
+        # Take the second sample early, because throughput cannot be shown until there are two samples.
+        next_poll = loop.time() + min(interval_seconds, 0.5)
         while True:
             await asyncio.sleep(max(0.0, next_poll - loop.time()))
             next_poll = loop.time() + interval_seconds

@@ -63,6 +63,7 @@ class GroupSession:
             group.enable_auto_commit or not group.explicit_reset
         )
         self._fallback_starts: dict[PartitionKey, Reset] = {}
+        """Partitions whose log end could not be looked up, each with a timestamp to start reading from instead."""
         self._cluster = cluster
         self._fetcher = fetcher
         self._settings = settings
@@ -80,7 +81,7 @@ class GroupSession:
     # -- members ---------------------------------------------------------------------------------------------
 
     async def join(self, topics: Iterable[str]) -> None:
-        """Join the group and wait for the partitions that no other member has to release first.
+        """Join the group and wait for the initial assignment, but not for partitions that other members still hold.
 
         After `request_timeout_ms`, joining continues in the background. Raises if the group rejects this consumer.
         """
@@ -241,8 +242,8 @@ class GroupSession:
     def may_finish(self, owned: AssignedPartition) -> bool:
         """Whether the partition is still owned, even if it is being revoked.
 
-        During revocation, a record is still handled if the handling of a later record has started, so that the commit
-        can cover both.
+        During revocation, a record must still be handled if a later record of its partition has already been started.
+        Otherwise, the committed offset could not advance past the later record.
         """
         if not owned.ready or owned.is_removed:
             return False
@@ -297,8 +298,9 @@ class GroupSession:
         for error in outcome.values():
             if isinstance(error, OffsetConflict):
                 self.conflict = error
+                # End the iteration over fetched records, so that no more are returned before the conflict is raised.
                 for owned in list(self.assignments.processing):
-                    owned.close_cursor()  # otherwise iteration would return more records before raising the conflict
+                    owned.close_cursor()
                 self._fetcher.changed()
             if error is not None:
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)

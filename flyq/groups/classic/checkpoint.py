@@ -18,7 +18,7 @@ PART_BYTES = MAX_COMMAND_BYTES - 80 * KIB
 
 
 class Baseline(NamedTuple):
-    """A group's members in memory and in the metadata at the last stored checkpoint.
+    """A group's members as of the last stored checkpoint, both as held in memory and as stored in the metadata.
 
     The next checkpoint compares only the members that have changed since then.
     """

@@ -90,7 +90,8 @@ def _row_layout(version: int) -> struct.Struct:
 def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tuple[int, ...]]:
     start = reader.position
     block = reader.take(layout.size * count)
-    # In flexible versions a row's last byte counts its tagged fields. Without any, all rows have the same size.
+    # A row is the entry for one requested partition. In flexible versions, the last byte of `layout` is the number of
+    # tagged fields that follow. If that is 0 in every row, all rows have the same size and can be unpacked at once.
     if not reader.flexible or not any(block[layout.size - 1 :: layout.size]):
         return layout.iter_unpack(block)
     reader.position, rows = start, []
@@ -107,7 +108,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
     isolated: bool | None = None
     errors = _UUID_ERRORS if version >= _FIRST_UUID_VERSION else _ERRORS
     tags = b"\0" * flexible
-    # No aborted transactions and no preferred read replica.
+    # Every partition reports no aborted transactions and no preferred read replica.
     fixed_fields = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
     no_records = fixed_fields + pack_length(0, flexible) + tags
     body: list[Buffer] = []
@@ -127,8 +128,9 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
                         # the client reset its position, it would skip or repeat records.
                         code = Code.NOT_LEADER_OR_FOLLOWER
             elif not result.lease and not size:
-                # Without a leader lease, this broker cannot prove that it still leads (L9).
-                code = Code.NOT_LEADER_OR_FOLLOWER  # make the client look for a newer leader
+                # Without a leader lease, this broker cannot prove that it still leads (L9). Instead of returning an
+                # empty result, make the client look for a newer leader.
+                code = Code.NOT_LEADER_OR_FOLLOWER
             out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)
             if version < 5:
                 del out[-8:]

@@ -154,8 +154,8 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
 def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, key: PartitionKey) -> int:
     """Check the epoch of a KIP-848 member's commit, and return an error code or `OK_CODE`.
 
-    As in Kafka, a member in its current epoch may commit partitions that it does not own. The exception is a partition
-    owned by a native client, which only its owner may commit (O1).
+    As in Kafka, a member in its current epoch may commit offsets for partitions that it does not own. However, if a
+    native client owns the partition, only that client may commit (O1).
     """
     # For a KIP-848 member, `generation` holds the member epoch, shortened to 32 bits.
     epoch = member.resolve_epoch(commit.generation)

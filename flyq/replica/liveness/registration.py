@@ -60,8 +60,8 @@ class Registration:
     def set_incarnation(self, incarnation: int, nonce: bytes, tried: Sequence[tuple[int, bytes]]) -> None:
         """Use a new incarnation and nonce, which together identify this broker's registration.
 
-        `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The caller must have stored
-        all three arguments durably.
+        `tried` lists the (incarnation, nonce) pairs that this broker may have registered. The controller uses them to
+        detect a replaced data directory. The caller must have stored all three arguments durably.
         """
         self._incarnation, self._nonce, self._earlier_attempts = incarnation, nonce, tried
         self._proposed_at = float("-inf")

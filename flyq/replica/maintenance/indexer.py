@@ -56,7 +56,7 @@ INDEXER_DEFAULTS = IndexerSettings()
 
 
 class Indexer:
-    """Call `start` once partitions are served and `stop` before closing the logs, only from the event loop."""
+    """Builds the indexes. On the event loop, call `start` once partitions are served and `stop` before logs close."""
 
     def __init__(self, context: ReplicaContext, fs: FileSystem, settings: IndexerSettings = INDEXER_DEFAULTS) -> None:
         self.lookups = Lookups(fs, context.clock)

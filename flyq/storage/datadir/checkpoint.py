@@ -95,6 +95,6 @@ class RecoveryPoints:
         self._written = frozenset(points)
 
     def remove_old_entries(self, partitions: Iterable[PartitionId], logs: Mapping[PartitionId, Log]) -> None:
-        """Remove old entries for `partitions` before they are created, so that no old recovery point is inherited."""
+        """Remove old entries for `partitions`, so that the logs about to be created inherit no recovery point."""
         if not self._written.isdisjoint(partitions):
             self.write(logs)

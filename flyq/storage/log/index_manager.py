@@ -45,7 +45,7 @@ class IndexManager:
         self._index_built_ms = -1
 
     def set_strategy(self, strategy: tuple[str, Wants]) -> None:
-        """Switch to `strategy`, which makes the indexes with another tag stale. The caller holds the lock."""
+        """Switch to `strategy`. Indexes that were built with another tag become stale. The caller holds the lock."""
         if strategy[0] != self.strategy[0]:
             self._stale_since_ms = self._clock.wall_ms()
         self.strategy = strategy

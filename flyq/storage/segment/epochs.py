@@ -23,7 +23,7 @@ NO_END = 2**63 - 1
 UNKNOWN_EPOCH = -1
 """Epoch of offsets below the first entry."""
 WRITE_UNCONFIRMED = -2
-"""Returned in place of the latest epoch while the file may differ from memory, after a failed write."""
+"""Returned by `latest` in place of an epoch after a failed write, when the file may differ from memory."""
 
 
 class EpochEntry(NamedTuple):

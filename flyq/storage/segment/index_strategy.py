@@ -122,7 +122,7 @@ class SparseTime:
 
 
 class PerBatch:
-    """An entry for every batch: larger index, no scan."""
+    """Indexes every batch. The index is larger, but a read finds its batch without scanning."""
 
     def tag(self, config: TopicConfig) -> str:
         return "per-batch"
