@@ -69,6 +69,7 @@ class Flusher:
         self._changed = threading.Condition()
         self._waiting: dict[int, _Request] = {}
         self._order: deque[int] = deque()
+        # These requests have been through a syncfs, and each still needs the fsync of its own log.
         self._written_back: deque[_Request] = deque()
         self._running: set[int] = set()
         self._start_times: dict[int, float] = {}

@@ -48,9 +48,9 @@ class Node(Protocol):
 class Membership:
     """Sends this broker's heartbeats, and tracks every broker's session while this node is the controller.
 
-    `start` starts the timer, but not the heartbeats. `propose` must submit a command to the local Raft node,
-    without forwarding it or waiting for the result. `preferred_seconds` is how long a preferred replica must have been
-    eligible before it is elected.
+    `start` starts the timer; heartbeats are sent only after `start_heartbeats`. `propose` must submit a command to the
+    local Raft node, without forwarding it or waiting for the result. `preferred_seconds` is how long a preferred
+    replica must have been eligible before it is elected.
     """
 
     def __init__(

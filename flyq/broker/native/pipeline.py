@@ -47,7 +47,8 @@ class Pipeline:
         if request.broker is not None and request.broker != self._broker_id:
             return self._forward(request, self._forward_to_named_broker, remote=True)
         key, peer, forwarding = request.api.key, request.peer, self.forwarding
-        if key in self._handshake and peer.principal:  # the services refuse a request without a principal
+        # A handshake request without a principal falls through to the services, which refuse it.
+        if key in self._handshake and peer.principal:
             return self._handshake[key](request)
         if forwarding is not None and peer.forward and key in LEADER_APIS and not forwarding.is_local(request):
             return self._forward(request, forwarding.route, remote=False)

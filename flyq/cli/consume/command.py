@@ -232,7 +232,7 @@ async def copy_records(
         except (CorruptBatch, CorruptLog, UnsupportedCodec) as error:
             # A "conversion" error means that the log is intact, but a batch cannot be converted for this client.
             if isinstance(error, CorruptLog) and not error.details.get("conversion"):
-                raise  # skipping disk corruption could also skip intact records
+                raise  # corruption on disk is never skipped, because intact records could be skipped with it
             if not job.skip_corrupt:
                 raise type(error)(f"{error.message.partition(';')[0]}; use --skip-corrupt to skip it") from None
             for tp, offset in consumer.skip_corrupt().items():

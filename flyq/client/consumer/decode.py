@@ -33,7 +33,8 @@ def check(batch: Buffer, header: BatchHeader, *, check_crc: bool, max_decompress
     The size is checked without decompressing the batch. Raises `CorruptBatch` with the batch's offsets.
     """
     if check_crc and (header.magic != MAGIC or computed_crc(batch, 0, header.size) != header.crc):
-        check_batch(batch, 0, len(batch))  # raises the specific error
+        # The full check accepts a valid batch in Kafka's format, and raises the specific error for a corrupt batch.
+        check_batch(batch, 0, len(batch))
     if header.codec == NONE or header.record_count == 0:
         return
     details = {"offset": header.base_offset, "last_offset": header.last_offset}

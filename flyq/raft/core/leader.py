@@ -29,10 +29,12 @@ class Leader:
         self._outcomes = outcomes
         self.progress = {peer: Progress(peer, state, peers, library) for peer in peers.by_id}
         self.observers = {peer: Progress(peer, state, peers, library) for peer in peers.observers}
-        inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)  # all but this leader's no-op
+        # These are the uncommitted entries of earlier terms. The last entry, this leader's no-op, is left out.
+        inherited = state.log.slice(state.commit + 1, state.log.last_index - 1)
         self.pending = PendingTable(self._config.max_pending_bytes, inherited)
         self._elected_at = self._heartbeat_at = now
-        self._acked_send_times = dict.fromkeys(peers.by_id, -1)  # by follower: send time of its last acked message
+        # For each follower, this holds the time at which the leader sent the newest message that it acknowledged.
+        self._acked_send_times = dict.fromkeys(peers.by_id, -1)
         self.transferring = False
         """Whether a leadership transfer began in this term. If so, the lease is released and proposals are rejected."""
         self._targets: list[int] = []
@@ -63,7 +65,8 @@ class Leader:
 
     def on_reply(self, peer: int, response: AppendReply | SnapshotReply, now: int) -> None:
         """Handle a follower's response."""
-        if response.term != self._state.term:  # Defect stale-response: responses of earlier terms count.
+        # Defect stale-response: a response from an earlier term is treated as a current one.
+        if response.term != self._state.term:
             return
         voter = peer in self.progress
         # Defect receipt-time: responses buffered during a stall keep a deposed leader alive.

@@ -64,9 +64,9 @@ class ReplicationEngine:
         self.shared = shared
         self._links = shared.links
         self._early_pushes: dict[PartitionId, tuple[int, PartitionPush]] = {}
-        """The sender and latest push without a payload, for each partition whose log is not open yet. Dropping the
-        push would delay a new topic until the leader retries after 0.5 s. A stale push is harmless, because its leader
-        epoch is still checked (F1)."""
+        """The latest empty push and its sender, for each partition whose log is not open yet. Dropping the push would
+        delay a new topic until the leader retries after 0.5 s. A stale push is harmless, because its leader epoch is
+        still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
         """When `tick` must next check each replica. Any input makes a replica due at once. Idle ones are absent."""
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
@@ -169,7 +169,8 @@ class ReplicationEngine:
         if not link.record_frame(frame):
             return
         if is_new_incarnation:
-            self.peer_lost(frame.sender, now)  # until the peer registered, it dropped frames sent to it (B1)
+            # A starting broker drops all frames until it has registered (B1), so resend the pushes in flight.
+            self.peer_lost(frame.sender, now)
         for push in frame.pushes:
             replica = self._mark_due(push.id)
             if replica is not None:

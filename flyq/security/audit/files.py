@@ -149,7 +149,8 @@ class AuditLog:
                 self._file.truncate(len(complete))
             self._size = len(complete)
             result = verify([(path, complete)])
-            if result.last:  # the number of the last line; `head` is that line's hash
+            # `result.last` is the number of the file's last line, and `result.head` is that line's hash.
+            if result.last:
                 self._chain = Chain(result.last + 1, result.head)
                 break
             self._close_file()

@@ -62,7 +62,8 @@ class DiskReserve:
             spare = usage.free - size - reserve
             self._bytes_until_next_check = max(0, min(spare, reserve) // 2)
             if spare < 0:
-                if usage.free < _resume_threshold(reserve):  # with more free space, refuse only this large append
+                # Mark the disk as full only if little space is free. Otherwise, only this large append is refused.
+                if usage.free < _resume_threshold(reserve):
                     self._set_full(True)
                 return False
         return not self.full

@@ -77,7 +77,8 @@ def _remove_damaged_segments(fs: FileSystem, directory: str, offset: int) -> tup
     saved_paths = [f"{stem_of(directory, base)}{SAVED_TAIL_SUFFIX}{base}" for base in removed]
     for base, path in zip(removed, saved_paths, strict=True):
         fs.rename(stem_of(directory, base) + LOG_SUFFIX, path)
-    fs.sync_dir(directory)  # sync the renames first: recovery keeps rejecting the log until the new state is written
+    # Make the renames durable before writing the new state. After a crash in between, recovery still rejects the log.
+    fs.sync_dir(directory)
     changed = state is not None and _lower_recovery_point(fs, directory, state, retained)
     return changed or bool(removed), saved_paths[0] if saved_paths else ""
 
