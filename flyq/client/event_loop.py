@@ -39,13 +39,15 @@ class LoopOwner:
 
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs in the owning loop, or that loop is stopped but can run again."""
-        if threading.get_ident() == self.thread and self._loop.is_running():  # avoids the system call in `check_loop`
+        # This fast path avoids `check_loop`, which makes a system call.
+        if threading.get_ident() == self.thread and self._loop.is_running():
             self._checks += 1
             if self._checks == _CHECKS_PER_BURST:
                 self.verify()
             return
         check_loop(self._loop)
-        if self.thread is None:  # in a forked child, which would reuse the parent's producer sequence numbers
+        # `thread` is None in a forked child. Using the client there would reuse the parent's producer sequence numbers.
+        if self.thread is None:
             raise UsageError(f"this client was started in another process; {_ADVICE}")
         if asyncio._get_running_loop() is self._loop:
             self.thread = threading.get_ident()
@@ -109,5 +111,6 @@ class CooperativeYield:
         """Deliver a deferred cancellation, unless it was withdrawn, as `asyncio.timeout` does when its block ends."""
         self.deferred.discard(task)
         if task.cancelling():
-            task.uncancel()  # `cancel` below counts the same cancellation again
+            # `cancel` increments the task's cancellation count, so decrement it first to avoid counting twice.
+            task.uncancel()
             task.cancel(*message)

@@ -41,7 +41,7 @@ if accelerator.ENABLED:
 SLICE_BYTES = 256 * KIB
 SLICE_RECORDS = 32_768
 PREFIX_BYTES = MIB + 4
-"""How much of a long key or value is copied. No secondary index, lookup or page of records in a response needs more."""
+"""How much of a long key or value is copied. Secondary indexes, lookups and pages of records never need more."""
 _MAX_UNBUDGETED_BYTES = 32 * KIB
 _MAX_UNSLICED_HEADERS = 65_536
 _PAIR = 0x82  # the first byte of a CBOR array with two items, such as a record header's name and value

@@ -83,7 +83,7 @@ class PartitionManager:
         limits: Limits | None = None,
     ) -> None:
         self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
-        # Bound directly, because every produce and fetch request looks up a partition.
+        # These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition.
         self.get, self.local = self.directory.get, self.directory.local
         self.wait_until_serving = self.directory.wait_until_serving
         self.wait_until_removed = self.directory.wait_until_removed
@@ -242,7 +242,8 @@ class PartitionManager:
         # entries, or they would block a new topic that reuses the topic id.
         stale = [p for p in (*plan.quarantine, *self.report.missing) if p not in assigned]
         await self._log_dirs.remove([*plan.delete, *stale])
-        self._log_dirs.cancel_removal(stale)  # a retried removal could delete the directory of that new topic
+        # Do not retry a failed removal of those entries: the retry could delete the new topic's directory.
+        self._log_dirs.cancel_removal(stale)
         await self._log_dirs.record_creation_times({t.topic_id: t.created_ms for t in image.topics_by_id.values()})
         offsets_topic = image.groups.topic_id if image.groups is not None else None
         self.internal_logs = {p: log for p, log in self.report.logs.items() if p.topic_id == offsets_topic}

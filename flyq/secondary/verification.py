@@ -19,7 +19,7 @@ from flyq.secondary.partition_index import READ_BYTES, PartitionIndex
 from flyq.storage.files.log_types import IndexGap
 
 MAX_PAIRS_IN_MEMORY = 200_000
-"""The (term, offset) pairs verified as one chunk, about 35 MB. Each chunk requires reading its whole index part."""
+"""The number of (term, offset) pairs in a chunk, about 35 MB. The whole index part is read to verify each chunk."""
 
 
 def check_field(
@@ -59,6 +59,7 @@ def _check_chunk(
     """Verify one chunk of a part from `offset`, and return the offset to continue from. Raises `IndexDamaged`."""
     next_to_check, end = offset, part.next_offset
     bases: list[int] = []
+    # `missing` first collects each (term, batch base offset) pair in the log. Pairs found in the index are removed.
     missing: set[tuple[bytes, int]] = set()
     while next_to_check < end and len(missing) < MAX_PAIRS_IN_MEMORY:
         try:

@@ -45,9 +45,9 @@ async def rollback_check(
     with translate_os_errors("reading the metadata index", data_dir):
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
-    # Up-to-date metadata has reached the stored Raft `index`, and the incarnation (start number) that this broker last
-    # registered. That is the first of the registration attempts in `tried`, unless the list is full and may have
-    # dropped it. Without local partitions (`owned`), no data is at risk, so the incarnation is not checked.
+    # Up-to-date metadata includes both the stored Raft `index` and this broker's last registered incarnation (start
+    # number), which is the first entry of `tried`. The incarnation is not checked if `tried` is full, because that
+    # entry may have been dropped, or if the broker has no partitions (`owned`), because no data is then at risk.
     incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED_INCARNATIONS else 0
 
     def is_older() -> bool:
@@ -80,7 +80,7 @@ async def _skip_producer_ids(logs: LogManager, broker_id: int, consensus: Consen
     # Only the low bits of an id are allocated in sequence. The high bits identify the user who owns the id.
     numbers = (producer_id % 2**PRODUCER_NUMBER_BITS for log in logs.logs.values() for producer_id in log.producers)
     highest = max([next_id, *numbers])
-    # One extra block covers ids that only other brokers have seen.
+    # Allocate enough blocks to pass `highest`, and one more for ids that only other brokers have seen.
     blocks = (highest - next_id) // MAX_PRODUCER_IDS_PER_BLOCK + 2
     command = encode_command(AllocateProducerIds(broker_id, MAX_PRODUCER_IDS_PER_BLOCK))
     for _ in range(min(blocks, _MAX_SKIPPED_BLOCKS)):

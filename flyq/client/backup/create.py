@@ -96,7 +96,8 @@ class BackupRun:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
         deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
-        if losses and self.previous is not None:  # the previous backup may hold the only copy of the lost records
+        # Keep the previous backup if the cluster has lost records, because that backup may hold their only copy.
+        if losses and self.previous is not None:
             name = self._directory.preserve_backup(self.previous)
             losses = [f"{loss}; the previous backup is kept as {name}" for loss in losses]
         self.warnings += losses

@@ -117,7 +117,10 @@ def _is_command_line_form(request: web.Request) -> bool:
 
 
 def _failed_rows(write: PartitionWrite, error: FlyqError) -> dict[int, dict[str, Any]]:
-    """Return a failed write's response rows, by position in the request. A record without a key gets its own error."""
+    """Return the response entry for each record of a failed write, keyed by the record's position in the request.
+
+    If the write failed because records lack keys, each of those records gets its own error.
+    """
     keyless = error.details.pop("records", ()) if isinstance(error, KeyRequired) else ()
     outcome = "unknown" if may_be_written(error) else "not written"
     row = {"partition": write.partition, "offset": None, "outcome": outcome, **error_body(error)}
@@ -147,6 +150,7 @@ def _response(
         body["warning"] = warning
     if not errors:
         return json_response(body)
+    # Prefer a non-retriable error as the reported cause.
     cause = min(errors, key=lambda error: error.retriable)
     counts = Counter(row["outcome"] for row in rows.values())
     if counts["not written"] == len(rows):

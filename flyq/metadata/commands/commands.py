@@ -241,8 +241,8 @@ class ElectPreferred(msgspec.Struct, frozen=True, tag="elect-preferred", forbid_
 class PartitionTarget(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The replicas that a partition should have. `replicas=None` cancels a running reassignment.
 
-    If `expected` is set, the change applies only if it equals the partition's replicas. During a reassignment, it is
-    compared with the replicas from before that reassignment.
+    If `expected` is set, the change applies only if the partition's replicas equal `expected`. During a reassignment,
+    `expected` is compared with the replicas from before that reassignment.
     """
 
     topic_id: TopicId
@@ -328,7 +328,7 @@ Command: TypeAlias = (
 
 
 class _CommandWrapper(msgspec.Struct, frozen=True):
-    """A wrapper for speed: msgspec caches a struct's type, but analyses a bare union on each use, 50 times slower."""
+    """Speeds up decoding. msgspec analyses a struct once, but a bare union on each use, which is 50 times slower."""
 
     command: Command
 

@@ -1,4 +1,4 @@
-"""Operations on brokers, the quorum and replicas that Kafka's tools need. They have no native API."""
+"""Broker, quorum and replica operations that Kafka's tools need. FlyQ's native protocol does not offer them."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ class DescribeProducersRequest(Message):
 
 
 class ReplicaProducers(Result):
-    """The id, epoch, last sequence and time of the last append of each producer."""
+    """Each entry of `producers` is (producer id, epoch, last sequence number, time of the last append)."""
 
     producers: list[tuple[int, int, int, int]] = field(default_factory=list)
 

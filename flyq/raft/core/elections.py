@@ -162,7 +162,9 @@ class Election:
         Otherwise a candidate with a slow disk could time out before it wins.
         """
         self.reset_timer(now)
-        self._check_won()  # Defect sole-voter-election: a sole voter leads before its vote is durable.
+        # Defect sole-voter-election: a sole voter leads before its vote is durable. To prevent that, a sole voter
+        # becomes the leader only here, after the write.
+        self._check_won()
 
     def _check_won(self) -> None:
         if self._library.is_leader():

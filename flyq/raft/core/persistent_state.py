@@ -40,8 +40,9 @@ class PersistentState:
         self.snapshot = loaded.snapshot
         base = loaded.snapshot or SnapshotData(0, 0, b"")
         self.log = RaftLog(base.index, base.term, loaded.entries)
-        # `_hinted_commit` is the highest commit index that needs no `NoteCommit` step to record it on disk.
+        # `_hinted_commit` is the highest commit index that is on disk, or is queued in a `NoteCommit` step.
         self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
+        # `_queued_index` is the last log index that is on disk or queued for writing.
         self.durable = self._queued_index = self.log.last_index
         """The last index that is on disk."""
         self.generation = 0
@@ -52,13 +53,14 @@ class PersistentState:
         self.term_seq = self.vote_seq = 0
         """The numbers of the steps that store the current term and the current vote."""
         self.done_seq = self._seq = 0
-        self._queued: list[tuple[Step, int]] = []  # (step, the journal's last index after that step)
+        self._queued: list[tuple[Step, int]] = []  # (step, the last log index on disk after that step)
         self._in_flight: deque[tuple[Step, int]] = deque()
         self._stall_at = 0
 
     def set_term(self, term: int, vote: int | None) -> None:
-        """Store a term and vote. Call this only on behalf of the Raft library, PySyncObj."""
-        if self._queued and isinstance(self._queued[-1][0], StoreTerm):  # superseded before the writer saw it
+        """Store a term and vote. Other code must use `Library.set_term`, so that PySyncObj learns of the change."""
+        # If the last queued step also stores a term, the new step replaces it. The writer has not seen it yet.
+        if self._queued and isinstance(self._queued[-1][0], StoreTerm):
             self._queued.pop()
             self._seq -= 1
         self.vote_seq = self._queue(StoreTerm(self._seq + 1, self.generation, term, vote))

@@ -106,7 +106,8 @@ class Follower:
         self._queue.append((push, batches))
         self._queued_bytes += push.size
         self._apply_queued(now)
-        if self._queue and self._queue[-1][0] is push:  # still queued: copy its data so that the frame can be freed
+        # If the push is still queued, copy its data so that the network frame that contains it can be freed.
+        if self._queue and self._queue[-1][0] is push:
             self._queue[-1] = (
                 replace(push, data=copy_if_small_slice(push.data), producers=copy_if_small_slice(push.producers)),
                 batches,
@@ -119,7 +120,7 @@ class Follower:
             try:
                 done = self._validate_push(push, batches, now)
             except CorruptLog:
-                raise  # S5
+                raise  # the caller handles a corrupt local log (S5)
             except StorageFailed as error:
                 self._store.fail(error)
                 return
@@ -286,7 +287,8 @@ class Follower:
         first = batches[0][1]
         newest = log.leader_epochs.latest
         if newest > first.leader_epoch and store.epoch_of(log.log_end_offset) > first.leader_epoch:
-            store.exclusive(ForgetEpochs())  # this broker led the newer epoch but wrote nothing in it
+            # This broker was the leader in a newer epoch than the batch's, but wrote nothing in that epoch.
+            store.exclusive(ForgetEpochs())
             return False
         missing_epochs = log.epochs_to_begin(batches)
         if missing_epochs and missing_epochs[0][1] <= log.log_end_offset:
@@ -394,7 +396,7 @@ class Follower:
             self._acknowledge()
 
     def step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
-        """Drop the push or log start move whose step found the disk full. The leader will retry."""
+        """Handle a step that found the disk full by dropping its push or log start move. The leader will retry."""
         if self._queue and not isinstance(step, MoveStart):
             push, _ = self._queue.popleft()
             self._queued_bytes -= push.size
