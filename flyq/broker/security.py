@@ -124,7 +124,7 @@ class SecurityServices:
             self._apply_quotas(after)
 
     def _apply_quotas(self, image: MetadataImage) -> None:
-        """Apply the quotas. If there are none, unset `meter`, which connections use to enforce them."""
+        """Apply the quotas. Connections enforce them through the registry's `meter`; it is None if there are none."""
         assert self._registry is not None
         self.quotas.use(image.security.quotas)
         self._registry.meter = self.quotas if self.quotas.is_set else None

@@ -8,8 +8,8 @@ Integers are big-endian and checksums are CRC-32C.
     record = "\\xf1REC" kind:u8 size:u32 index:u64 term:u64 crc:u32 command
 
 `cluster_size` is the length of `cluster_id` in bytes. `base_index` (the snapshot index, or 0) and `base_term` identify
-the entry before the first record. `durable` is the last index on disk before the group was written, so corruption
-before a valid group header is never a torn write.
+the entry before the first record. `durable` is the last index on disk before the group was written. A group is written
+only once all earlier data is durable, so corruption before a valid group header is never a torn write.
 
 A group's checksum covers the salt, the group's file position and the group's first 12 bytes. A record's checksum covers
 the salt, the record's first 25 bytes and the command. The salt is random and never leaves the node, so neither command

@@ -164,8 +164,8 @@ class TermReply(_Wire, frozen=True):
 class RejoinDemand(_Wire, frozen=True):
     """Requires the receiver to rejoin, because the receiver runs on an older copy of its data directory (RF19).
 
-    The sender knows a higher incarnation of the receiver, or the same incarnation with another process id. The field
-    `incarnation` repeats the value in the receiver's hello.
+    The sender detects this because it has seen a higher incarnation of the receiver, or the same incarnation with
+    another process id. The field `incarnation` repeats the value in the receiver's hello.
     """
 
     term: U62

@@ -1,11 +1,11 @@
 """The thread that executes a Raft node's blocking disk operations ("steps") in order (RF1).
 
 Queued appends share one fdatasync. A commit hint (`NoteCommit`) records the commit index without a sync. If several
-hints are queued between those appends, only the newest is written (RF1b).
+hints are queued among the appends that share an fdatasync, only the newest is written (RF1b).
 
-On a full disk a step waits for space, which the Raft state machine sees as a stalled writer (RF1c). The exception is a
-snapshot that this node took itself (`SaveSnapshot`), which is skipped. Any other error stops the node without a retry
-or further writes (RF2).
+On a full disk a step waits for space, which the Raft state machine sees as a stalled writer (RF1c). Only a step that
+saves this node's own snapshot (`SaveSnapshot`) is skipped instead. Any error other than a full disk stops the node
+without a retry or further writes (RF2).
 """
 
 from __future__ import annotations

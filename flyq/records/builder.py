@@ -54,7 +54,8 @@ class BatchBuilder:
         self._timestamps: list[int] = []
         self._keys: list[bytes | None] = []
         self._values: list[bytes | None] = []
-        self._headers: dict[int, Headers] = {}  # most records have none
+        # Headers are stored by record index, because most records have none.
+        self._headers: dict[int, Headers] = {}
         self.size = HEADER_SIZE + BODY_OVERHEAD
 
     def __len__(self) -> int:
@@ -98,7 +99,7 @@ def check_timestamp(timestamp: int | datetime) -> int:
 
 def record_size(key: bytes | None, value: bytes | None, headers: Headers | None) -> int:
     """Return an upper bound for a record's encoded size. Raises `InvalidRecord` for a wrong type or invalid headers."""
-    size = RECORD_OVERHEAD + 8  # 8: its timestamp delta
+    size = RECORD_OVERHEAD + 8  # the timestamp delta takes 8 bytes
     if value is not None:
         if type(value) is not bytes:
             raise InvalidRecord(f"a value must be bytes or None, not {type(value).__name__}")

@@ -68,7 +68,8 @@ class BrokerDescriber:
                 incarnation=broker.incarnation if broker is not None else 0,
                 started_ms=self._started_ms,
                 wall_ms=context.wall_ms(),
-                level=broker.level if broker is not None else 1,  # the highest feature level that is supported
+                # `level` is the highest feature level that this broker supports; `feature_level` is the one in use.
+                level=broker.level if broker is not None else 1,
                 feature_level=image.feature_level,
                 filesystem=stats.filesystem,
                 disk_free=-1 if facts.disk_free is None else facts.disk_free,

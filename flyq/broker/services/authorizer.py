@@ -70,6 +70,7 @@ class RequestAuthorizer:
         if view is not self._granted_view or self._granted_count > MAX_CACHED_GRANTS:
             self._granted, self._granted_view, self._granted_count = {}, view, 0
         peer = request.peer
+        # Skip the checks if every topic in the request is cached as authorized (see `_cache_grants`).
         granted = self._granted.get((peer.principal, peer.scopes, operation.name))
         if granted is not None:
             for item in request.message.partitions:
@@ -230,8 +231,8 @@ class RequestAuthorizer:
         peer, permission = request.peer, operation.permission
         if message.topics is None and getattr(message, "partitions", None) is None:
             image = self._image()
-            # Listings of partitions, whose `listing.refused` is None, omit the internal offsets topic. Listings of
-            # topics include it, so they use `topic_names`.
+            # `listing.refused` is None if the request lists partitions rather than topics. Only a listing of topics
+            # includes the internal offsets topic, which `topic_names` adds.
             names = list(image.topics) if listing.refused is None else topic_names(image)
             visible = [name for name in names if self._allows(peer, Operation.DESCRIBE, ResourceKind.TOPIC, name)]
             if len(visible) < len(names):

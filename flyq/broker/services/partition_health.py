@@ -74,7 +74,7 @@ def partition_problems(
     loss = [_data_loss(state)] if state.data_loss_possible else []
     if state.leader is None:
         return [*problems, Problem(LEADERLESS, why_leaderless(image, state)), *loss]
-    # `original` excludes the replicas that a reassignment is adding.
+    # `original` lists the partition's replicas, except those that a reassignment is adding.
     missing = [replica for replica in state.original if replica not in state.isr]
     reasons = "; ".join(_why_not_in_sync(image, replica, progress_by_broker.get(replica)) for replica in missing)
     if len(state.isr) < min_insync:

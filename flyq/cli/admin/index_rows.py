@@ -24,7 +24,8 @@ def sort_by_replica(indexes: Iterable[BrokerIndex]) -> list[BrokerIndex]:
 def index_row(item: BrokerIndex) -> dict[str, Any]:
     """Build the row for one index of a replica.
 
-    `health` is `ok`, an error's message, or `stale` if the index has gaps: offset ranges not indexed as configured.
+    `health` is the error message if there is an error, `stale` if the index has gaps, and `ok` otherwise. A gap is an
+    offset range that is not indexed as configured.
     """
     row = {"broker": item.broker_id} | to_dict(item.index)
     return row | {"health": row["message"] if row["error"] else "ok" if not row["gap_count"] else "stale"}

@@ -76,7 +76,7 @@ class Fetcher:
         self._awaiting_leader: dict[PartitionState, int] = {}
         """Maps each partition waiting for a new leader to the epoch of the leader that failed or is not connected."""
         self._awaiting_connection: dict[PartitionState, int] = {}
-        """Partitions that wait for a connection, with the broker's id."""
+        """Maps each partition waiting for a connection to the id of the broker that is being connected to."""
         self._new_leader_backoff = NewLeaderBackoff()
         self._failure_logged_at = -_FAILURE_LOG_INTERVAL
         self._closed = False
@@ -266,7 +266,7 @@ class Fetcher:
     def _connect(self, broker: int, entries: list[FetchEntry]) -> None:
         """Connect to the broker. These partitions are not fetched until the attempt ends or they get a new leader.
 
-        The broker is reported as failed in advance, so that polling for a new leader starts if connecting is slow.
+        The broker is reported to `LeaderWatch` with a delay, so polling for a new leader starts if connecting is slow.
         """
         for entry in entries:
             state = entry.state

@@ -44,7 +44,8 @@ BACKOFF_SECONDS = 0.3
 MAX_PENDING_HEARTBEATS = 16
 """How many heartbeats may await a response. Beyond it, the oldest is forgotten and its response ignored."""
 _PENDING_HEARTBEAT_MS = 300
-"""While an assignment is pending, brokers too old to report `progress` request this heartbeat interval."""
+"""The heartbeat interval that a broker requests while an assignment is pending. The client uses it to infer `progress`
+if the broker is too old to report that field."""
 
 PartitionKey: TypeAlias = tuple[int, int]
 """A topic ID and a partition number."""
@@ -377,7 +378,7 @@ class GroupMember:
 
 
 def _guess_progress(response: GroupHeartbeatResponse) -> int:
-    """Infer `progress` if the broker is too old to report it. A short heartbeat interval means still pending."""
+    """Infer `progress` if the broker is too old to report it. A short heartbeat interval means a pending assignment."""
     if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
         return AWAITING_RELEASE
     return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE

@@ -226,7 +226,8 @@ def set_position(
     # `entry.initial` means that the entry is a start offset, not a commit. `entry.index` is its Raft index.
     owned.start_from_committed(None if entry.initial else as_offset(entry), entry.index)
     if entry.initial and (entry.offset == 0 or state.reset == RESET_POLICIES["earliest"]):
-        fetch.look_up(state, Reset(AT_EARLIEST))  # retention may have removed offset 0
+        # Look up the earliest offset instead of moving to offset 0, which retention may have removed.
+        fetch.look_up(state, Reset(AT_EARLIEST))
     elif entry.offset >= 0:
         fetch.move(state, entry.offset)
         state.position_epoch = entry.position_epoch

@@ -98,7 +98,8 @@ class TlsTransport:
         self._on_refused = on_refused
         self._listen = listen
         self._configured_addresses = dict(peers)
-        self._peers = {peer: [address] for peer, address in peers.items()}  # the address that last worked is first
+        # `set_peer` may add a second address for a peer. The address that last worked is tried first.
+        self._peers = {peer: [address] for peer, address in peers.items()}
         self._accepted_peers: set[int] = set()
         self._tls = tls
         self._rng = rng or random.Random()
@@ -159,7 +160,7 @@ class TlsTransport:
             self._start_peer_tasks(node_id)
 
     def remove_peer(self, node_id: int) -> None:
-        """Refuse the peer from now on."""
+        """Refuse new connections from the peer, and abort its current link after `REMOVAL_SECONDS`."""
         if self._peers.pop(node_id, None) is not None:
             asyncio.get_running_loop().call_later(REMOVAL_SECONDS, self.disconnect, node_id)
 

@@ -64,7 +64,9 @@ class ProduceQueue:
         self._on_append = on_append
         self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
-        self._sequence = 0  # breaks ties in the two heaps below; not a producer sequence number
+        # The two heaps hold (end offset, `_sequence`, outcome) for requests with acks=1 and acks=all, respectively.
+        # `_sequence` only breaks ties; it is not a producer sequence number.
+        self._sequence = 0
         self._awaiting_leader: list[tuple[int, int, WriteOutcome]] = []
         self._awaiting_quorum: list[tuple[int, int, WriteOutcome]] = []
         self.full_since: float | None = None

@@ -29,7 +29,7 @@ MAX_REPEATED = 5_000
 """The most events tracked for repeats. Beyond that, the oldest event's repeat count is logged early."""
 MAX_DISTINCT_REFUSALS = 100
 """The most distinct refusals per minute that get their own lines, counted per address for failed logins and per address
-and principal for denials. Further refusals are logged as one count. Otherwise an attacker could try new names
+and principal for denials. Further refusals are logged as one count. Without this limit, an attacker could try new names
 until file rotation removes the record of earlier actions."""
 
 LOGIN, DENIED, CHANGE, DAMAGE, STARTED, STOPPED, LOST = (

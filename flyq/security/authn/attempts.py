@@ -41,7 +41,8 @@ class LoginBackoff:
     """Tracks failed logins and the lockouts that they cause. All times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
-        self._failures: dict[tuple[str, str | None], _Failures] = {}  # by (address, name); name None: all names
+        # The key is (address, user name). The entry whose name is None counts the address's failures over all names.
+        self._failures: dict[tuple[str, str | None], _Failures] = {}
         self._logged_in: dict[tuple[str, str], None] = {}
 
     def wait(self, remote: str, name: str, now: float) -> float:

@@ -376,6 +376,8 @@ class Log:
     def producer_rows(self, start_offset: int) -> Sequence[tuple[int, int, int, bytes]]:
         """Return the producer state before the batch at `start_offset`, for a follower's `reset_to` (F6).
 
+        Each producer has a row of (producer id, epoch, idle time in ms, packed recent batches).
+
         The state is restored as of that offset, not derived from the current one, because later batches may still be
         truncated. Runs in a worker unless `start_offset` is the log end offset. Raises `StorageFailed`, `CorruptLog`.
         """
@@ -538,7 +540,8 @@ class Log:
         try:
             self._save(self._current_state())
         except OSError as error:
-            if not is_full(error):  # the next checkpoint saves the state; until then recovery is just slower
+            # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
+            if not is_full(error):
                 raise
         first = self._segments.all[0].base_offset
         if first != self._snapshots_from:  # avoid listing the directory at every roll
@@ -842,7 +845,8 @@ class Log:
         self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], truncated: Segment, producers: ProducerTable
     ) -> None:
         offset = truncated.next_offset
-        start = min(self._range.start, offset)  # lower only if the log starts inside the truncated batch (L10)
+        # The log start offset moves back only if it lies inside the first batch that is removed (L10).
+        start = min(self._range.start, offset)
         start_epoch = self.start_epoch if start == self._range.start else self.leader_epochs.epoch_at(start - 1)
         state = msgspec.structs.replace(
             self._current_state(),
@@ -1020,7 +1024,8 @@ class Log:
             )
         )
         self._range.start = offset
-        if offset > self._high_watermark:  # not `watermark`: the event loop may have advanced past it meanwhile (I7)
+        # Do not assign `watermark`: the event loop may have raised the high watermark past it during the save (I7).
+        if offset > self._high_watermark:
             self._high_watermark = offset
         try:
             self.leader_epochs.truncate_from_start(offset)
@@ -1151,7 +1156,7 @@ class Log:
             [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self._high_watermark
         )
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
-        # Whether some tombstones have been kept for delete.retention.ms and can be removed.
+        # `due` is true if some tombstones have been kept for delete.retention.ms and can be removed.
         due = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, due)
@@ -1343,7 +1348,8 @@ class Log:
         try:
             self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0, swap_base=0))
         except OSError as error:
-            if not is_full(error):  # the swap stays pending, and repeating it in recovery is harmless
+            # On a full disk the swap stays pending. That is harmless, because recovery can safely repeat it.
+            if not is_full(error):
                 raise
 
     def compacted(self, compaction: CompactionPass, now_ms: int) -> None:
