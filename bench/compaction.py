@@ -54,7 +54,7 @@ def compact(log: Log, budget: int) -> None:
     compaction.build_key_map()
     for prepared in compaction.rewrite():
         log.swap(prepared)
-    log.compacted(compaction, now_ms)
+    log.save_compaction_progress(compaction, now_ms)
     elapsed, cpu = time.perf_counter() - began, time.process_time() - cpu
     report = compaction.report
     print(f"{size / MIB:.0f} MiB, {report.records_before} records, {report.keys} keys")

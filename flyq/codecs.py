@@ -135,12 +135,12 @@ def _codec(
     model: Any,
     encode: Callable[[Any], bytes],
     decode: Callable[[bytes], Any],
-    may_change: Callable[[Any, bytes], bool] | None = None,
+    needs_round_trip_check: Callable[[Any, bytes], bool] | None = None,
     lossy_fields: Collection[str] | None = (),
 ) -> Codec[Any]:
     """Return a codec that rejects instances of other classes, and values that would not survive a round trip.
 
-    The round trip is checked only if `may_change(value, data)` says that `data` might decode to a different value.
+    `needs_round_trip_check(value, data)` returns whether `data` might decode to a different value.
     `lossy_fields` names the pydantic fields that have a serialization alias, or is None if those fields are unknown.
     """
     is_class = isinstance(model, type) and (
@@ -151,7 +151,7 @@ def _codec(
         if is_class and not isinstance(value, model):
             raise TypeError(f"expected {model.__name__}, not {type(value).__name__}")
         data = encode(value)
-        if may_change is not None and may_change(value, data):
+        if needs_round_trip_check is not None and needs_round_trip_check(value, data):
             check_round_trip(value, data, decode, lossy_fields)
         return data
 

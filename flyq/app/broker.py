@@ -190,8 +190,8 @@ class Broker:
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
             certificates=partial(_certificates, self._peer_check, self._tls),
-            # `encrypted`: connections between brokers use TLS. `reachable`: clients on other machines can connect.
-            encrypted=setup is not None and setup.tls is not None,
+            # `reachable`: clients on other machines can connect.
+            peers_encrypted=setup is not None and setup.tls is not None,
             reachable=not is_loopback(config.listen.host),
             # "Exposed" means that other machines can connect without TLS.
             exposed=self._tls is None and not is_loopback(config.listen.host),

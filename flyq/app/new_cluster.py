@@ -72,7 +72,7 @@ class Plan(NamedTuple):
         return ",".join(broker.kafka for broker in self.brokers if broker.kafka_port)
 
     @property
-    def reachable(self) -> bool:
+    def is_network_exposed(self) -> bool:
         """Whether any broker listens on a non-loopback address."""
         return not all(is_loopback(broker.member.host) for broker in self.brokers)
 
@@ -126,7 +126,7 @@ def make_plan(
             if port and (broker.member.host, port) in used_ports:
                 raise UsageError(f"{address} is given twice; brokers on the same host need different ports")
             used_ports.add((broker.member.host, port))
-    if plan.reachable and not (security or insecure):
+    if plan.is_network_exposed and not (security or insecure):
         raise UsageError(
             "without security, anyone on the network has full access to the brokers; pass --insecure if the network "
             "is trusted"
@@ -206,18 +206,18 @@ def _write_broker(
 
 def configuration(plan: Plan, broker: NewBroker) -> bytes:
     """Return the content of one broker's `flyq.toml`."""
-    member, reachable = broker.member, plan.reachable
+    member, is_network_exposed = broker.member, plan.is_network_exposed
     peer: dict[str, object] = {"host": member.host, "port": member.port, "raft_port": member.raft_port}
     if plan.peer_tls:
         peer |= {"authority": "authority.pem", "certificate": "node.pem", "key": "node.key"}
     else:
-        peer |= {"tls": False} | ({"insecure": True} if reachable else {})
+        peer |= {"tls": False} | ({"insecure": True} if is_network_exposed else {})
     broker_section: dict[str, object] = {"id": member.broker_id, "cluster_id": plan.cluster_id, "data_dir": "data"}
     listen: dict[str, object] = {"host": member.host, "port": broker.client_port}
     if plan.security:
         broker_section["first_user"] = "first-user"
         listen |= {"certificate": "node.pem", "key": "node.key"}
-    elif reachable:
+    elif is_network_exposed:
         listen["insecure"] = True
     # With TLS, the certificate lists these host names, so `listen.names` is not needed.
     if plan.names and not plan.security:

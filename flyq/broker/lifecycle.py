@@ -398,7 +398,7 @@ class BrokerCore:
             return []
         return [f"{p.topic}-{p.id.partition}: {p.damage}" for p in self._partitions.partitions if p.damage]
 
-    def _producer_limits(self) -> list[str]:
+    def _producer_limit_warnings(self) -> list[str]:
         """Return the partitions' warnings about the limit on the number of idempotent producers that they track."""
         partitions = () if self._partitions is None else self._partitions.partitions
         return [f"{p.topic}-{p.id.partition}: {problem}" for p in partitions if (problem := p.producer_limit_problem)]
@@ -417,7 +417,7 @@ class BrokerCore:
             leader=self.leader,
             offline={partition: error.message for partition, error in self.offline.items()},
             damaged=self.damaged,
-            producer_limits=self._producer_limits(),
+            producer_limit_warnings=self._producer_limit_warnings(),
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
             membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),

@@ -33,7 +33,7 @@ _log = logging.getLogger("flyq.broker")
 REQUEST_FILE = "password-reset.request"
 RESULT_FILE = "password-reset.result"
 POLL_SECONDS = 2.0
-VALID_MS = 60_000
+REQUEST_LIFETIME_MS = 60_000
 """A request expires, so that a restored copy of the directory cannot reset the password again."""
 
 
@@ -73,7 +73,7 @@ def decode_request(data: bytes, key: bytes, now_ms: int) -> ResetRequest:
         request = msgspec.json.decode(body, type=ResetRequest)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise InvalidRequest(f"the request is malformed: {error}") from None
-    if abs(now_ms - request.time_ms) > VALID_MS:
+    if abs(now_ms - request.time_ms) > REQUEST_LIFETIME_MS:
         raise InvalidRequest("the request has expired")
     return request
 

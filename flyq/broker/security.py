@@ -48,9 +48,8 @@ class SecurityServices:
             session_ms=settings.session_ms,
             observer=self._on_login,
             starting=starting,
-            # `private` hides metrics and health details while the broker is starting and has no ACLs yet.
             # `reachable` means that some broker of the cluster listens on a non-loopback address.
-            private=settings.reachable or bool(settings.first_user),
+            hide_metrics_while_starting=settings.reachable or bool(settings.first_user),
         )
         self.isolation = Isolation(settings.validation)
         self.quotas = Quotas()
@@ -60,17 +59,17 @@ class SecurityServices:
         self._metrics = metrics
         self._registry: ConnectionRegistry | None = None
         self._audit: AuditLog | None = None
-        self._facts: Callable[[], HealthFacts] = HealthFacts
+        self._health_facts: Callable[[], HealthFacts] = HealthFacts
         self._audited_damage: set[str] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._resets: asyncio.Task[None] | None = None
 
     def start(
-        self, registry: ConnectionRegistry, control_plane: ControlPlane, facts: Callable[[], HealthFacts]
+        self, registry: ConnectionRegistry, control_plane: ControlPlane, health_facts: Callable[[], HealthFacts]
     ) -> None:
-        """Open the audit log and follow the metadata. `facts` is polled for damaged and offline partitions."""
+        """Open the audit log and follow the metadata. `health_facts` is polled for damaged and offline partitions."""
         self._registry = registry
-        self._facts = facts
+        self._health_facts = health_facts
         self.quotas.observer = registry.record_throttle_time
         settings = self._settings
         self._audit = AuditLog(self._fs, settings.data_dir, self._clock.wall_ms, self._metrics.audit_lost)
@@ -127,14 +126,14 @@ class SecurityServices:
         """Apply the quotas. Connections enforce them through the registry's `meter`; it is None if there are none."""
         assert self._registry is not None
         self.quotas.use(image.security.quotas)
-        self._registry.meter = self.quotas if self.quotas.is_set else None
+        self._registry.meter = self.quotas if self.quotas.any_configured else None
 
     def _audit_damage(self) -> None:
         """Audit each damaged or offline partition once. This polls, because many components can find damage."""
-        facts = self._facts()
+        health_facts = self._health_facts()
         found = {
-            *facts.damaged,
-            *(f"{partition} is not served: {reason}" for partition, reason in facts.offline.items()),
+            *health_facts.damaged,
+            *(f"{partition} is not served: {reason}" for partition, reason in health_facts.offline.items()),
         }
         for text in sorted(found - self._audited_damage):
             self.audit(Event(DAMAGE, about=text))

@@ -27,7 +27,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
         shutdown_seconds: How long a shutdown waits for requests in flight.
         scrubbing: Settings for the background verification of stored records.
         certificates: Returns the broker's certificates, for monitoring.
-        encrypted: Connections to other brokers use TLS.
+        peers_encrypted: Connections to other brokers use TLS.
         exposed: Remote clients can connect in plain text.
         peers_exposed: Remote brokers can connect in plain text.
         reachable: Clients on other machines can connect.
@@ -52,7 +52,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     scrubbing: ScrubSettings = SCRUB_DEFAULTS
     replication: Limits = Limits()
     certificates: Callable[[], Sequence[CertificateInfo]] = tuple
-    encrypted: bool = False
+    peers_encrypted: bool = False
     exposed: bool = False
     peers_exposed: bool = False
     reachable: bool = False

@@ -80,7 +80,7 @@ class BrokerMetrics:
             if topic == name:
                 self._validator_refusals.drop(topic, rule)
 
-    def keep_topics(self, names: Container[str]) -> None:
+    def forget_topics_except(self, names: Container[str]) -> None:
         """Drop the metrics of topics that are not in `names`. They were deleted, possibly through another broker."""
         for name in [name for name in self._topics if name not in names]:
             self.forget_topic(name)
@@ -112,7 +112,7 @@ class BrokerMetrics:
 
     def validator_refusal(self, topic: str, rule: str) -> None:
         """Count a batch that the topic's validator `rule` rejected."""
-        self.topic(topic)  # registers the topic, so that `keep_topics` drops this counter when the topic is deleted
+        self.topic(topic)  # registers the topic, so that `forget_topics_except` drops this counter once it is deleted
         self._validator_refusals.cell(topic, rule).value += 1
 
     def audit_lost(self, count: int) -> None:

@@ -293,7 +293,7 @@ class Client:
                 max_poll_interval_ms=to_ms(max_poll_interval_ms),
                 enable_auto_commit=enable_auto_commit,
                 auto_commit_interval_ms=to_ms(auto_commit_interval_ms),
-                explicit_reset=auto_offset_reset is not None,
+                has_explicit_offset_reset=auto_offset_reset is not None,
             )
         elif group_instance_id is not None or partition_assignment_strategy or listener is not None:
             raise UsageError("group_instance_id, partition_assignment_strategy and listener need a group_id")

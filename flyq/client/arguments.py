@@ -83,7 +83,10 @@ def check_records(records: object) -> None:
         raise wrong_type("records", "a list of records", records)
     # A mapping is probably a mistake, but it causes only a warning, because earlier FlyQ versions accepted it.
     if isinstance(records, Mapping):
-        log.warning("send_many was given a dict and sends only its keys, as values; pass list(records.items())")
+        log.warning(
+            "send_many was given a dict: it sends each dict key as a record's value, and ignores the dict's values; "
+            "pass list(records.items()) to send keyed records"
+        )
 
 
 def check_destination(topic: object, partition: object) -> None:

@@ -15,7 +15,7 @@ from flyq.broker.monitoring import health
 from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
 from flyq.gateway.authenticator import HttpAuthenticator
-from flyq.gateway.login import LoginPage, wants_page
+from flyq.gateway.login import LoginPage, wants_html
 from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
 from flyq.gateway.quotas import metered
@@ -81,7 +81,7 @@ class Gateway:
         """
         self._registry = registry
         self._clock = clock or SystemClock()
-        self._facts = facts
+        self._health_facts = facts
         self._metrics = metrics
         self._allowed_hosts = allowed_names(names)
         self.counts = counts or GatewayCounts()
@@ -89,7 +89,7 @@ class Gateway:
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None
         self._tls = tls
-        self._expiry_ms = expiry_ms
+        self._topic_expiry_ms = expiry_ms
         self.live = (
             LiveStreams(registry, self._authenticator.require_session)
             if self._authenticator is not None
@@ -164,7 +164,7 @@ class Gateway:
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
                 *Rest(self._registry.handler, self._clock.wall_ms).routes(),
-                *RestProduce(self._registry, self._clock.wall_ms, self._expiry_ms).routes(),
+                *RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *Assets().routes(),
             ]
@@ -224,14 +224,14 @@ class Gateway:
 
         The failure text can name topics, so it is hidden from clients without Describe permission on the cluster.
         """
-        facts = self._facts()
+        facts = self._health_facts()
         if not facts.failure or self._can_describe_cluster(request):
             return facts
         return msgspec.structs.replace(facts, failure="see the broker's log")
 
     async def _healthz(self, request: web.Request) -> web.Response:
         """Report health. Reasons can name topics, so clients without Describe on the cluster get only reason codes."""
-        facts = self._facts()
+        facts = self._health_facts()
         return _health_response(facts, health.not_healthy(facts), include_text=self._can_describe_cluster(request))
 
     def _can_describe_cluster(self, request: web.Request) -> bool:
@@ -282,7 +282,7 @@ def _auth_error_response(request: web.Request, error: FlyqError) -> web.Response
     unauthenticated = isinstance(error, NotAuthorized) and session_of(request) is None
     if not unauthenticated and not isinstance(error, AuthenticationFailed):
         return error_response(error)
-    if wants_page(request):
+    if wants_html(request):
         return web.Response(status=303, headers={"Location": "/login", "Cache-Control": "no-store"})
     response = error_response(error, 401)
     response.headers["WWW-Authenticate"] = "Bearer"

@@ -96,6 +96,6 @@ def _page(message: str, status: int = 200) -> web.Response:
     return web.Response(text=_PAGE % html.escape(message), status=status, content_type="text/html", headers=_HEADERS)
 
 
-def wants_page(request: web.Request) -> bool:
+def wants_html(request: web.Request) -> bool:
     """Whether this is a browser's request for a page."""
     return "text/html" in request.headers.get("Accept", "") and request.method == "GET"

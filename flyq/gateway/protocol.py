@@ -23,7 +23,7 @@ from flyq.gateway.slow_readers import UnreadResponse
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotUpgraded
 from flyq.model.limits import HELLO_TIMEOUT_MS, KIB, MAX_CONNECTIONS
 from flyq.model.security import Session
-from flyq.net.paced_tls import PacedTls, paced
+from flyq.net.paced_tls import PacedTls, wrap_if_tls
 from flyq.net.registry import ConnectionRegistry
 from flyq.protocol.codec import encode_error
 from flyq.protocol.frame import MAGIC, Kind, pack_frame
@@ -127,7 +127,7 @@ class GatewayProtocol(RequestHandler):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         raw_transport = cast(asyncio.Transport, transport)
-        self._paced = paced(raw_transport)
+        self._paced = wrap_if_tls(raw_transport)
         super().connection_made(self._paced or raw_transport)
         self._counts.open += 1
         self._is_counted_as_open = True

@@ -6,7 +6,7 @@ import logging
 import re
 from collections.abc import Callable, Iterable
 
-from flyq.host.pattern_worker import MAX_NAMES, NAME_SECONDS, PatternProcess
+from flyq.host.pattern_worker import MATCH_TIMEOUT_SECONDS, MAX_NAMES, PatternProcess
 from flyq.model.regex import compile_equivalent
 
 _log = logging.getLogger("flyq.client")
@@ -61,7 +61,7 @@ class NamePattern:
                 for index in progress.too_slow:
                     _log.warning(
                         "skipping %r: matching it against %r takes more than %g s",
-                        *(names[position + index], pattern.pattern, NAME_SECONDS),
+                        *(names[position + index], pattern.pattern, MATCH_TIMEOUT_SECONDS),
                     )
                 position += progress.done
         except (OSError, EOFError) as error:  # an embedded Python may be unable to start the helper process

@@ -19,7 +19,7 @@ from flyq.host.helper import Helper, serve_requests
 from flyq.model.limits import MIB
 from flyq.model.regex import OPEN_REPETITION, compile_re2, to_python_syntax
 
-NAME_SECONDS = 0.1
+MATCH_TIMEOUT_SECONDS = 0.1
 """The CPU time limit for matching one name with `re`. A name that takes longer counts as not matching."""
 MAX_NAMES = 2_000
 """The most names in one request."""
@@ -113,7 +113,7 @@ def _compile_python(pattern: str, flags: int) -> Callable[[str], bool]:
         raise ValueError(str(error) or type(error).__name__) from None
 
     def matches(name: str) -> bool:
-        with _time_limit(NAME_SECONDS):
+        with _time_limit(MATCH_TIMEOUT_SECONDS):
             return compiled.fullmatch(name) is not None
 
     return matches

@@ -142,14 +142,14 @@ class KafkaConnection(BaseServerConnection):
         else:
             # Drop all queued requests except acks=0 writes. If the others were left to fail, the first failure would
             # close the connection and discard the writes behind it.
-            self._drop_waiting(keep_unacknowledged=True)
+            self._drop_waiting(keep_acks0_writes=True)
             super().shut_down()
 
     def _session_expired(self) -> None:
         """Note the expiry, but enforce it at the next request: Kafka clients reauthenticate only before they send."""
         self._expired_login = self.peer.session
 
-    def _is_unacknowledged(self, frame: Frame) -> bool:
+    def _is_acks0_write(self, frame: Frame) -> bool:
         """Whether the frame is a Produce request with acks=0."""
         version = frame.header.api_version
         # `mechanism` is set only while a SASL exchange is in progress.
@@ -210,7 +210,7 @@ class KafkaConnection(BaseServerConnection):
 
     def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
         session, registry, version = self._session, self._registry, frame.header.api_version
-        if registry.is_closing and not self._is_unacknowledged(frame):
+        if registry.is_closing and not self._is_acks0_write(frame):
             raise BrokerShuttingDown
         if session.headerless_tokens:
             return sasl.headerless_token(session, frame.payload)
@@ -234,10 +234,10 @@ class KafkaConnection(BaseServerConnection):
             reader.tags()
             if api is not API_VERSIONS:  # an ApiVersions response header never has tagged fields
                 exchange.response_header += b"\0"
-        exchange.stages = registry.stages_of(api, exchange.arrived)
+        exchange.stages = registry.stage_timer_if_sampled(api, exchange.arrived)
         call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
         if registry.meter is not None:
-            call.rates = _RATES.get(api.key, ())
+            call.rate_quotas = _RATES.get(api.key, ())
             self._throttle.charge_request(frame.header)
         return api.serve(call, reader)
 
@@ -283,7 +283,7 @@ class KafkaConnection(BaseServerConnection):
             if exchange.key == _PRODUCE:
                 self._writes_in_flight -= 1
                 self._has_written = True
-                self._has_unacknowledged |= result is None
+                self._has_acks0_writes |= result is None
             if isinstance(result, list):
                 if self._responses_in_sequence and (self._failure is None or exchange.key == _PRODUCE):
                     self._send(exchange.key, exchange.response_header, result)
@@ -293,7 +293,7 @@ class KafkaConnection(BaseServerConnection):
                     result = FlyqError()
                 self._responses_in_sequence = False
                 self._fail(result)
-            self._release(exchange.cost, None if exchange.call is None else exchange.call.settled)
+            self._release(exchange.cost, None if exchange.call is None else exchange.call.payload_released)
 
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
         if self._transport is None or self._transport.is_closing() or self._linger_timer is not None:

@@ -128,7 +128,7 @@ class Session(msgspec.Struct):
 class Call:
     """One request in flight."""
 
-    __slots__ = ("broker", "flexible", "peer", "rates", "session", "settled", "stages", "version")
+    __slots__ = ("broker", "flexible", "payload_released", "peer", "rate_quotas", "session", "stages", "version")
 
     def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
         self.session = session
@@ -138,9 +138,9 @@ class Call:
         self.flexible = flexible
         self.stages = stages
         """Times the stages of the request, if it is sampled for latency metrics."""
-        self.rates: Sequence[str] = ()
+        self.rate_quotas: Sequence[str] = ()
         """The rate quotas that determine the throttle time of this API."""
-        self.settled: asyncio.Future[object] | None = None
+        self.payload_released: asyncio.Future[object] | None = None
         """If set, the request's buffer stays in use after the response, until this future completes."""
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
@@ -164,8 +164,10 @@ class Call:
         meter = self.broker.registry.meter
         if meter is None:
             return 0
-        wait = meter.client_quota(self.peer).wait(asyncio.get_running_loop().time(), sum(map(len, payload)), self.rates)
-        return min(math.ceil(bounded_throttle_time(wait, self.rates) * 1000), 2**31 - 1)
+        wait = meter.client_quota(self.peer).wait(
+            asyncio.get_running_loop().time(), sum(map(len, payload)), self.rate_quotas
+        )
+        return min(math.ceil(bounded_throttle_time(wait, self.rate_quotas) * 1000), 2**31 - 1)
 
     def nodes(self) -> dict[int, Node]:
         """Return this broker and the other live brokers that have a Kafka listener."""

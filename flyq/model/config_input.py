@@ -19,7 +19,7 @@ _OPTIONAL_LIMIT_KEYS = ("retention.ms", "retention.bytes", "max.compaction.lag.m
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
 _LIST_KEYS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
 _CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records", "compression.type")
-_TIMESTAMP_LIMITS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
+_TIMESTAMP_LIMIT_KEYS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 _SPELLINGS = {
     ("compression.type", "none"): "uncompressed",
     ("message.timestamp.type", "createtime"): "CreateTime",
@@ -63,7 +63,7 @@ def rewrite_value(key: str, text: str) -> str:
     text = text.strip()
     if key in _OPTIONAL_LIMIT_KEYS and text.lower() in _UNLIMITED:
         return str(FOREVER)
-    if key in _TIMESTAMP_LIMITS and text.lower() in _UNLIMITED:
+    if key in _TIMESTAMP_LIMIT_KEYS and text.lower() in _UNLIMITED:
         return LONG_MAX
     if spelling := _SPELLINGS.get((key, text.lower())):
         return spelling

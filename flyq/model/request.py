@@ -86,13 +86,13 @@ class Reply(msgspec.Struct, Generic[R_co], frozen=True):
 
     Attributes:
         payload: Buffers that are sent in order, without being joined.
-        settled: Set if the request's payload is still in use after this reply, as when an append has timed out. The
-            future completes when that payload is released; until then, the payload counts as request memory (I18).
+        payload_released: Set if the request's payload is still in use after this reply, as when an append has timed
+            out. Until this future completes, that payload counts as request memory (I18).
     """
 
     message: R_co
     payload: Sequence[bytes | bytearray | memoryview] = ()
-    settled: Future[Any] | None = None
+    payload_released: Future[Any] | None = None
 
 
 ServiceResult: TypeAlias = Reply[R_co] | Awaitable[Reply[R_co] | None] | None

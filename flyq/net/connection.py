@@ -9,7 +9,7 @@ from weakref import WeakKeyDictionary
 
 from flyq.host.filesystem import Buffer
 from flyq.model.limits import WRITE_BUFFER_HIGH
-from flyq.net.paced_tls import PacedTls, paced
+from flyq.net.paced_tls import PacedTls, wrap_if_tls
 from flyq.protocol.assembler import RECEIVE_BUFFER, FrameAssembler
 from flyq.protocol.frame import pack_frame
 
@@ -56,7 +56,7 @@ class FrameConnection(asyncio.BufferedProtocol):
     def __init__(self, assembler: FrameAssembler) -> None:
         self._assembler = assembler
         self._transport: asyncio.Transport | None = None
-        self._paced: PacedTls | None = None
+        self._tls_transport: PacedTls | None = None
         """On a TLS connection, the transport wrapper that adds flow control for writes. None without TLS."""
         self._loop = asyncio.get_running_loop()
         self._uses_writelines = False
@@ -68,9 +68,9 @@ class FrameConnection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Attach the transport. Called by the event loop, or by the code that upgraded an HTTP connection."""
         stream = cast(asyncio.Transport, transport)
-        self._paced = paced(stream)
-        self._transport = self._paced or stream
-        if self._paced is not None:
+        self._tls_transport = wrap_if_tls(stream)
+        self._transport = self._tls_transport or stream
+        if self._tls_transport is not None:
             self._uses_writelines = True
             return
         stream.set_write_buffer_limits(high=WRITE_BUFFER_HIGH)
@@ -120,14 +120,14 @@ class FrameConnection(asyncio.BufferedProtocol):
 
     def pause_writing(self) -> None:
         self._writing_paused = True
-        if self._paced is not None:
-            self._paced.pause()
+        if self._tls_transport is not None:
+            self._tls_transport.pause()
 
     def resume_writing(self) -> None:
         """Resume writing. Sending the queued data may pause it again at once."""
         self._writing_paused = False
-        if self._paced is not None:
-            self._paced.resume()
+        if self._tls_transport is not None:
+            self._tls_transport.resume()
 
     def close(self) -> None:
         """Send the queued data, then close."""
@@ -141,7 +141,7 @@ class FrameConnection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_closed = True
         # uvloop's TLS transport keeps references to this protocol, in a cycle that the garbage collector cannot see.
-        self._transport = self._paced = None
+        self._transport = self._tls_transport = None
         self._assembler.close()
         if not self.closed.done():
             self.closed.set_result(None)

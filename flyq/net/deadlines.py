@@ -49,7 +49,7 @@ class Deadlines:
         return since is not None and now - since > 6 * limits.STALL_TIMEOUT_MS / 1000
 
     def timeout_error(
-        self, now: float, last_received: float, is_reading: bool, stall_timeout: float, unacknowledged: bool = False
+        self, now: float, last_received: float, is_reading: bool, stall_timeout: float, sends_acks0_writes: bool = False
     ) -> FlyqError | None:
         """Return the timeout error to send before closing the connection, or None.
 
@@ -57,14 +57,14 @@ class Deadlines:
         after `stall_timeout` seconds without data, or when it has taken too long in total.
 
         A frame that waits for memory has a separate timeout, because the client is not at fault. That timeout does not
-        apply if the client sends acks=0 writes (`unacknowledged`), since closing would lose them.
+        apply if the client sends acks=0 writes, since closing would lose them.
         """
         if self.closing_since is not None or self.paused_at is not None:
             return None
         if not self.has_first_frame and now - self.connected_at > limits.HELLO_TIMEOUT_MS / 1000:
             return RequestTimedOut("timed out waiting for the first frame")
         if self.memory_wait_since is not None:
-            if not unacknowledged and now - self.memory_wait_since > limits.MEMORY_TIMEOUT_MS / 1000:
+            if not sends_acks0_writes and now - self.memory_wait_since > limits.MEMORY_TIMEOUT_MS / 1000:
                 return BrokerBusy("timed out waiting for memory for a request of this size; retry with backoff")
         elif self.frame_started_at is not None and is_reading:
             if now - last_received > stall_timeout:

@@ -20,7 +20,7 @@ CHUNK_BYTES = 64 * KIB
 may hold about twice this many encrypted bytes."""
 
 
-def paced(transport: asyncio.Transport) -> PacedTls | None:
+def wrap_if_tls(transport: asyncio.Transport) -> PacedTls | None:
     """Wrap a TLS transport unless it is already wrapped. Returns None for a plaintext transport."""
     if isinstance(transport, PacedTls):
         return transport

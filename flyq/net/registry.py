@@ -170,7 +170,7 @@ class ConnectionRegistry:
         """Whether the session has expired but the user's password is still valid. `session_error` ignores this case."""
         return peer.session is not None and self._session_policy.needs_reauthentication(peer.session)
 
-    def stages_of(self, api: NamedApi, received: float) -> Stages | None:
+    def stage_timer_if_sampled(self, api: NamedApi, received: float) -> Stages | None:
         """Return a stage timer if the request is sampled, or else None. `received` is a `perf_counter` time."""
         left = self._until_next_sample.get(api.name, 0)
         if left:

@@ -6,7 +6,6 @@ unavailable. A large frame that has already reserved memory is read to its end.
 Closing must neither duplicate nor lose writes. Writes in flight get their responses first, or the client would resend
 them. Writes with acks=0 are never resent, so they are still read and appended ("drained") if the connection closes
 because of a shutdown, a quota or an expired session. They are dropped after an error or a revoked login.
-In this module, an "unacknowledged" write is one with acks=0.
 """
 
 from __future__ import annotations
@@ -122,7 +121,7 @@ class BaseServerConnection(FrameConnection):
         self._produce_key = policy.produce
         self._writes_in_flight = 0
         self._has_written = False  # a produce request has finished on this connection
-        self._has_unacknowledged = False  # the client has sent a write with acks=0 on this connection
+        self._has_acks0_writes = False
         self._outbox = Outbox(loop, self._write)
         self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
 
@@ -147,7 +146,7 @@ class BaseServerConnection(FrameConnection):
             deadlines.has_first_frame = True
             self._waiting.extend(frames)
             if self._draining:
-                self._drop_waiting(keep_unacknowledged=True)
+                self._drop_waiting(keep_acks0_writes=True)
         if self._assembler.is_idle:
             deadlines.frame_started_at = None
         elif deadlines.frame_started_at is None or frames:
@@ -240,7 +239,7 @@ class BaseServerConnection(FrameConnection):
         """Start one request."""
 
     @abstractmethod
-    def _is_unacknowledged(self, frame: Frame) -> bool:
+    def _is_acks0_write(self, frame: Frame) -> bool:
         """Return whether a frame is a write with acks=0."""
 
     def _report(self, error: FlyqError) -> None:
@@ -254,11 +253,11 @@ class BaseServerConnection(FrameConnection):
             frame.header.api_key == self._produce_key
             and self._throttle.is_backlogged(self._loop.time())
             and self._client_has_closed()
-            and not self._is_unacknowledged(frame)
+            and not self._is_acks0_write(frame)
         ):
             self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), drain=True)
             return True
-        return self._throttle.must_wait(frame, self._is_unacknowledged)
+        return self._throttle.must_wait(frame, self._is_acks0_write)
 
     def _client_has_closed(self) -> bool:
         """Return whether the client has closed its side, even if unread data remains. Always False except on Linux."""
@@ -269,16 +268,16 @@ class BaseServerConnection(FrameConnection):
         poller.register(sock.fileno(), _POLLRDHUP)
         return bool(poller.poll(0))
 
-    def _release(self, cost: int, settled: asyncio.Future[Any] | None) -> None:
+    def _release(self, cost: int, payload_released: asyncio.Future[Any] | None) -> None:
         """Release the `cost` bytes of a finished request's memory, and serve the next request.
 
-        If the request's buffer is still in use, `settled` is a future, and the release waits until it is done.
+        If the request's buffer is still in use, `payload_released` is a future, and the release waits until it is done.
         """
         budget = self._registry.budget
-        if settled is None or settled.done():
+        if payload_released is None or payload_released.done():
             budget.release(cost)
         else:
-            settled.add_done_callback(lambda _: budget.release(cost))
+            payload_released.add_done_callback(lambda _: budget.release(cost))
         if self._closing:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
@@ -304,7 +303,7 @@ class BaseServerConnection(FrameConnection):
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()
         self._stop_receiving(drain)
-        self._drop_waiting(keep_unacknowledged=drain)
+        self._drop_waiting(keep_acks0_writes=drain)
         self._close_when_done()
 
     def shut_down(self) -> None:
@@ -318,7 +317,7 @@ class BaseServerConnection(FrameConnection):
     def _stop_receiving(self, drain: bool) -> None:
         self._closing = True
         self._throttle.close()
-        self._draining = drain and (self._has_unacknowledged or any(map(self._is_unacknowledged, self._waiting)))
+        self._draining = drain and (self._has_acks0_writes or any(map(self._is_acks0_write, self._waiting)))
         if not self._draining:
             self._cancel_memory_wait()
             self._assembler.close()
@@ -339,13 +338,13 @@ class BaseServerConnection(FrameConnection):
         # Send no error frame while draining, because it would make the client discard its unsent acks=0 writes.
         if failure is not None and not self._draining:
             self._report(failure)
-        # `_paced` is the flow-control wrapper of a TLS transport, or None without TLS. TLS cannot be half-closed.
-        if self._eof or not (self._draining or (self._has_written and self._paced is None)):
+        # TLS cannot be half-closed.
+        if self._eof or not (self._draining or (self._has_written and self._tls_transport is None)):
             self.close()
             return
         # Delay the close. Closing a socket with unread data resets it, and the client may then miss the last responses.
         self._linger_timer = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
-        if self._paced is None:
+        if self._tls_transport is None:
             with suppress(OSError):
                 transport.write_eof()
         self._update_reading()
@@ -394,7 +393,7 @@ class BaseServerConnection(FrameConnection):
             if self._draining and (revoked := self._registry.session_error(self.peer, now - deadlines.connected_at)):
                 self._fail(revoked)
             return
-        error = deadlines.timeout_error(now, self.last_received, self._reading, stall_timeout, self._has_unacknowledged)
+        error = deadlines.timeout_error(now, self.last_received, self._reading, stall_timeout, self._has_acks0_writes)
         if error := error or self._registry.session_error(self.peer, now - deadlines.connected_at):
             self._fail(error)
         elif not self._throttle.is_backlogged(now) and self._registry.must_reauthenticate(self.peer):
@@ -414,7 +413,7 @@ class BaseServerConnection(FrameConnection):
         self._closing, self._draining = True, False
         self._throttle.close()
         super().connection_lost(exc)
-        self._drop_waiting(keep_unacknowledged=not self._registry.is_closing)
+        self._drop_waiting(keep_acks0_writes=not self._registry.is_closing)
         while self._waiting:
             self._start(self._waiting.popleft())
         self._throttle.close()
@@ -426,10 +425,10 @@ class BaseServerConnection(FrameConnection):
             self._cancel_wait()
             self._cancel_wait = None
 
-    def _drop_waiting(self, *, keep_unacknowledged: bool = False) -> None:
+    def _drop_waiting(self, *, keep_acks0_writes: bool = False) -> None:
         for _ in range(len(self._waiting)):
             frame = self._waiting.popleft()
-            if keep_unacknowledged and self._is_unacknowledged(frame):
+            if keep_acks0_writes and self._is_acks0_write(frame):
                 self._waiting.append(frame)
             else:
                 self._registry.budget.release(frame.cost)
@@ -445,7 +444,7 @@ class ServerConnection(BaseServerConnection):
     def check_deadlines(self, now: float) -> None:
         """Check the deadlines, and send a heartbeat if the client's heartbeats are stuck behind its unread requests."""
         super().check_deadlines(now)
-        backlogged = (self._has_unacknowledged or self._waiting) and (
+        backlogged = (self._has_acks0_writes or self._waiting) and (
             not self._reading or self._throttle.is_backlogged(now)
         )
         # Send nothing if the client has closed: that would reset the connection and discard its unread writes.
@@ -456,7 +455,7 @@ class ServerConnection(BaseServerConnection):
         self._last_sent = self._loop.time()
         super()._write(data)
 
-    def _is_unacknowledged(self, frame: Frame) -> bool:
+    def _is_acks0_write(self, frame: Frame) -> bool:
         if frame.header.kind != Kind.REQUEST or frame.header.api_key != PRODUCE.key:
             return False
         try:
@@ -479,7 +478,7 @@ class ServerConnection(BaseServerConnection):
                 self._start(frame)
             elif kind == Kind.HEARTBEAT:
                 self._registry.budget.release(frame.cost)
-                if not (self._has_unacknowledged and self._client_has_closed()):
+                if not (self._has_acks0_writes and self._client_has_closed()):
                     self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), True)
             else:
                 self._registry.budget.release(frame.cost)
@@ -501,13 +500,13 @@ class ServerConnection(BaseServerConnection):
             api = find_api(header.api_key, header.api_version)
             self._writes_in_flight += api is PRODUCE
             message = decode_message(api.request, frame.metadata)
-            unacknowledged = type(message) is ProduceRequest and message.acks == 0
-            self._has_unacknowledged |= unacknowledged
-            if self._registry.is_closing and not unacknowledged:
+            is_acks0_write = type(message) is ProduceRequest and message.acks == 0
+            self._has_acks0_writes |= is_acks0_write
+            if self._registry.is_closing and not is_acks0_write:
                 raise BrokerShuttingDown
             if self._registry.meter is not None:
                 self._throttle.charge_request(header)
-            stages = self._registry.stages_of(api, arrived)
+            stages = self._registry.stage_timer_if_sampled(api, arrived)
             request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
             result = self._registry.handler(request)
             if api is API_VERSIONS or api is AUTHENTICATE:
@@ -535,7 +534,7 @@ class ServerConnection(BaseServerConnection):
         if stages is not None:
             # The "reply" stage starts here. The empty name discards the time since the previous stage ended.
             stages.mark("")
-        settled = result.settled if type(result) is Reply else None
+        payload_released = result.payload_released if type(result) is Reply else None
         if type(result) is Reply:
             try:
                 self._send(header, Kind.RESPONSE, result.message, result.payload)
@@ -549,7 +548,7 @@ class ServerConnection(BaseServerConnection):
             self._writes_in_flight -= 1
             self._has_written = True
         self._in_flight -= 1
-        self._release(cost, settled)
+        self._release(cost, payload_released)
 
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
         if self._linger_timer is not None or (self._failure is not None and header.api_key != PRODUCE.key):

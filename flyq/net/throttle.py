@@ -33,10 +33,10 @@ _POLL_SECONDS = 1.0
 class ClientQuota(Protocol):
     """The quotas of one client, implemented by `flyq.security.quotas.ClientQuota`. Times are event loop seconds."""
 
-    def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
+    def wait(self, now: float, pending_bytes: int = 0, rates: Container[str] = RATES) -> float:
         """Return the seconds until the client is back within the rate quotas that `rates` names.
 
-        `sending` is a number of response bytes to count although they have not been charged yet.
+        `pending_bytes` is a number of response bytes to count although they have not been charged yet.
         """
         ...
 

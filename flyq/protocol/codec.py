@@ -48,9 +48,9 @@ def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
         throttle_ms = fields.get(THROTTLE, 0)
         return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MAX_THROTTLE_MS else 0
     except MalformedCbor as error:
-        raise InvalidRequest(f"the metadata is not valid: {error.message}") from None
+        raise InvalidRequest(f"the message is not valid CBOR: {error.message}") from None
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"the metadata is not a valid {kind.__name__}: {error}") from None
+        raise InvalidRequest(f"the message is not a valid {kind.__name__}: {error}") from None
 
 
 def error_message(error: FlyqError) -> ErrorResponse:

@@ -15,7 +15,7 @@ from flyq.raft.store.journal import check_free_space
 
 _log = logging.getLogger("flyq.raft")
 
-SYNC_FACTOR = 5
+MIN_SYNCS_PER_ELECTION_TIMEOUT = 5
 """The election timeout should be at least this many times the duration of an fsync."""
 SYNC_PROBES = 3
 PROBE_BYTES = 512
@@ -111,7 +111,10 @@ class DiskWatch:
         if self._election_ms is None:
             return
         now = self._clock.monotonic()
-        if seconds * SYNC_FACTOR * 1000 <= self._election_ms or now < self._last_warning_at + WARNING_INTERVAL_SECONDS:
+        if (
+            seconds * MIN_SYNCS_PER_ELECTION_TIMEOUT * 1000 <= self._election_ms
+            or now < self._last_warning_at + WARNING_INTERVAL_SECONDS
+        ):
             return
         self._last_warning_at = now
         _log.warning(
@@ -120,6 +123,6 @@ class DiskWatch:
             self._directory,
             seconds * 1000,
             self._election_ms,
-            SYNC_FACTOR,
+            MIN_SYNCS_PER_ELECTION_TIMEOUT,
             extra={"fields": {"event": "raft_slow_disk", "ms": round(seconds * 1000)}},
         )

@@ -239,13 +239,13 @@ class Driver:
                 extra={"fields": {"event": "raft_leader", "leader": leadership.leader, "term": leadership.term}},
             )
 
-    def step_done(self, done: StepDone, *, hint: bool = False) -> None:
+    def step_done(self, done: StepDone, *, commit_index_only: bool = False) -> None:
         """Report a completed write.
 
-        `hint` means that the write only recorded the commit index. Nothing waits for that, so it triggers no turn.
+        Nothing waits for a write that only recorded the commit index, so `commit_index_only` triggers no turn.
         """
         self.waiting_for_space = False
-        if hint:
+        if commit_index_only:
             self._check_loop_stall()
             self._guarded(lambda: self.engine.handle(done))
             return
@@ -256,7 +256,7 @@ class Driver:
             future = self._snapshot_writes.pop(seq)
             if future.done():
                 continue
-            if done.refused and seq == done.seq:
+            if done.snapshot_skipped and seq == done.seq:
                 _fail_with_storage_full(future, "not enough disk space for a snapshot; nothing was written")
             else:
                 future.set_result(None)

@@ -32,7 +32,7 @@ def encode_hint(cluster_id: str, commit: int) -> bytes:
     return head + _CRC.pack(crc32c(cluster_id.encode() + head))
 
 
-def newest_hint(data: bytes, cluster_id: str) -> int:
+def highest_hinted_commit(data: bytes, cluster_id: str) -> int:
     """Return the highest commit index among the valid hints in `data`, or 0 if there are none."""
     highest, seed = 0, cluster_id.encode()
     position = data.find(_TAG)
@@ -59,7 +59,7 @@ class Hints:
         """Return the highest stored commit index, or 0 if there is none."""
         if not self._fs.exists(self._path):
             return 0
-        return newest_hint(self._fs.read_bytes(self._path, limit=MIB), self._cluster_id)
+        return highest_hinted_commit(self._fs.read_bytes(self._path, limit=MIB), self._cluster_id)
 
     def note(self, commit: int) -> None:
         """Append a hint without syncing it. A short write leaves an invalid hint, which `load` skips."""

@@ -167,12 +167,12 @@ class StepDone(msgspec.Struct, frozen=True):
     `generation` is copied from the step. The machine increments its generation whenever it removes entries from its
     log, so that it does not count a write from before the removal as durable.
 
-    `refused` means that step `seq` is a `SaveSnapshot` that was skipped for lack of disk space.
+    `snapshot_skipped` means that step `seq` is a `SaveSnapshot` that was skipped for lack of disk space.
     """
 
     seq: int
     generation: int
-    refused: bool = False
+    snapshot_skipped: bool = False
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True):
@@ -278,7 +278,7 @@ class SaveSnapshot(msgspec.Struct, frozen=True):
     snapshot: SnapshotData
 
 
-class SetMarker(msgspec.Struct, frozen=True):
+class SetMemberMarker(msgspec.Struct, frozen=True):
     """Write the marker file to become a full member, or remove it to start a rejoin (RF18, RF19)."""
 
     seq: int
@@ -297,7 +297,7 @@ class NoteCommit(msgspec.Struct, frozen=True):
     commit: int
 
 
-Step: TypeAlias = AppendGroup | Truncate | StoreTerm | InstallSnapshot | SaveSnapshot | SetMarker | NoteCommit
+Step: TypeAlias = AppendGroup | Truncate | StoreTerm | InstallSnapshot | SaveSnapshot | SetMemberMarker | NoteCommit
 
 
 # -- outputs ---------------------------------------------------------------------------------------------------

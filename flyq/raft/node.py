@@ -216,8 +216,8 @@ class ClusterNode:
         if self._driver is not None and self._failure is None:
             if seconds is not None:
                 self.disk.record_sync(seconds)
-            # A hint is a write that records only the commit index. It is not synced, so its `seconds` is None.
-            self._driver.step_done(done, hint=seconds is None)
+            # A write that records only the commit index is not synced, so its `seconds` is None.
+            self._driver.step_done(done, commit_index_only=seconds is None)
 
     def _disk_full(self) -> None:
         if self._driver is not None:

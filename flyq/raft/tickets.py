@@ -38,7 +38,7 @@ class TicketTable:
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._bytes = 0
-        self._last = 0
+        self._last_ticket = 0
         self._open: dict[int, tuple[int, asyncio.Future[Applied]]] = {}  # ticket -> (cost in bytes, result)
         self._committed: dict[int, int] = {}  # log index -> ticket
         # For each caller of `drained`: the last ticket that it waits for, and the future that wakes it.
@@ -50,7 +50,7 @@ class TicketTable:
     @property
     def total_issued(self) -> int:
         """The total number of tickets issued."""
-        return self._last
+        return self._last_ticket
 
     def take(self, command: bytes) -> tuple[int, asyncio.Future[Applied]]:
         """Return a new ticket for `command` and a future for its result. Raises `BrokerBusy` at the byte limit."""
@@ -60,11 +60,11 @@ class TicketTable:
                 f"too many metadata commands are pending ({len(self._open)} commands, {self._bytes} of "
                 f"{self._max_bytes} bytes); try again"
             )
-        self._last += 1
+        self._last_ticket += 1
         self._bytes += cost
         future: asyncio.Future[Applied] = asyncio.get_running_loop().create_future()
-        self._open[self._last] = (cost, future)
-        return self._last, future
+        self._open[self._last_ticket] = (cost, future)
+        return self._last_ticket, future
 
     def outcome(self, outcome: Outcome) -> None:
         """Record a proposal's outcome. A committed proposal stays open until it is applied."""
@@ -107,7 +107,7 @@ class TicketTable:
         """Wait until every ticket issued before the call is closed."""
         if self._open:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.append((self._last, future))
+            self._waiters.append((self._last_ticket, future))
             await future
 
     def _fail_ticket(self, ticket: int, error: FlyqError) -> None:
@@ -118,7 +118,7 @@ class TicketTable:
     def _close(self, ticket: int) -> asyncio.Future[Applied] | None:
         cost, result_future = self._open.pop(ticket, (0, None))
         self._bytes -= cost
-        while self._waiters and self._waiters[0][0] < next(iter(self._open), self._last + 1):
+        while self._waiters and self._waiters[0][0] < next(iter(self._open), self._last_ticket + 1):
             future = self._waiters.popleft()[1]
             if not future.done():
                 future.set_result(None)

@@ -164,7 +164,7 @@ class ClusterWriter:
             if not self._execute_when_space_allows(step):
                 return
         except StorageFull:
-            done = StepDone(step.seq, step.generation, refused=True)
+            done = StepDone(step.seq, step.generation, snapshot_skipped=True)
         except BaseException as error:
             self._fail(error)
             return

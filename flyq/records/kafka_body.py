@@ -38,7 +38,7 @@ def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
     With `keyed`, which means that records must have keys, the result also lists the records without a key.
     """
     largest, keyless, sequential = -(2**63), array("i"), True
-    position = pairs = number = 0
+    position = header_count = number = 0
     try:
         for number in range(count):
             length, start = _read_int(body, position)
@@ -52,8 +52,8 @@ def scan_body(body: Buffer, count: int, keyed: bool) -> Scan:
                 keyless.append(number)
             position = _skip_bytes(body, _skip_bytes(body, position))
             if body[position]:
-                headers, position = _skip_headers(body, position, MAX_HEADER_PAIRS_PER_BATCH - pairs)
-                pairs += headers
+                headers, position = _skip_headers(body, position, MAX_HEADER_PAIRS_PER_BATCH - header_count)
+                header_count += headers
             else:
                 position += 1
             if position - start != length:
@@ -90,7 +90,7 @@ def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
     headers: list[Headers | None] = []
-    position, pairs, previous = 0, 0, -1
+    position, header_count, previous = 0, 0, -1
     try:
         for _ in range(count):
             length, start = _read_varint(data, position)
@@ -100,10 +100,10 @@ def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
                 raise ValueError(f"offset delta {offset} is not in the range {previous + 1} to {last_offset_delta}")
             key, position = _read_bytes(data, position)
             value, position = _read_bytes(data, position)
-            record_headers, position = _read_headers(data, position, MAX_HEADER_PAIRS_PER_BATCH - pairs)
+            record_headers, position = _read_headers(data, position, MAX_HEADER_PAIRS_PER_BATCH - header_count)
             if position - start != length:
                 raise ValueError(f"it declares {length} bytes, but has {position - start}")
-            pairs += len(record_headers)
+            header_count += len(record_headers)
             previous = offset
             timestamps.append(timestamp)
             offsets.append(offset)
@@ -120,7 +120,7 @@ def decode_body(body: Buffer, count: int, last_offset_delta: int) -> Columns:
         timestamps if any(timestamps) else None,
         None if keys.count(None) == count else keys,
         values,
-        headers if pairs else None,
+        headers if header_count else None,
         None if count == last_offset_delta + 1 else offsets,
     )
 

@@ -95,7 +95,7 @@ class NativeLayout:
     def __init__(self, body: memoryview, count: int) -> None:
         if body[:1] != _BODY_HEAD:
             raise CorruptBatch("a batch body must be an array of five columns")
-        self._body, self._pairs = body, 0
+        self._body, self._header_count = body, 0
         self._timestamps, position = _string(body, 1, _BYTES)
         keys, position = self._locate_column(position, count, self._skip_string)
         values, position = self._locate_column(position, count, self._skip_string)
@@ -176,9 +176,9 @@ class NativeLayout:
 
     def _skip_headers(self, position: int) -> int:
         count, position = _head(self._body, position, ARRAY)
-        self._pairs += count or 0
-        if (count or 0) > MAX_HEADERS_PER_RECORD or self._pairs > MAX_HEADER_PAIRS_PER_BATCH:
-            raise CorruptBatch(f"too many headers: {count} in one record, at least {self._pairs} in the batch")
+        self._header_count += count or 0
+        if (count or 0) > MAX_HEADERS_PER_RECORD or self._header_count > MAX_HEADER_PAIRS_PER_BATCH:
+            raise CorruptBatch(f"too many headers: {count} in one record, at least {self._header_count} in the batch")
         for _ in range(count or 0):
             size, name_start = _head(self._body, position + 1, _TEXT)
             if self._body[position] != _PAIR[0] or size is None:

@@ -63,23 +63,23 @@ def rewrite(batch: Buffer, header: BatchHeader, config: TopicConfig, now_ms: int
     Raises:
         RecordTooLarge: The result exceeds `max.message.bytes`.
     """
-    codec, stamped = _codec(config, header), header
+    codec, new_header = _codec(config, header), header
     if config.uses_append_time:
         attributes = header.attributes | TIMESTAMP_LOG_APPEND
-        stamped = header._replace(attributes=attributes, base_timestamp=now_ms, max_timestamp=now_ms)
+        new_header = header._replace(attributes=attributes, base_timestamp=now_ms, max_timestamp=now_ms)
     # If the codec stays the same, do not reject a batch only because the broker compresses worse than its producer did.
     limit = MAX_BATCH_BYTES if codec == header.codec else min(config.max_message_bytes, MAX_BATCH_BYTES)
     with open_body(batch, header) as body:
         clear_deltas = config.uses_append_time and any(_deltas(body, header))
         if codec == header.codec and not clear_deltas:
             copy = bytearray(batch)
-            seal(copy, stamped, codec)
+            seal(copy, new_header, codec)
             return copy
-        result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], codec, limit)
+        result = build_batch(new_header, _without_deltas(body, header) if clear_deltas else [body], codec, limit)
         if result is None and header.magic == MAGIC and header.codec == NONE != codec:
             # Native and HTTP producers fill batches to the limit, and compression can enlarge a batch.
             # Store such a batch uncompressed, as it was sent.
-            result = build_batch(stamped, _without_deltas(body, header) if clear_deltas else [body], NONE, limit)
+            result = build_batch(new_header, _without_deltas(body, header) if clear_deltas else [body], NONE, limit)
     if result is None:
         raise RecordTooLarge(
             f"with the topic's compression.type={config.compression_type}, a batch of {header.size} bytes exceeds "

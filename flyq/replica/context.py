@@ -100,13 +100,13 @@ class ReplicaContext:
         except StorageFull:
             if self.disk_reserve is None:
                 raise
-            self.disk_reserve.active_users += 1  # keeps the reserve from being allocated again during the job
+            self.disk_reserve.jobs_using_reserve += 1  # keeps the reserve from being allocated again during the job
             try:
                 if not await self.run(self.disk_reserve.make_room):
                     raise
                 return await run(job)
             finally:
-                self.disk_reserve.active_users -= 1
+                self.disk_reserve.jobs_using_reserve -= 1
 
     def call_soon(self, function: Callable[..., Any], *args: Any) -> None:
         """Schedule `function` on the event loop from any thread. Do nothing if the loop is closed."""

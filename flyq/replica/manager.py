@@ -109,8 +109,8 @@ class PartitionManager:
         """Offline partitions whose creation failed and is retried."""
         self._moved_away: set[PartitionId] = set()
         """Partitions whose log is queued for deletion after a reassignment (A7)."""
-        self._unrecorded_index = 0
-        """Metadata index of the latest change to any partition, or 0 once `_record_index` has written it to disk."""
+        self._unstored_metadata_index = 0
+        """Metadata index of the latest change to any partition, or 0 once it has been written to disk."""
         self._changes = DirectoryChangeQueue(self._apply_delta, self.directory.notify, self.context.on_fatal)
         self._tasks: list[asyncio.Task[None]] = []
         self._housekeeping_seconds = housekeeping_seconds
@@ -380,7 +380,7 @@ class PartitionManager:
         # stored after changes to other brokers' partitions too: each broker that registers on rolled-back metadata
         # advances the index, which could overtake an older stored index and so hide the rollback from this broker.
         if delta.created or delta.changed or delta.reconfigured:
-            self._unrecorded_index = image.index
+            self._unstored_metadata_index = image.index
         self.directory.notify()
 
     def _close(self, partition_id: PartitionId, reason: str) -> None:
@@ -445,14 +445,14 @@ class PartitionManager:
             await self._retry_creation(sorted(self._creation_failed))
         except StorageFailed as error:
             self.context.on_fatal(error)
-        await self._record_index()
+        await self._store_metadata_index()
 
-    async def _record_index(self) -> None:
+    async def _store_metadata_index(self) -> None:
         """Store the metadata index, so that the next start can detect rolled-back metadata (B1).
 
         The stored index is only a lower bound, so a failed write is harmless.
         """
-        index = self._unrecorded_index
+        index = self._unstored_metadata_index
         if not index or self.driver is None:
             return
         try:
@@ -460,8 +460,8 @@ class PartitionManager:
         except FlyqError as error:
             _log.debug("cannot store the metadata index: %s", error.message)
         else:
-            if self._unrecorded_index == index:
-                self._unrecorded_index = 0
+            if self._unstored_metadata_index == index:
+                self._unstored_metadata_index = 0
 
     async def _retry_creation(self, wanted: Sequence[PartitionId]) -> None:
         """Retry failed creations. A log may already be open, and only be missing from the `unflushed` marker file."""
@@ -514,7 +514,7 @@ class PartitionManager:
             await self.context.run(self.context.flusher.close)
             failure = self.context.flusher.failure
             if clean and failure is None:
-                await self._record_index()
+                await self._store_metadata_index()
                 failure = await self.context.run(flush_all, list(self._logs.logs.values()))
             if failure is not None:
                 await self.record_disk_failure()

@@ -81,23 +81,23 @@ def _truncate(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
 def _reset(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> None:
     """Discard the log and restart it empty at `step.offset` (F6).
 
-    `reported_in_epoch` is the current leader epoch, and `horizon` the offset below which the leader may have removed
+    `leader_epoch` is the current leader epoch, and `horizon` the offset below which the leader may have removed
     tombstones. `reset_epoch_and_generation` saves the leader's epoch and compaction generation, so that the reset is
     not repeated.
     """
     log.reset_to(
         step.offset,
         previous_epoch=step.previous_epoch,
-        reported_in_epoch=step.reported_in_epoch,
+        leader_epoch=step.leader_epoch,
         horizon=step.horizon,
-        reset_epoch_and_generation=(step.reported_in_epoch, step.generation),
+        reset_epoch_and_generation=(step.leader_epoch, step.generation),
         producers=step.producers,
     )
 
 
 def _move_start(log: Log, markers: MarkerStore, step: Any, wall_ms: int) -> int:
     """Advance the log start offset and return the number of segments deleted."""
-    log.advance_log_start(step.offset, step.reported_in_epoch)
+    log.advance_log_start(step.offset, step.leader_epoch)
     return log.delete_segments(log.deletable_segments()).count
 
 

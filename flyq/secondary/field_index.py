@@ -33,7 +33,7 @@ class FieldIndex:
         self.caught_up_at = now
         """The index covers all records that were committed at this monotonic time (s). It is used to report the
         lag. Its initial value is the time at which this object was created."""
-        self._target = now, 0
+        self._catch_up_target = now, 0
         """A time, and the high watermark at that time. When indexing reaches that offset, `caught_up_at` moves to that
         time."""
 
@@ -55,14 +55,14 @@ class FieldIndex:
 
     def record_progress(self, indexed_to: int, end: int, now: float) -> None:
         """Record that indexing has reached `indexed_to` at `now`, when the high watermark is `end`."""
-        target_time, target_offset = self._target
+        target_time, target_offset = self._catch_up_target
         if indexed_to >= end:
             self.caught_up_at = now
         elif indexed_to >= target_offset:
             self.caught_up_at = max(target_time, self.caught_up_at)
         else:
             return
-        self._target = now, end
+        self._catch_up_target = now, end
 
     def memory_part_ending_at(self, offset: int) -> MemoryPart:
         """Return the in-memory part that ends at `offset`, or a new one that starts there."""

@@ -16,10 +16,10 @@ from flyq.secondary.file_writer import PartSummary
 from flyq.secondary.index_file import IndexFile
 from flyq.secondary.part import MAX_SPAN
 
-SMALL_BYTES = 4 * MIB
-SMALL_FILES = 3
-"""The minimum number of files in a merge whose total size is below `SMALL_BYTES`."""
-MANY_FILES = 9
+SMALL_MERGE_BYTES = 4 * MIB
+MIN_SMALL_MERGE_FILES = 3
+"""The minimum number of files in a merge whose total size is below `SMALL_MERGE_BYTES`."""
+MIN_LARGE_MERGE_FILES = 9
 """The minimum number of files in a larger merge, whose total size must be below `MAX_MERGED_BYTES`."""
 MAX_MERGED_BYTES = 128 * MIB
 
@@ -88,7 +88,7 @@ def _combine_equal_terms(pairs: Sequence[tuple[bytes, Offsets]]) -> Postings:
 
 def files_to_merge(sizes: Sequence[int]) -> tuple[int, int] | None:
     """Given the sizes of contiguous files, return the range [first, end) to merge, or None if no merge is needed."""
-    for min_files, max_bytes in ((SMALL_FILES, SMALL_BYTES), (MANY_FILES, MAX_MERGED_BYTES)):
+    for min_files, max_bytes in ((MIN_SMALL_MERGE_FILES, SMALL_MERGE_BYTES), (MIN_LARGE_MERGE_FILES, MAX_MERGED_BYTES)):
         found = _longest_run(sizes, min_files, max_bytes)
         if found is not None:
             return found

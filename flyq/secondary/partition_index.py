@@ -56,7 +56,7 @@ class PartitionIndex:
         self._lock = threading.Lock()
         self._fields: dict[str, FieldIndex] = {}
         self._opened = False
-        self.changes = 0
+        self.discard_count = 0
         """Incremented when a part is discarded, to signal that there is indexing to do."""
         self._extractors: dict[tuple[IndexField, ...], Extractor] = {}
         self._pending_rebuilds: set[str] = set()
@@ -96,7 +96,7 @@ class PartitionIndex:
             if field_index is not None and part in field_index.parts:
                 field_index.discard(part, reason)
                 self._discarded.append(part)
-                self.changes += 1
+                self.discard_count += 1
 
     def rebuild(self, fields: Collection[str]) -> int:
         """Discard the indexes of `fields` without I/O, and return how many were discarded.
@@ -111,7 +111,7 @@ class PartitionIndex:
             for field_index in field_indexes:
                 self._discarded += field_index.parts
                 field_index.drop_all("a rebuild was requested")
-            self.changes += bool(field_indexes)
+            self.discard_count += bool(field_indexes)
         return len(field_indexes)
 
     def indexed_to(self, field: str) -> int:
@@ -327,7 +327,7 @@ class PartitionIndex:
         except OSError as error:
             with self._lock:
                 field_index.discard(part, f"the index exceeded its memory limit and could not be written: {error}")
-                self.changes += 1
+                self.discard_count += 1
             raise
 
     def merge(self, pace: Pace) -> bool:

@@ -24,12 +24,12 @@ from flyq.security.authn.attempts import source_network
 MAX_ACCOUNTS = 20_000
 """The maximum number of `Account` objects (about 500 bytes each). The least recently looked up is evicted first."""
 HOUR = 3600.0
-GROUP_SECONDS = 60.0
+GROUP_IDLE_SECONDS = 60.0
 """A group stops counting towards a client's quota after this long without activity."""
 
 REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
-HOURLY = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
+HOURLY_LIMIT_DESCRIPTIONS = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
 
 
 class _AccountSpec(NamedTuple):
@@ -52,7 +52,11 @@ class Account:
         self.subject = subject
         self.limits = limits
         self.rates = {name: TokenBucket(limits[name], limits[name], now) for name in RATES if name in limits}
-        self.hourly = {name: TokenBucket(limits[name] / HOUR, limits[name], now) for name in HOURLY if name in limits}
+        self.hourly = {
+            name: TokenBucket(limits[name] / HOUR, limits[name], now)
+            for name in HOURLY_LIMIT_DESCRIPTIONS
+            if name in limits
+        }
         self.groups: dict[bytes, float] = {}
 
 
@@ -68,13 +72,13 @@ class ClientQuota:
         self._version = -1
         self._accounts: tuple[Account, ...] = ()
 
-    def wait(self, now: float, sending: int = 0, rates: Container[str] = RATES) -> float:
+    def wait(self, now: float, pending_bytes: int = 0, rates: Container[str] = RATES) -> float:
         """Return the seconds until the client is back within the rate limits that `rates` names.
 
-        `sending` is a number of response bytes to count although they have not been charged yet.
+        `pending_bytes` is a number of response bytes to count although they have not been charged yet.
         """
         found = (rate for account in self._current_accounts(now) for rate in account.rates.items() if rate[0] in rates)
-        return max((bucket.wait(now, sending if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
+        return max((bucket.wait(now, pending_bytes if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
 
     def received(self, size: int, now: float, requests: int = 1) -> None:
         self._take(REQUESTS, requests, now)
@@ -127,7 +131,7 @@ class Quotas:
         self._networks = sorted(networks, key=lambda network: -network[0].prefixlen)
 
     @property
-    def is_set(self) -> bool:
+    def any_configured(self) -> bool:
         """Whether any quota is configured."""
         return bool(self._quotas)
 
@@ -145,11 +149,11 @@ class Quotas:
     # -- count limits -------------------------------------------------------------------------------------
 
     def check(self, peer: Peer, limit: str, amount: int, now: float) -> None:
-        """Raise `QuotaExceeded` if `amount` more would exceed `limit`, a key of `HOURLY`. Call `charge` afterwards."""
+        """Raise `QuotaExceeded` if `amount` more would exceed the hourly limit `limit`. Call `charge` afterwards."""
         for account in self.accounts(peer, now):
             bucket = account.hourly.get(limit)
             if bucket is not None and not bucket.has(amount, now):
-                raise _exceeded(account, limit, HOURLY[limit])
+                raise _exceeded(account, limit, HOURLY_LIMIT_DESCRIPTIONS[limit])
 
     def charge(self, peer: Peer, limit: str, amount: int, now: float) -> None:
         for account in self.accounts(peer, now):
@@ -165,7 +169,7 @@ class Quotas:
                 continue
             groups = account.groups
             if group not in groups and len(groups) >= limit:
-                for expired in [name for name, last_active in groups.items() if now - last_active > GROUP_SECONDS]:
+                for expired in [name for name, last_active in groups.items() if now - last_active > GROUP_IDLE_SECONDS]:
                     del groups[expired]
                 if len(groups) >= limit:
                     raise _exceeded(account, "groups", "consumer groups at a time")

@@ -47,7 +47,7 @@ class FlushPolicy:
         """Apply a new flush policy and limits immediately."""
         self.policy = config.flush_policy
         self._interval = config.flush_ms / 1000
-        self._messages = config.flush_messages
+        self._flush_messages = config.flush_messages
         self._max_bytes = config.flush_max_unflushed_bytes
 
     @property
@@ -117,7 +117,11 @@ class FlushPolicy:
         return self.unflushed_bytes + size > self._max_bytes
 
     def _must_flush_now(self) -> bool:
-        return self._urgent or self.unflushed_records >= self._messages or self.unflushed_bytes * 2 >= self._max_bytes
+        return (
+            self._urgent
+            or self.unflushed_records >= self._flush_messages
+            or self.unflushed_bytes * 2 >= self._max_bytes
+        )
 
 
 def needs_unflushed_marker(policy: str) -> bool:

@@ -68,7 +68,7 @@ class Flusher:
         self._on_sync = on_sync
         self._changed = threading.Condition()
         self._waiting: dict[int, _Request] = {}
-        self._order: deque[int] = deque()
+        self._queued_log_ids: deque[int] = deque()
         # These requests have been through a syncfs, and each still needs the fsync of its own log.
         self._written_back: deque[_Request] = deque()
         self._running: set[int] = set()
@@ -97,7 +97,7 @@ class Flusher:
             if request is None:
                 request = self._waiting[key] = _Request(log)
                 if key not in self._running:
-                    self._order.append(key)
+                    self._queued_log_ids.append(key)
                     self._changed.notify()
             request.callbacks.append(callback)
 
@@ -149,9 +149,9 @@ class Flusher:
             while self._failure is None:
                 if self._written_back:
                     return [self._written_back.popleft()]
-                if self._order:
-                    count = len(self._order) if len(self._order) >= WRITE_BACK_THRESHOLD else 1
-                    keys = [self._order.popleft() for _ in range(count)]
+                if self._queued_log_ids:
+                    count = len(self._queued_log_ids) if len(self._queued_log_ids) >= WRITE_BACK_THRESHOLD else 1
+                    keys = [self._queued_log_ids.popleft() for _ in range(count)]
                     self._running.update(keys)
                     return [self._waiting.pop(key) for key in keys]
                 if self._closing and not self._running:
@@ -177,11 +177,11 @@ class Flusher:
             key = id(request.log)
             self._running.discard(key)
             if key in self._waiting:
-                self._order.append(key)
+                self._queued_log_ids.append(key)
             if self._closing:
                 self._changed.notify_all()
-            elif len(self._order) > 1:
-                self._changed.notify(len(self._order) - 1)
+            elif len(self._queued_log_ids) > 1:
+                self._changed.notify(len(self._queued_log_ids) - 1)
 
     def _fail(self, error: Exception) -> None:
         """Stop all flushing and report the first error. A failed sync is never retried (S3)."""
@@ -195,7 +195,7 @@ class Flusher:
             if first:
                 self._failure = failure
             self._waiting.clear()
-            self._order.clear()
+            self._queued_log_ids.clear()
             self._changed.notify_all()
         if first:
             self._on_failure(failure)

@@ -439,7 +439,7 @@ class LogManager:
     def mark_registered(self) -> None:
         """Record that the cluster metadata now has the broker registered with this incarnation (B1)."""
         with self._lock, translate_os_errors("writing the incarnation", self._data_dir):
-            self._state().incarnation_tracker.registered()
+            self._state().incarnation_tracker.mark_registered()
 
     def mark_lossy(self, partitions: Iterable[PartitionId]) -> None:
         """Mark partitions as lossy after a disk failure, before the process exits (S3)."""

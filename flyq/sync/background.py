@@ -51,7 +51,7 @@ class Background:
         self.loop.set_default_executor(DaemonExecutor())
         self.forked = False
         self.stopped = False
-        self.open: set[Closable] = set()
+        self.open_clients: set[Closable] = set()
         self._thread = threading.Thread(target=self._run_loop, name="flyq-sync", daemon=True)
         self._thread.start()
 
@@ -120,7 +120,7 @@ class Background:
 
         Takes at most the longest `close_seconds` plus `_EXIT_GRACE_SECONDS`.
         """
-        clients = list(self.open)
+        clients = list(self.open_clients)
         if clients:
             limit = max(client.close_seconds for client in clients)
 

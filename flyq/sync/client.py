@@ -107,7 +107,7 @@ class Client:
                 background.run(inner.start)
                 self._inner = inner
                 self._closer = ClientCloser(self, inner, background)
-                background.open.add(self._closer)
+                background.open_clients.add(self._closer)
                 weakref.finalize(self, _close_after_collection, background, self._closer).atexit = False
                 self._background = background
             return self._background
@@ -318,11 +318,11 @@ class ClientCloser:
             await asyncio.gather(*(inbox.finish() for inbox in self._inboxes))
             await self._inner.aclose()
         finally:
-            self._background.open.discard(self)
+            self._background.open_clients.discard(self)
 
 
 def _close_after_collection(background: Background, closer: ClientCloser) -> None:
-    if not background.forked and closer in background.open:
+    if not background.forked and closer in background.open_clients:
         background.call_soon(lambda: background.loop.create_task(closer.finish()))
 
 

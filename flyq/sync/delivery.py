@@ -266,7 +266,7 @@ def _copy_error(error: FlyqError) -> FlyqError:
 _MAX_RECORDS_PER_ITERATION = 30_000 if accelerator.ENABLED else 5_000
 """The most records passed to the producer in one loop iteration. An application thread sends fewer than this before it
 must release the GIL, so the loop keeps up."""
-_LOAD_INTERVAL = 0.001
+_SEND_RATE_CHECK_SECONDS = 0.001
 """Seconds between checks of the send rate, from which adaptive batching chooses the linger time. If each loop
 iteration checked, application threads might not get the GIL between two checks, and a busy producer would look idle.
 """
@@ -303,7 +303,7 @@ class Inbox:
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
         # The compiled fast path for adding and transferring records, if the accelerator is enabled.
         self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
-        producer._sender.load_check_interval = _LOAD_INTERVAL
+        producer._sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
 
     @property
     def waiting_bytes(self) -> int:

@@ -27,7 +27,7 @@ MAX_LABEL_SETS = 20_000
 """The most label sets per family. Further ones count as "other", so client-chosen labels cannot exhaust memory."""
 
 PREPARE_SECONDS = 2.0
-"""The longest that a scrape waits for the callbacks that were registered with `Metrics.preparation`."""
+"""The longest that a scrape waits for the callbacks that were registered with `Metrics.before_scrape`."""
 
 SLICE_SECONDS = 0.001
 """A scrape yields to the event loop after about this long."""
@@ -140,12 +140,12 @@ class Metrics:
         """Call `source` on the event loop at every scrape. It must never raise."""
         self._sources.append(source)
 
-    def preparation(self, prepare: Callable[[], Awaitable[None]]) -> None:
+    def before_scrape(self, prepare: Callable[[], Awaitable[None]]) -> None:
         """Await `prepare` before every scrape, for values that must be fetched asynchronously."""
         self._preparations.append(prepare)
 
     async def prepare(self) -> None:
-        """Await the `preparation` callbacks. After `PREPARE_SECONDS`, give up and keep the previous values."""
+        """Await the `before_scrape` callbacks. After `PREPARE_SECONDS`, give up and keep the previous values."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(PREPARE_SECONDS):
                 for prepare in self._preparations:

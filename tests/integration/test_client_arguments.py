@@ -134,7 +134,7 @@ def test_dicts_of_the_wrong_shape(flyq_broker, caplog) -> None:
         with pytest.raises(flyq.errors.UsageError, match="records must be a list"):
             client.producer(value_serializer=flyq.codecs.json()).send_many("t", {"k": "v"})
         assert client.producer().send_many("t", {b"k": b"v"})[0].offset == 0
-        assert "sends only its keys" in caplog.text
+        assert "sends each dict key as a record" in caplog.text
 
 
 def test_common_substitutes_are_accepted(flyq_broker) -> None:

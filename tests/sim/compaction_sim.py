@@ -33,7 +33,7 @@ from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
-from flyq.storage.producers.snapshot import Rows
+from flyq.storage.producers.snapshot import ProducerRows
 from flyq.storage.segment.index_format import OFFSET_ENTRY
 from flyq.storage.segment.sealed_index import IndexDamaged
 from tests.sim.compaction_model import (
@@ -276,11 +276,11 @@ class CompactionSim:
     def reset(self) -> None:
         """Reset the log to a random offset (F6)."""
         offset = self.model.end + self.rng.randint(0, 9)
-        rows: Rows = self.log.producer_rows(self.model.end) if self.rng.random() < 0.5 else ()
+        rows: ProducerRows = self.log.producer_rows(self.model.end) if self.rng.random() < 0.5 else ()
         initial_producers = self.log.producers.replicated_state() if rows else {}
         fresh = CompactedModel((), offset, offset, offset, offset, initial_producers)
         self.candidates = [Candidate(fresh, offset)]
-        self.log.reset_to(offset, previous_epoch=self.epoch, reported_in_epoch=self.epoch, producers=rows)
+        self.log.reset_to(offset, previous_epoch=self.epoch, leader_epoch=self.epoch, producers=rows)
         self.model = fresh
 
     # -- compaction -----------------------------------------------------------------------------------------
@@ -344,14 +344,14 @@ class CompactionSim:
                 if record.value is None and record.offset < compaction.end_offset:
                     self.cleaned_at.setdefault(record.offset, self.clock.wall_ms())
         if compaction.generation != self.log._state.generation:
-            self.log.compacted(compaction, self.clock.wall_ms())
+            self.log.save_compaction_progress(compaction, self.clock.wall_ms())
             return True
         self.passes += 1
         problem = duplicate_key_problem(self.walk(self.log), compaction.end_offset)
         assert not problem, problem
         if self.rng.random() < 0.5:
             self.clock.advance(self.rng.choice((0, 1)))
-        self.log.compacted(compaction, self.clock.wall_ms())
+        self.log.save_compaction_progress(compaction, self.clock.wall_ms())
         assert marks_are_ordered(self.log._state.marks)
         return True
 

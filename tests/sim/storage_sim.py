@@ -221,7 +221,7 @@ class StorageSim(CrashingLog):
         previous = self.rng.choice((-1, self.epoch))
         self.change(expected, lambda: self.log.reset_to(offset, previous_epoch=previous, producers=rows))
 
-    def check_producers_at(self, offset: int, rows: snapshot.Rows) -> Producers:
+    def check_producers_at(self, offset: int, rows: snapshot.ProducerRows) -> Producers:
         """Check and return the producer state that a new replica gets for its start offset (F6).
 
         Later batches do not affect it, and expired producers are omitted (P4).

@@ -13,7 +13,12 @@ from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext, Partitions
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.broker.cluster.membership import Membership
-from flyq.broker.cluster.metadata_check import MetadataCheck, RecentImages, check_not_marked, mark_metadata_differs
+from flyq.broker.cluster.metadata_check import (
+    MetadataCheck,
+    RecentImages,
+    check_metadata_not_marked_differing,
+    mark_metadata_differs,
+)
 from flyq.broker.cluster.metadata_watch import MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
@@ -151,7 +156,7 @@ class ClusterControlPlane(ControlPlane):
         if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
             raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
         # Refuse to start if an earlier run found that this broker's metadata differs from the voters'.
-        await asyncio.to_thread(check_not_marked, context.fs, context.data_dir)
+        await asyncio.to_thread(check_metadata_not_marked_differing, context.fs, context.data_dir)
         # Refuse a voter list that was edited by hand (RF21).
         await asyncio.to_thread(self._voter_check.check_directory)
         await super().start()

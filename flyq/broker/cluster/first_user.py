@@ -42,7 +42,7 @@ async def create_first_user(path: str, control_plane: ControlPlane, fs: FileSyst
         text = decode_text(data, "the file").strip()
         (name, credential), sha512 = read_verifier(text), read_sha512_verifier(text)
     except OSError as error:
-        raise ConfigError(f"{path}, the cluster's first user, cannot be read: {error}") from None
+        raise ConfigError(f"{path}, the file with the cluster's first user, cannot be read: {error}") from None
     except FlyqError as error:
         raise ConfigError(f"{path}: {error.message}") from None
     scram = Scram(credential.salt, credential.iterations, credential.stored_key, credential.server_key)

@@ -43,7 +43,7 @@ _MAX_CPU_FRACTION = 0.01
 """Checks become less frequent if computing checksums takes more than this fraction of the time."""
 
 
-def check_not_marked(fs: FileSystem, data_dir: str) -> None:
+def check_metadata_not_marked_differing(fs: FileSystem, data_dir: str) -> None:
     """Raise `CorruptState` if an earlier run found that its metadata differs from the voters'. Blocks."""
     if fs.exists(path := f"{data_dir}/{DIFFERS_FILE}"):
         raise CorruptState(f"{path} exists: {fs.read_bytes(path).decode(errors='replace').strip()}")
@@ -88,7 +88,7 @@ class RecentImages:
 class MetadataCheck:
     """Compares checksums periodically on the event loop, from `start` to `stop`.
 
-    If this broker must stop, `mark` is called to store the reason on disk, and then `on_failure` stops the broker.
+    If this broker must stop, `store_reason` writes the reason to disk, and then `on_failure` stops the broker.
     """
 
     def __init__(
@@ -98,13 +98,13 @@ class MetadataCheck:
         images: RecentImages,
         calls: Calls,
         clock: Clock,
-        mark: Callable[[str], None],
+        store_reason: Callable[[str], None],
         on_failure: Callable[[FlyqError], None],
     ) -> None:
         self._other_voters = [voter for voter in voters if voter != broker_id]
         self._majority = len(voters) // 2 + 1
         self._images, self._calls, self._clock = images, calls, clock
-        self._store_reason, self._on_failure = mark, on_failure
+        self._store_reason, self._on_failure = store_reason, on_failure
         self._checksum = ImageChecksum()
         self._differing_brokers: dict[int, int] = {}
         self._busy_seconds = 0.0

@@ -25,7 +25,7 @@ def ids_have_owners(image: MetadataImage) -> bool:
     return image.security.enabled and image.feature_level >= PRODUCER_OWNERS_LEVEL
 
 
-def id_for(number: int, principal: str, image: MetadataImage) -> int:
+def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     """Return the producer id for `number` and `principal`. Raises `InvalidRequest` if the ids are exhausted."""
     if not ids_have_owners(image):
         return number
@@ -36,10 +36,10 @@ def id_for(number: int, principal: str, image: MetadataImage) -> int:
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
 
 
-def number_of(producer_id: int, principal: str, image: MetadataImage) -> int | None:
+def owned_producer_number(producer_id: int, principal: str, image: MetadataImage) -> int | None:
     """Return the number in a producer id, or None if the id is not valid for `principal`."""
     number = producer_id % _MAX_NUMBERS
-    return number if id_for(number, principal, image) == producer_id else None
+    return number if producer_id_for(number, principal, image) == producer_id else None
 
 
 def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, image: MetadataImage) -> None:
@@ -48,7 +48,7 @@ def check_owner(batches: Iterable[tuple[int, BatchHeader]], principal: str, imag
         return
     for _, header in batches:
         producer_id = header.producer_id
-        if producer_id >= 0 and number_of(producer_id, principal, image) is None:
+        if producer_id >= 0 and owned_producer_number(producer_id, principal, image) is None:
             raise FencedProducer(
                 f"producer id {producer_id} was not issued to {principal}; request a new one", {"principal": principal}
             )

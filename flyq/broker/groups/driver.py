@@ -45,7 +45,7 @@ _UNKNOWN_OUTCOME_ERRORS = (OutcomeUnknown, RequestTimedOut)
 class GroupDriver:
     """Drives two coordinators: `classic` for Kafka's classic groups, and `coordinator` for FlyQ and KIP-848 groups.
 
-    `lease` returns whether the broker holds its lease, without which it may have been replaced as coordinator (L9).
+    While `holds_lease` returns False, the broker may have been replaced as coordinator (L9).
     `propose` replicates a command.
     """
 
@@ -54,12 +54,12 @@ class GroupDriver:
         broker_id: int,
         image: MetadataImage,
         clock: Clock,
-        lease: Callable[[], bool],
+        holds_lease: Callable[[], bool],
         propose: Callable[[bytes], Awaitable[Applied]],
     ) -> None:
         self._broker_id = broker_id
         self._clock = clock
-        self._lease = lease
+        self._holds_lease = holds_lease
         self._propose = propose
         self._loop = asyncio.get_running_loop()
         self._image = image
@@ -83,7 +83,7 @@ class GroupDriver:
         self._stopped = False
 
     def _moment(self) -> Moment:
-        return Moment(self._clock.monotonic(), self._clock.wall_ms(), self._lease())
+        return Moment(self._clock.monotonic(), self._clock.wall_ms(), self._holds_lease())
 
     # -- metadata -----------------------------------------------------------------------------------------------
 

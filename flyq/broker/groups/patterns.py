@@ -15,7 +15,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from itertools import count
 
-from flyq.host.pattern_worker import MAX_NAMES, NAME_SECONDS, PatternProcess
+from flyq.host.pattern_worker import MATCH_TIMEOUT_SECONDS, MAX_NAMES, PatternProcess
 from flyq.model.errors import BrokerBusy, InvalidPattern
 
 _log = logging.getLogger("flyq.broker")
@@ -30,7 +30,7 @@ class _Pattern:
     text: str
     error: str | None = None
     """Empty if the pattern is valid, and None until it has been compiled."""
-    position: int = -1
+    last_tested_number: int = -1
     """The number of the last topic name that the pattern was tested against."""
     matched: list[str] = field(default_factory=list)
     is_slow: bool = False
@@ -41,7 +41,7 @@ class TopicPatterns:
     """Caches the matching topic names of the most recently used patterns."""
 
     def __init__(self) -> None:
-        self._source: Collection[str] = ()
+        self._last_topics: Collection[str] = ()
         self._counter = count()
         self._numbers: dict[str, int] = {}
         self._names: list[str] = []
@@ -78,7 +78,7 @@ class TopicPatterns:
             raise InvalidPattern(f"invalid subscription pattern: {entry.error}")
         numbers = self._numbers
         entry.matched = [name for name in dict.fromkeys(entry.matched) if name in numbers]
-        return entry.matched + [name for name in previous if numbers.get(name, -1) > entry.position]
+        return entry.matched + [name for name in previous if numbers.get(name, -1) > entry.last_tested_number]
 
     async def stop(self) -> None:
         """Wait for the match in progress, and end the helper process."""
@@ -88,8 +88,8 @@ class TopicPatterns:
         self._process.end()
 
     def _number_topics(self, topics: Collection[str]) -> None:
-        if topics is not self._source:
-            self._source, present, previous_numbers = topics, set(topics), self._numbers
+        if topics is not self._last_topics:
+            self._last_topics, present, previous_numbers = topics, set(topics), self._numbers
             self._numbers = {name: number for name, number in previous_numbers.items() if name in present}
             self._numbers.update((name, next(self._counter)) for name in topics if name not in previous_numbers)
             self._names = list(self._numbers)
@@ -104,7 +104,7 @@ class TopicPatterns:
     def _has_work(self, entry: _Pattern) -> bool:
         if self._stopped or entry.error:
             return False
-        return entry.error is None or (bool(self._names) and self._numbers[self._names[-1]] > entry.position)
+        return entry.error is None or (bool(self._names) and self._numbers[self._names[-1]] > entry.last_tested_number)
 
     async def _catch_up(self, entry: _Pattern) -> None:
         self._cancel_idle_timer()
@@ -124,20 +124,20 @@ class TopicPatterns:
 
     async def _match_slice(self, entry: _Pattern) -> None:
         numbers = self._numbers
-        start = bisect_right(self._names, entry.position, key=numbers.__getitem__)
+        start = bisect_right(self._names, entry.last_tested_number, key=numbers.__getitem__)
         names = self._names[start : start + MAX_NAMES]
         # Passing None instead of Python regex flags selects Kafka's pattern syntax.
         progress = await asyncio.to_thread(self._process.match, entry.text, None, names)
         entry.error, entry.is_slow = progress.error, progress.seconds > _SLOW_SECONDS
         entry.matched += [names[index] for index in progress.matched]
         if progress.done:
-            entry.position = numbers[names[progress.done - 1]]
+            entry.last_tested_number = numbers[names[progress.done - 1]]
         if progress.too_slow and not entry.has_warned:
             entry.has_warned = True
             _log.warning(
                 "subscription pattern %.200r skips topic %s and any other that takes more than %g s to match; "
                 "use RE2 syntax, which has no such limit",
-                *(entry.text, names[progress.too_slow[0]], NAME_SECONDS),
+                *(entry.text, names[progress.too_slow[0]], MATCH_TIMEOUT_SECONDS),
             )
 
     def _cancel_idle_timer(self) -> None:

@@ -25,7 +25,7 @@ from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 from flyq.version import __version__
 
-LIMITS: dict[type[FlyqError], str] = {
+_LIMIT_LABELS_BY_ERROR: dict[type[FlyqError], str] = {
     BrokerBusy: "busy",
     StorageFull: "disk",
     PartitionOverloaded: "partition-queue",
@@ -45,14 +45,14 @@ class BrokerCollector:
         registry: ConnectionRegistry,
         partitions: PartitionManager,
         control_plane: ControlPlane,
-        facts: Callable[[], HealthFacts],
+        health_facts: Callable[[], HealthFacts],
         certificates: Callable[[], Sequence[CertificateInfo]],
     ) -> None:
         self._context = context
         self._registry = registry
         self._partitions = partitions
         self._control_plane = control_plane
-        self._facts = facts
+        self._health_facts = health_facts
         self._certificates = certificates
 
     def snapshots(self) -> Iterable[Snapshot | None]:
@@ -64,14 +64,14 @@ class BrokerCollector:
         yield from self._replication()
 
     def _broker(self) -> Iterator[Snapshot]:
-        facts = self._facts()
+        health_facts = self._health_facts()
         yield metric_snapshot("flyq_build_info", [((__version__,), 1)])
-        codes = dict.fromkeys(reason.code for reason in not_healthy(facts))
+        codes = dict.fromkeys(reason.code for reason in not_healthy(health_facts))
         yield metric_snapshot("flyq_health_problems", [((code,), 1) for code in codes])
-        yield single_snapshot("flyq_partitions_offline", len(facts.offline))
-        if facts.disk_free is not None and facts.disk_total is not None:
-            yield single_snapshot("flyq_disk_free_bytes", facts.disk_free)
-            yield single_snapshot("flyq_disk_total_bytes", facts.disk_total)
+        yield single_snapshot("flyq_partitions_offline", len(health_facts.offline))
+        if health_facts.disk_free is not None and health_facts.disk_total is not None:
+            yield single_snapshot("flyq_disk_free_bytes", health_facts.disk_free)
+            yield single_snapshot("flyq_disk_total_bytes", health_facts.disk_total)
         expiries = [((certificate.use,), certificate.expires_ms // 1000) for certificate in self._certificates()]
         yield metric_snapshot("flyq_certificate_expiry_timestamp_seconds", expiries)
 
@@ -81,7 +81,7 @@ class BrokerCollector:
         yield metric_snapshot(
             "flyq_connections", [(("client",), len(registry.connections)), (("broker",), connection_counts.connected)]
         )
-        refused = [((limit,), errors.get(error.code, 0)) for error, limit in LIMITS.items()]
+        refused = [((limit,), errors.get(error.code, 0)) for error, limit in _LIMIT_LABELS_BY_ERROR.items()]
         yield metric_snapshot("flyq_limit_refusals_total", refused)
         # `peer`: no valid broker certificate; `login`: wrong password or token; `principal`: not authorized.
         failures = [
@@ -99,7 +99,7 @@ class BrokerCollector:
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, broker_id = self._context.image(), self._context.broker_id
         # Drop the metrics of deleted topics.
-        self._context.metrics.keep_topics(image.topics_by_name)
+        self._context.metrics.forget_topics_except(image.topics_by_name)
         leaderless = under_replicated = under_min_isr = led = reassigning = stuck = lost = 0
         for topic in list(image.topics_by_id.values()):
             for partition in topic.partitions:

@@ -17,8 +17,8 @@ from flyq.net.registry import ConnectionRegistry
 from flyq.telemetry.metrics import HistogramCell
 from flyq.version import __version__
 
-MAX_METRICS = 2 * MIB
-"""The metrics text in a response is truncated to this many bytes. `/metrics` has no such limit."""
+MAX_METRICS_BYTES = 2 * MIB
+"""The metrics text in a response is truncated to this size. `/metrics` has no such limit."""
 
 
 class _ProcessStats(NamedTuple):
@@ -45,18 +45,18 @@ class BrokerDescriber:
         self._cluster_id = cluster_id
         self._settings = settings
         self._registry = registry
-        self._facts = facts
-        self._metrics = metrics
+        self._health_facts = facts
+        self._render_metrics = metrics
         self._started_ms = context.wall_ms()
 
     async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
         context, settings = self._context, self._settings
         include_metrics = request.message.metrics
-        metrics = (await self._metrics())[:MAX_METRICS] if include_metrics else b""
+        metrics = (await self._render_metrics())[:MAX_METRICS_BYTES] if include_metrics else b""
         loop = asyncio.get_running_loop()
         stats = await loop.run_in_executor(context.workers, self._read_process_stats)
         certificates = await loop.run_in_executor(context.workers, settings.certificates)
-        image, facts = context.image(), self._facts()
+        image, facts = context.image(), self._health_facts()
         broker = image.brokers.get(context.broker_id)
         return Reply(
             DescribeBrokerResponse(
@@ -78,7 +78,7 @@ class BrokerDescriber:
                 open_files_limit=stats.open_files_limit,
                 resident_bytes=stats.resident_bytes,
                 connections=len(self._registry.connections),
-                encrypted=settings.encrypted,
+                encrypted=settings.peers_encrypted,
                 exposed=settings.exposed,  # whether remote clients can connect without encryption
                 fsync=latency(context.metrics.fsync),
                 loop_lag=latency(context.metrics.loop_lag),

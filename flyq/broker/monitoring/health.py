@@ -46,7 +46,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     disk_total: int | None = None
     warnings: Sequence[str] = ()
     brokers: Sequence[int] = ()
-    producer_limits: Sequence[str] = ()
+    producer_limit_warnings: Sequence[str] = ()
     """Partitions where the limit on the number of tracked producers can make a send fail, each with the reason."""
     quarantined: Sequence[str] = ()
     """Partition directories that the metadata does not account for."""
@@ -121,7 +121,7 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
         found.append(Reason(reasons.QUARANTINED, f"data that does not match the metadata is kept in {shown}{more}"))
     for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
-    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limits[:_MAX_LISTED]]
+    found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK_FRACTION * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"

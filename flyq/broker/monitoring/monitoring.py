@@ -24,7 +24,7 @@ def start_monitoring(
     registry: ConnectionRegistry,
     partitions: PartitionManager,
     control_plane: ControlPlane,
-    facts: Callable[[], HealthFacts],
+    health_facts: Callable[[], HealthFacts],
     disk_reserve: DiskReserve,
     certificates: Callable[[], Sequence[CertificateInfo]],
     *,
@@ -37,8 +37,8 @@ def start_monitoring(
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
     for prepare in (monitor.prepare, logs.prepare, lag.refresh):
-        metrics.preparation(prepare)  # awaited before every scrape
-    collector = BrokerCollector(context, registry, partitions, control_plane, facts, certificates)
+        metrics.before_scrape(prepare)
+    collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)
     for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     return monitor, lag

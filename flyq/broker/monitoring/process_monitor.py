@@ -20,7 +20,7 @@ from flyq.telemetry.metrics import single_snapshot
 _log = logging.getLogger("flyq.broker")
 
 _TICK_SECONDS = 0.5
-_DISK_SECONDS = 1.0
+_DISK_CHECK_INTERVAL_SECONDS = 1.0
 
 
 class ProcessMonitor:
@@ -61,7 +61,7 @@ class ProcessMonitor:
         self._slow_clients.evict_stalled(now)
         # Start no new check while one is running, so that a hung disk blocks at most one worker.
         if now >= self._disk_due and (self._disk_check is None or self._disk_check.done()):
-            self._disk_due = now + _DISK_SECONDS
+            self._disk_due = now + _DISK_CHECK_INTERVAL_SECONDS
             self._disk_check = self._loop.run_in_executor(self._workers, self._read_disk_usage)
         self._schedule_tick()
 

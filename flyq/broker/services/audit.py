@@ -63,7 +63,9 @@ RESTORE = AuditPolicy(
         f"{message.topic.name} from backup {message.backup_id} ({'begin' if message.complete is None else 'complete'})"
     ]
 )
-LOSS = AuditPolicy(lambda message, image: [f"{_partition(message, image)} at recovery epoch {message.recovery_epoch}"])
+ACKNOWLEDGE_DATA_LOSS = AuditPolicy(
+    lambda message, image: [f"{_partition(message, image)} at recovery epoch {message.recovery_epoch}"]
+)
 RECOVERY = AuditPolicy(
     lambda message, image: [
         f"{_partition(message, image)} from broker {message.broker_id}: {message.reason or 'no reason given'}"

@@ -46,11 +46,11 @@ class RequestAuthorizer:
         self,
         image: Callable[[], MetadataImage],
         metrics: BrokerMetrics,
-        denied: Callable[[Peer, str, FlyqError], None],
+        report_denial: Callable[[Peer, str, FlyqError], None],
     ) -> None:
-        """`denied` is called with the client, the operation name and the error of every denial."""
+        """`report_denial` is called with the client, the operation name and the error of every denial."""
         self._image = image
-        self._denied = denied
+        self._report_denial = report_denial
         self._metrics = metrics
         self._authorizer = Authorizer(lambda: image().security)
         self._granted: dict[tuple[str, tuple[Operation, ...], str], set[int]] = {}
@@ -90,7 +90,7 @@ class RequestAuthorizer:
             if remote and not _in_scope(request.peer, Operation.DESCRIBE):
                 raise NotAuthorized("the token's scopes do not include describe")
         except FlyqError as error:
-            self._denied(request.peer, operation.name, error)
+            self._report_denial(request.peer, operation.name, error)
             raise
         if remote:
             return handle(request)
@@ -102,8 +102,7 @@ class RequestAuthorizer:
         refused = self._denied_items(operation, request, permission.each)
         if refused:
             return self._handle_allowed_items(operation, request, permission.each, refused, handle)
-        # Cache only if the decision depends on nothing but each item's topic.
-        if permission.each.by_topic and permission.whole is None:
+        if permission.each.depends_only_on_topic and permission.whole is None:
             self._cache_grants(operation, request)
         return handle(request)
 
@@ -123,7 +122,7 @@ class RequestAuthorizer:
         """Raise `NotAuthorized` unless the client has `needs`: permissions on resources not named in the request."""
         error = self._first_denial(request.peer, needs) if self._image().security.enabled else None
         if error is not None:
-            self._denied(request.peer, operation, error)
+            self._report_denial(request.peer, operation, error)
             raise error
 
     # -- decisions ----------------------------------------------------------------------------------------
@@ -173,7 +172,7 @@ class RequestAuthorizer:
             if needs != previous_needs:
                 previous_needs, error = needs, self._first_denial(request.peer, needs)
                 if error is not None:
-                    self._denied(request.peer, operation.name, error)
+                    self._report_denial(request.peer, operation.name, error)
             if error is not None:
                 refused[position] = error
                 self._metrics.item_error(operation.name, error.code)
@@ -252,7 +251,7 @@ class RequestAuthorizer:
         for topic in reply.message.topics:
             error = self._first_denial(peer, ((Operation.DESCRIBE, ResourceKind.TOPIC, topic.name),))
             if error is not None:
-                self._denied(peer, operation.name, error)
+                self._report_denial(peer, operation.name, error)
             topics.append(topic if error is None else listing.refused(topic.name, error_fields(error)))
         return replace(reply, message=replace(reply.message, topics=topics))
 

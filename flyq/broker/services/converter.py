@@ -112,7 +112,7 @@ class Converter:
         self._cache = ConversionCache()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
         self._jobs = asyncio.Semaphore(_MAX_JOBS)
-        self._large_job = asyncio.Lock()
+        self._large_job_lock = asyncio.Lock()
         self._waiting_bytes = 0
         self._inline_cost = 0
 
@@ -223,7 +223,7 @@ class Converter:
             return converted
         read = result = None
         # A large job takes no slot of `_jobs`, so that other conversions can continue.
-        async with self._large_job:
+        async with self._large_job_lock:
             read = await await_read(reread())
             if not len(read.data):
                 return read

@@ -80,7 +80,7 @@ class BrokerServices:
         except KeyError:
             raise UnknownApi(f"this broker has no operation for {type(request.message).__name__}") from None
         # `metered` means that the listener charges the rate quotas itself.
-        if request.metered or not self._quotas.is_set:
+        if request.metered or not self._quotas.any_configured:
             return self._authorizer.authorize(operation, request, forward or handler, remote)
         authorized = partial(self._authorizer.authorize, operation, handle=forward or handler, remote=remote)
         return charge_rates(operation.quota, authorized, self._quotas, request, self._now)

@@ -194,7 +194,7 @@ class GroupHandlers:
         # its first real commit. Setting them for a group that has members needs a higher feature level.
         if message.member == START_MEMBER and group is not None and len(group.members):
             deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-            await self._proposer.raise_level(START_OFFSETS_LEVEL, deadline)
+            await self._proposer.raise_feature_level(START_OFFSETS_LEVEL, deadline)
         return await self._commit(message)
 
     def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:

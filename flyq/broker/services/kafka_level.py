@@ -38,7 +38,7 @@ class KafkaLevel:
         """Propose the level. Return an empty string if it is now active, or otherwise the reason why it is not."""
         try:
             deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
-            await Proposer(self._context).raise_level(KAFKA_LEVEL, deadline)
+            await Proposer(self._context).raise_feature_level(KAFKA_LEVEL, deadline)
         except FlyqError as error:
             return error.message
         brokers = self._context.image().brokers

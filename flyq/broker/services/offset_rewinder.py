@@ -118,7 +118,7 @@ class OffsetRewinder:
     async def _propose(self, state: PartitionState, rewinds: list[Rewind]) -> list[Rewind]:
         """Propose the rewinds and return the applied ones. Does nothing until all brokers support the command."""
         deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
-        await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
+        await self._proposer.raise_feature_level(DATA_LOSS_LEVEL, deadline)
         if self._context.image().feature_level < DATA_LOSS_LEVEL:
             return []
         command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)

@@ -217,7 +217,7 @@ _DECLARED = (
     ServiceOperation(
         "acknowledge_loss", c.AcknowledgeLossRequest, c.AcknowledgeLossResponse,
         lambda d: _bind(partitions.acknowledge_loss, d.new_controller()),
-        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.LOSS,
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.ACKNOWLEDGE_DATA_LOSS,
     ),
     ServiceOperation(
         "alter_reassignments", r.AlterReassignmentsRequest, r.AlterReassignmentsResponse,

@@ -51,7 +51,7 @@ class ProduceHandler:
     Returns the reply (None for acks=0) if all outcomes are known immediately, and otherwise a future of it.
 
     The request's payload is in use until the last append has finished. With acks=0, the future completes only then.
-    After a timeout, the reply is sent while the payload may be in use, and `Reply.settled` completes when it is free.
+    After a timeout, the reply is sent while the payload may still be in use; see `Reply.payload_released`.
     """
 
     def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
@@ -286,7 +286,7 @@ class ProduceHandler:
         """
         loop = asyncio.get_running_loop()
         reply: EagerFuture[Reply[ProduceResponse] | None] = EagerFuture(loop=loop)
-        settled: asyncio.Future[None] | None = None
+        payload_released: asyncio.Future[None] | None = None
         remaining = len(pending)
 
         def on_partition_done(_: asyncio.Future[Any] | None = None) -> None:
@@ -295,21 +295,21 @@ class ProduceHandler:
             if remaining:
                 return
             timer.cancel()
-            if settled is not None:
-                settled.set_result(None)
+            if payload_released is not None:
+                payload_released.set_result(None)
             else:
                 respond()
 
         def on_timeout() -> None:
-            nonlocal settled
-            settled = loop.create_future()
+            nonlocal payload_released
+            payload_released = loop.create_future()
             respond()
 
         def respond() -> None:
             if ack_stages is not None:
                 ack_stages.acknowledged()
             try:
-                response = self._reply(partitions, outcomes, settled)
+                response = self._reply(partitions, outcomes, payload_released)
             except Exception as error:  # a broker bug must not leave the client without a response
                 reply.fail(error)
             else:
@@ -327,9 +327,9 @@ class ProduceHandler:
         self,
         partitions: list[ProducePartition],
         outcomes: list[_PendingT | FlyqError],
-        settled: asyncio.Future[None] | None = None,
+        payload_released: asyncio.Future[None] | None = None,
     ) -> Reply[ProduceResponse]:
-        return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), settled)
+        return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), payload_released)
 
     def _result(self, produce_partition: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
         if isinstance(outcome, asyncio.Future):

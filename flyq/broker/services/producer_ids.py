@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from collections import deque
 
-from flyq.broker.cluster.producer_owners import id_for, number_of
+from flyq.broker.cluster.producer_owners import owned_producer_number, producer_id_for
 from flyq.broker.services.context import ClusterContext
 from flyq.metadata.commands.commands import (
     AllocateProducerIds,
@@ -121,9 +121,9 @@ async def init_producer_id(
     await ids.enable_ownership()
     principal, number = request.peer.principal, None
     if message.producer_id != NO_ID:
-        number = number_of(message.producer_id, principal, context.image())
+        number = owned_producer_number(message.producer_id, principal, context.image())
     if number is None:
         number, epoch = await ids.allocate(), 0
     else:
         number, epoch = await ids.bump(number, message.producer_epoch)
-    return Reply(InitProducerIdResponse(id_for(number, principal, context.image()), epoch))
+    return Reply(InitProducerIdResponse(producer_id_for(number, principal, context.image()), epoch))

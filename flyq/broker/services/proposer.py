@@ -74,9 +74,9 @@ class Proposer:
                 if isinstance(command, AddPartitions | DeleteTopic) and self._context.image().groups is not None:
                     # These commands affect groups' start offsets, which needs a higher feature level. The level is
                     # raised only once groups exist, so that brokers can be downgraded until then.
-                    await self.raise_level(START_OFFSETS_LEVEL, deadline)
+                    await self.raise_feature_level(START_OFFSETS_LEVEL, deadline)
                 if should_keep_unused_groups(self._context.image(), command):
-                    await self.raise_level(UNUSED_GROUPS_LEVEL, deadline)
+                    await self.raise_feature_level(UNUSED_GROUPS_LEVEL, deadline)
                 return await self._commit(command, deadline)
         except TimeoutError:
             raise RequestTimedOut(
@@ -94,7 +94,7 @@ class Proposer:
             self.validate(command)
             raise StorageFull(reason)
 
-    async def raise_level(self, level: int, deadline: float | None) -> None:
+    async def raise_feature_level(self, level: int, deadline: float | None) -> None:
         """Raise the cluster's feature level to `level`, provided that every broker supports it."""
         image = self._context.image()
         if image.feature_level < level and all(broker.level >= level for broker in image.brokers.values()):

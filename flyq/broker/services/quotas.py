@@ -6,7 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from flyq.broker.cluster.producer_owners import number_of
+from flyq.broker.cluster.producer_owners import owned_producer_number
 from flyq.metadata.controller.cluster import next_epoch
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerBusy
@@ -40,7 +40,7 @@ def _producer_ids_needed(request: ServiceRequest[InitProducerIdRequest], image: 
     if message.producer_id == NO_ID:
         return [1]
     # `number` is the id without the part that identifies its owner, or None if the caller is not that owner.
-    number = number_of(message.producer_id, request.peer.principal, image)
+    number = owned_producer_number(message.producer_id, request.peer.principal, image)
     # A new id is allocated if the request's id belongs to another principal or has used up its epochs.
     return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]
 
@@ -97,7 +97,7 @@ def with_creation_quotas(
 
         def handle_membership(request: ServiceRequest[Any]) -> ServiceResult:
             message = request.message
-            if quotas.is_set and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
+            if quotas.any_configured and getattr(message, "epoch", 0) >= 0:  # a negative epoch leaves the group
                 quotas.track_group(request.peer, message.group, now())
             return handler(request)
 
@@ -119,7 +119,7 @@ def with_creation_quotas(
             quotas.charge(request.peer, limit, -refund, now())
 
     def handle(request: ServiceRequest) -> ServiceResult:
-        amounts = count(request, image()) if quotas.is_set else []
+        amounts = count(request, image()) if quotas.any_configured else []
         if not any(amounts):
             return handler(request)
         quotas.check(request.peer, limit, sum(amounts), now())

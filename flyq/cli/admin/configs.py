@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from flyq.cli.admin.previews import show_retention
+from flyq.cli.admin.previews import show_retention_cutoff
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     change_options,
@@ -113,7 +113,7 @@ def alter_configs(
     if not pairs and not removed:
         raise UsageError("no changes specified; pass -c KEY=VALUE or --remove KEY")
     values = parse_topic_configs(pairs)
-    show_retention(values)
+    show_retention_cutoff(values)
     typed_values = cast("TopicConfigs", values)
     timeout_ms = target.settings.timeout_ms
 

@@ -69,7 +69,7 @@ def show_deletion(
     note(f"{topic}: {count:,} of {total:,} offsets to delete in {len(ranges)} partition(s)")
 
 
-def show_retention(configs: Mapping[str, str]) -> None:
+def show_retention_cutoff(configs: Mapping[str, str]) -> None:
     """Print the cutoff date for a new `retention.ms`, which must already be a plain number of milliseconds."""
     text, now_ms = configs.get("retention.ms", ""), SystemClock().wall_ms()
     if text.isdecimal() and len(text) < 20 and int(text) < now_ms:

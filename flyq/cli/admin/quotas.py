@@ -85,7 +85,7 @@ def alter_quota(
     """
     if not pairs and not removed:
         raise UsageError("no changes specified; pass -l LIMIT=NUMBER or --remove LIMIT")
-    limits = {name: parse_size(value) for name, value in parse_configs(pairs).items()}
+    limits = {name: parse_size(value) for name, value in parse_configs(pairs, "-l").items()}
     return _alter(target, subject, limits, removed, form, dry_run=dry_run)
 
 

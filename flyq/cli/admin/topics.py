@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention
+from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention_cutoff
 from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
@@ -222,7 +222,7 @@ def alter(
     if throttle is not None or wait:
         raise UsageError("--throttle and --wait need --replication-factor")
     values = parse_topic_configs(configs)
-    show_retention(values)
+    show_retention_cutoff(values)
     spec: TopicChange = {
         "set": cast("TopicConfigs", values),
         "remove": list(removed),

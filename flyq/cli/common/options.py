@@ -109,16 +109,16 @@ def usage_errors(option: str) -> Iterator[None]:
         raise UsageError(f"{option}: {error.message}") from None
 
 
-def parse_configs(pairs: Iterable[str]) -> dict[str, str]:
-    """Parse `-c key=value` options. Raises `UsageError`."""
+def parse_configs(pairs: Iterable[str], option: str = "-c") -> dict[str, str]:
+    """Parse the `key=value` arguments of `option`. Raises `UsageError`."""
     configs: dict[str, str] = {}
     for pair in pairs:
         key, separator, value = pair.partition("=")
         key = key.strip()
         if not separator or not key:
-            raise UsageError(f"-c takes key=value, not {pair!r}")
+            raise UsageError(f"{option} takes key=value, not {pair!r}")
         if key in configs:
-            raise UsageError(f"-c {key} is given twice")
+            raise UsageError(f"{option} {key} is given twice")
         configs[key] = value
     return configs
 

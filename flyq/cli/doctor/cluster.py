@@ -45,12 +45,14 @@ def raft(facts: Facts) -> Iterator[Finding]:
         responding = len(voters) - len(unresponsive)
         tolerated = responding - (len(voters) // 2 + 1)
         brokers = f"broker{'s' if len(unresponsive) > 1 else ''} {', '.join(map(str, unresponsive))}"
-        names = f"{brokers} (of {len(voters)} voters) did not respond"
+        who_did_not_respond = f"{brokers} (of {len(voters)} voters) did not respond"
         if tolerated < 0:
-            yield Finding(ERROR, codes.QUORUM, "raft", f"{names}: fewer than a majority are left", "start them")
+            yield Finding(
+                ERROR, codes.QUORUM, "raft", f"{who_did_not_respond}: fewer than a majority are left", "start them"
+            )
         else:
             margin = "one more failure loses the quorum" if tolerated == 0 else f"{tolerated} more can fail"
-            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{names}: {margin}", "start them")
+            yield Finding(WARNING, codes.VOTER_MISSING, "raft", f"{who_did_not_respond}: {margin}", "start them")
     newest = max((status.commit for status in facts.raft.values()), default=0)
     for node, status in sorted(facts.raft.items()):
         if newest - status.applied > MAX_RAFT_LAG:

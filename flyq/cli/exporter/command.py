@@ -99,7 +99,7 @@ class Exporter:
         self._interval_seconds = interval_seconds
         self._page, self._content_type = b"", ""
         self._client: Client | None = None
-        self._stack = AsyncExitStack()
+        self._client_stack = AsyncExitStack()
         self._last_error = ""
 
     async def run(self) -> None:
@@ -115,7 +115,7 @@ class Exporter:
                     began = loop.time()
                     await self._refresh()
         finally:
-            await self._stack.aclose()
+            await self._client_stack.aclose()
 
     async def _listen(self, server_stack: AsyncExitStack) -> None:
         from aiohttp import web
@@ -170,7 +170,7 @@ class Exporter:
                 if self._client is None:
                     raise
             else:
-                await self._stack.aclose()
-                self._stack, self._client = stack, client
+                await self._client_stack.aclose()
+                self._client_stack, self._client = stack, client
         assert self._client is not None
         return self._client

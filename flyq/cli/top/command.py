@@ -89,7 +89,7 @@ class _Watch:
                 sample = await take_sample(client, self._request)
         except TimeoutError:
             raise RequestTimedOut(f"the brokers did not respond within {_SAMPLE_TIMEOUT_SECONDS:g} s") from None
-        full_view = view(self._last, sample, sort=self._sort, every_partition=bool(self._request.topics))
+        full_view = view(self._last, sample, sort=self._sort, topics_selected=bool(self._request.topics))
         if height is None or self.rows is not None:
             row_limits = dict.fromkeys(("topics", "partitions", "groups"), self.rows or _DEFAULT_ROWS)
         else:

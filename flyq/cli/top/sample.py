@@ -92,8 +92,8 @@ async def _groups(
             listings = [entry for entry in all_groups if selected is None or entry.group in selected]
             wanted = sorted(listings, key=lambda listing: not listing.members)[:MAX_GROUPS]
             # `listing.partitions` counts a group's committed offsets. `describe` uses it to size its requests.
-            expected = {listing.group: listing.partitions for listing in wanted}
-            return listings, await client.admin._groups.describe(expected)
+            offset_counts = {listing.group: listing.partitions for listing in wanted}
+            return listings, await client.admin._groups.describe(offset_counts)
     except TimeoutError:
         errors.append(f"groups: the brokers did not return offsets within {_GROUPS_TIMEOUT_SECONDS:g} s")
     except FlyqError as error:

@@ -194,10 +194,10 @@ def group_order(sort: str) -> Callable[[Row], tuple[Any, ...]]:
     return lambda row: (-(row["lag_records"] or 0), row["group"])
 
 
-def view(before: Sample | None, current: Sample, *, sort: str, every_partition: bool) -> Row:
+def view(before: Sample | None, current: Sample, *, sort: str, topics_selected: bool) -> Row:
     """Build the cluster totals and sorted tables that `flyq top` displays or prints as JSON.
 
-    `every_partition` is set when the user has selected topics. Healthy partitions are then included, and groups without
+    `topics_selected` is set when the user has selected topics. Healthy partitions are then included, and groups without
     a committed offset in those topics are omitted.
     """
     rate = rates(before, current)
@@ -222,10 +222,10 @@ def view(before: Sample | None, current: Sample, *, sort: str, every_partition: 
         "topics": sorted((topic_row(*item) for item in by_topic.items()), key=order(sort, _topic)),
         "topics_left_out": 0,
         "partitions": sorted(
-            (row for row in partitions if every_partition or row["problems"]), key=order(sort, _partition)
+            (row for row in partitions if topics_selected or row["problems"]), key=order(sort, _partition)
         ),
         "partitions_left_out": 0,
-        "groups": sorted(group_rows(current, every_group=not every_partition), key=group_order(sort)),
+        "groups": sorted(group_rows(current, every_group=not topics_selected), key=group_order(sort)),
         "groups_left_out": 0,
         "errors": list(current.errors),
     }

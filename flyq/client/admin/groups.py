@@ -10,7 +10,7 @@ import msgspec
 from flyq.client.admin.executor import GRACE_SECONDS, RequestExecutor
 from flyq.client.admin.topics import TopicAdmin, config_strings
 from flyq.client.consumer.lag import Lag, OffsetLag, lag_of, measure_lag
-from flyq.client.group.offsets import as_offset, as_partition, fetch_committed
+from flyq.client.group.offsets import as_commit_partition, as_offset, fetch_committed
 from flyq.client.records import OffsetAndMetadata
 from flyq.client.settings import id_bytes
 from flyq.model.errors import (
@@ -171,7 +171,7 @@ class GroupAdmin:
             if offset is None:
                 parts.append(o.ResetPartition(view.topic_id, tp[1]))
                 continue
-            p = as_partition((view.topic_id, tp[1]), offset, None)
+            p = as_commit_partition((view.topic_id, tp[1]), offset, None)
             parts.append(o.ResetPartition(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata))
         request = o.ResetOffsetsRequest(id_bytes("group", group), parts, timeout_ms, dry_run)
         await self._write_or_raise(apis.RESET_OFFSETS, request, timeout_ms)

@@ -109,7 +109,7 @@ class LeaderWatch:
         self._schedule_changed = asyncio.Event()
         self.lost_leaders: dict[TopicPartition, _LostLeader] = {}
 
-    def has_newer(self, tp: TopicPartition, epoch: int) -> bool:
+    def has_newer_leader(self, tp: TopicPartition, epoch: int) -> bool:
         """Whether the cache has a leader with an epoch above `epoch`."""
         view = self._cluster.cache.leader(tp.topic, tp.partition)
         return view is not None and view.leader is not None and view.leader_epoch > epoch
@@ -179,7 +179,7 @@ class LeaderWatch:
         for tp, entry in due.items():
             if self.lost_leaders.get(tp) is not entry:
                 continue
-            if self.has_newer(tp, entry.epoch):
+            if self.has_newer_leader(tp, entry.epoch):
                 del self.lost_leaders[tp]
                 callbacks |= entry.callbacks
             elif entry.expires_at <= now or self._cluster.cache.leader(tp.topic, tp.partition) is None:

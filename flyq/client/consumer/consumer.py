@@ -717,7 +717,7 @@ class Consumer(Generic[K, V]):
         self._fetcher.changed()
 
     def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
-        """Rewind to `offset`, because a poll returned the records from there on, but the application never got them."""
+        """Rewind to `offset`, so that records that were fetched but never reached the application are read again."""
         if tp in self.assignment:
             self.seek(tp, offset)
 

@@ -199,7 +199,7 @@ class Fetcher:
         """After a leadership error, retry the partition as soon as a newer leader is known."""
         if not is_leadership_error(error) or self._closed:
             return
-        if self._watch.has_newer(state.tp, epoch):
+        if self._watch.has_newer_leader(state.tp, epoch):
             state.retry_at = 0.0
         else:
             self._awaiting_leader[state] = epoch
@@ -210,7 +210,7 @@ class Fetcher:
         if self._closed:
             return
         for state, epoch in list(self._awaiting_leader.items()):
-            if self._watch.has_newer(state.tp, epoch):
+            if self._watch.has_newer_leader(state.tp, epoch):
                 del self._awaiting_leader[state]
                 self._awaiting_connection.pop(state, None)
                 state.retry_at = 0.0
@@ -222,7 +222,7 @@ class Fetcher:
 
     def _abandon_if_leader_changed(self, fetch: _Fetch) -> None:
         """Abandon the fetch if any of its partitions has a newer leader. A late response is ignored."""
-        if not any(self._watch.has_newer(state.tp, epoch) for state, epoch in fetch.epochs()):
+        if not any(self._watch.has_newer_leader(state.tp, epoch) for state, epoch in fetch.epochs()):
             return
         del self._fetches[fetch]
         fetch.abandoned = True

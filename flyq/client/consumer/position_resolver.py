@@ -218,12 +218,18 @@ class PositionResolver:
         if not pending:
             return False
         results = await list_offsets(self._cluster, targets, timeout=_LOOKUP_SECONDS)
-        ends = [tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0]
-        # The partitions in `ends` have no record at or after the timestamp, so they continue at the latest offset.
-        if ends:
-            results |= await list_offsets(self._cluster, dict.fromkeys(ends, AT_LATEST), timeout=_LOOKUP_SECONDS)
+        past_end_partitions = [
+            tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0
+        ]
+        # These partitions have no record at or after the timestamp, so they continue at the latest offset.
+        if past_end_partitions:
+            results |= await list_offsets(
+                self._cluster, dict.fromkeys(past_end_partitions, AT_LATEST), timeout=_LOOKUP_SECONDS
+            )
             # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
-            repeated = await list_offsets(self._cluster, {tp: targets[tp] for tp in ends}, timeout=_LOOKUP_SECONDS)
+            repeated = await list_offsets(
+                self._cluster, {tp: targets[tp] for tp in past_end_partitions}, timeout=_LOOKUP_SECONDS
+            )
             results |= {
                 tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
             }

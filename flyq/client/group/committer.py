@@ -9,7 +9,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import CommitIdentity
-from flyq.client.group.offsets import as_partition, send_commit
+from flyq.client.group.offsets import as_commit_partition, send_commit
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import (
     ClientClosed,
@@ -65,7 +65,7 @@ class Committer:
         at most `request_timeout_ms` once it is sent. Cancelling the call is safe.
         """
         for owned, offset in offsets.items():
-            as_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
+            as_commit_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
         self._next_offsets.update(offsets)
         if self._next_outcome is None:
             self._next_outcome = self._loop.create_future()
@@ -150,7 +150,7 @@ class Committer:
 
     async def _request_commit(self, identity: CommitIdentity, offsets: CommitOffsets, deadline: float) -> Results:
         parts = [
-            as_partition(owned.key, offset, None if self._is_member else owned.index)
+            as_commit_partition(owned.key, offset, None if self._is_member else owned.index)
             for owned, offset in offsets.items()
         ]
         request = OffsetCommitRequest(self._group, identity.member, identity.epoch, identity.seq, parts)

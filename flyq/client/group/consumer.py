@@ -122,7 +122,7 @@ class GroupConsumer(Consumer[K, V]):
             elif self._partitions:
                 await self._assign(self._partitions)
             if self._discovery is not None and not self._closed:
-                self._discovery.start(self._group_session.discovered)
+                self._discovery.start(self._group_session.set_matching_topics)
         except BaseException:
             await self.aclose()
             raise

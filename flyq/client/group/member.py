@@ -43,7 +43,7 @@ BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MAX_PENDING_HEARTBEATS = 16
 """How many heartbeats may await a response. Beyond it, the oldest is forgotten and its response ignored."""
-_PENDING_HEARTBEAT_MS = 300
+_HEARTBEAT_MS_WHILE_ASSIGNING = 300
 """The heartbeat interval that a broker requests while an assignment is pending. The client uses it to infer `progress`
 if the broker is too old to report that field."""
 
@@ -379,6 +379,6 @@ class GroupMember:
 
 def _guess_progress(response: GroupHeartbeatResponse) -> int:
     """Infer `progress` if the broker is too old to report it. A short heartbeat interval means a pending assignment."""
-    if response.heartbeat_ms == _PENDING_HEARTBEAT_MS:
+    if response.heartbeat_ms == _HEARTBEAT_MS_WHILE_ASSIGNING:
         return AWAITING_RELEASE
-    return ASSIGNED if response.assigned or response.heartbeat_ms > _PENDING_HEARTBEAT_MS else AWAITING_RELEASE
+    return ASSIGNED if response.assigned or response.heartbeat_ms > _HEARTBEAT_MS_WHILE_ASSIGNING else AWAITING_RELEASE

@@ -119,7 +119,7 @@ class Membership:
         self._lock = threading.Lock()
         self._serial = 0
         self._serials: dict[PartitionKey, int] = {}
-        self._joined: bytes | None = None
+        self._announced_member_id: bytes | None = None
         self._left = False
         self._progress: tuple[frozenset[str], int] | None = None
         self._reported_error_type: type[FlyqError] | None = None
@@ -275,9 +275,9 @@ class Membership:
                 new_events.append(HeartbeatFailed(out.error, fatal=True))
             else:
                 requests.append(out)
-        if self._member.state is State.MEMBER and self._joined != self._member.member_id:
-            self._joined = self._member.member_id
-            new_events.insert(0, Joined(self._joined))
+        if self._member.state is State.MEMBER and self._announced_member_id != self._member.member_id:
+            self._announced_member_id = self._member.member_id
+            new_events.insert(0, Joined(self._announced_member_id))
         if self._member.progress is not None and self._member.progress != self._progress:
             self._progress = self._member.progress
             new_events.append(Progress(*self._progress))

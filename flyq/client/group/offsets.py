@@ -89,7 +89,7 @@ def as_offset(entry: CommittedPartition | None) -> OffsetAndMetadata | None:
     return OffsetAndMetadata(entry.offset, entry.metadata.decode("utf-8", "surrogateescape"), entry.leader_epoch)
 
 
-def as_partition(key: PartitionKey, offset: OffsetAndMetadata, previous: int | None) -> OffsetCommitPartition:
+def as_commit_partition(key: PartitionKey, offset: OffsetAndMetadata, previous: int | None) -> OffsetCommitPartition:
     offset = checked_offset(offset)
     text = offset.metadata.encode("utf-8", "surrogateescape")
     if len(text) > MAX_OFFSET_METADATA:
@@ -177,7 +177,7 @@ def raise_if_lost(partitions: Collection[TopicPartition]) -> None:
         )
 
 
-async def store_log_ends(
+async def store_ends_as_start_offsets(
     cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int]
 ) -> dict[PartitionKey, Reset]:
     """Store the current end as the start offset of each partition that has no offset in the group.

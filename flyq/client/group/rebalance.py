@@ -71,7 +71,7 @@ class Rebalance:
         self.left = asyncio.Event()
         self._progress = ASSIGNING
         self._heartbeat_failed = False
-        self._seeks: dict[PartitionKey, int] = {}
+        self._seeks_on_arrival: dict[PartitionKey, int] = {}
         self._awaiting_start_offset: set[AssignedPartition] = set()
         self._cluster = cluster
         self._fetcher = fetcher
@@ -118,7 +118,7 @@ class Rebalance:
 
     def seek_on_arrival(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Remember the offsets given for `expected_partitions`. Each is applied when its partition is assigned."""
-        self._seeks = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
+        self._seeks_on_arrival = {key: offsets[tp] for tp, key in self.expected_partitions().items() if tp in offsets}
 
     def _not_yet_fetching(self) -> set[PartitionKey]:
         return {key for key, owned in self._assignments.by_key.items() if owned.tp is None}
@@ -128,7 +128,9 @@ class Rebalance:
             return
         self._progress = event.progress
         if event.progress == ASSIGNED:
-            self._seeks = {key: self._seeks[key] for key in self._not_yet_fetching() & self._seeks.keys()}
+            self._seeks_on_arrival = {
+                key: self._seeks_on_arrival[key] for key in self._not_yet_fetching() & self._seeks_on_arrival.keys()
+            }
 
     # -- events ----------------------------------------------------------------------------------------------
 
@@ -296,7 +298,7 @@ class Rebalance:
         partition_state = state.add(tp, owned.key[0], Reset(AT_EARLIEST) if is_new else self._reset_policy)
         self._assignments.attach(owned, tp, partition_state)
         set_position(state, owned, entry, self.fallback_starts.get(owned.key), self._cluster.events)
-        if (offset := self._seeks.pop(owned.key, None)) is not None:
+        if (offset := self._seeks_on_arrival.pop(owned.key, None)) is not None:
             state.move(partition_state, offset)
             owned.record_seek(offset)
 
@@ -305,7 +307,7 @@ class Rebalance:
     def _stop_fetching(self, partitions: list[AssignedPartition]) -> None:
         """Stop fetching these partitions and discard their prefetched records."""
         for owned in partitions:
-            self._seeks.pop(owned.key, None)
+            self._seeks_on_arrival.pop(owned.key, None)
         states = {owned.state for owned in partitions if owned.state is not None}
         remaining = {tp: s.topic_id for tp, s in self._fetcher.state.partitions.items() if s not in states}
         self._fetcher.state.assign(remaining.items(), None)
@@ -350,9 +352,9 @@ class Rebalance:
             if chosen is None or owned in chosen
         }
         if offsets_to_commit:
-            self.report(await self._committer.commit(offsets_to_commit))
+            self.report_commit_failures(await self._committer.commit(offsets_to_commit))
 
-    def report(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
+    def report_commit_failures(self, outcome: dict[AssignedPartition, FlyqError | None]) -> None:
         for owned, error in outcome.items():
             if error is not None:
                 details = {} if owned.tp is None else {"topic": owned.tp.topic, "partition": owned.tp.partition}

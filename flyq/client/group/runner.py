@@ -152,7 +152,7 @@ class Runner:
         if self._session.rebalance is not None:
             self._session.rebalance.auto_commits = True
         self._session.start_committing()
-        undo = self._on_sigterm() if self._settings.handle_sigterm else None
+        remove_sigterm_handler = self._on_sigterm() if self._settings.handle_sigterm else None
         poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
         try:
@@ -168,8 +168,8 @@ class Runner:
                 await asyncio.shield(end)
                 raise
             finally:
-                if undo is not None:
-                    undo()
+                if remove_sigterm_handler is not None:
+                    remove_sigterm_handler()
         if self._error is not None:
             raise self._error
 

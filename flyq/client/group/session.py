@@ -19,7 +19,7 @@ from flyq.client.group.committer import Committer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.member import GroupMember, PartitionKey
 from flyq.client.group.membership import CommitIdentity, Event, Membership
-from flyq.client.group.offsets import fetch_committed, set_position, store_log_ends
+from flyq.client.group.offsets import fetch_committed, set_position, store_ends_as_start_offsets
 from flyq.client.group.rebalance import Rebalance
 from flyq.client.settings import ConsumerSettings, GroupSettings
 from flyq.model.errors import ClientClosed, FlyqError, OffsetConflict, UsageError
@@ -55,12 +55,12 @@ class GroupSession:
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.auto_commits = group.enable_auto_commit
         # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
-        fetcher.resolver.resumes_at_log_start = not group.explicit_reset
+        fetcher.resolver.resumes_at_log_start = not group.has_explicit_offset_reset
         # Start offsets record where a group with "latest" began, so that a crash before the first commit skips nothing.
         # They are not stored if the application explicitly chose "latest" and disabled auto-commit, because such an
         # application wants to begin at the log end on every start.
         self.should_store_start_offsets = settings.auto_offset_reset == "latest" and (
-            group.enable_auto_commit or not group.explicit_reset
+            group.enable_auto_commit or not group.has_explicit_offset_reset
         )
         self._fallback_starts: dict[PartitionKey, Reset] = {}
         """Partitions whose log end could not be looked up, each with a timestamp to start reading from instead."""
@@ -145,7 +145,9 @@ class GroupSession:
 
     async def _store_start_offsets(self, topic_ids: Mapping[TopicPartition, int]) -> None:
         if self.should_store_start_offsets:
-            self._fallback_starts.update(await store_log_ends(self._cluster, self._group.group_id, topic_ids))
+            self._fallback_starts.update(
+                await store_ends_as_start_offsets(self._cluster, self._group.group_id, topic_ids)
+            )
 
     def _forward_events(self, events: list[Event]) -> None:
         """Forward events from the heartbeat thread to the application's event loop."""
@@ -167,7 +169,7 @@ class GroupSession:
         self.membership.subscribe(self.rebalance.topics)
         self._start_heartbeats()
 
-    def discovered(self, topics: Mapping[str, TopicView]) -> None:
+    def set_matching_topics(self, topics: Mapping[str, TopicView]) -> None:
         """Replace the subscription with `topics`, which are the topics that now match the consumer's pattern.
 
         Added topics are read from the beginning, unless the group has an offset.
@@ -293,7 +295,7 @@ class GroupSession:
     async def _commit(self, offsets_to_commit: Mapping[AssignedPartition, Any]) -> None:
         outcome = await self.committer.commit(offsets_to_commit) if offsets_to_commit else {}
         if self.rebalance is not None:
-            self.rebalance.report(outcome)
+            self.rebalance.report_commit_failures(outcome)
             return
         for error in outcome.values():
             if isinstance(error, OffsetConflict):

@@ -19,7 +19,7 @@ from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import decode_headers, encode_headers, size_of
 from flyq.client.producer.linger import AdaptiveLinger
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.sequences import MAX_NUMBERED, Sequencer, delivery_unknown_error
+from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Sequencer, delivery_unknown_error
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     BufferFull,
@@ -295,8 +295,8 @@ class Accumulator:
         """
         batches: list[Batch] = []
         uncompressed_room = MAX_BATCH_BYTES  # a broker may store the batches uncompressed
-        # A broker recognizes only the last `MAX_NUMBERED` batches of an idempotent producer as duplicates.
-        max_batches = MAX_NUMBERED if self.sequencer is not None else len(queue.batches)
+        # A broker recognizes only this many of an idempotent producer's latest batches as duplicates.
+        max_batches = MAX_UNACKNOWLEDGED_BATCHES if self.sequencer is not None else len(queue.batches)
         while (
             queue.batches
             and len(batches) < max_batches
@@ -523,7 +523,7 @@ class Accumulator:
         waiting = [queue for queue in self._active if not queue.in_flight]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]
 
-    def fail_blocked(self, error: FlyqError) -> list[Batch]:
+    def fail_waiting_for_identity(self, error: FlyqError) -> list[Batch]:
         """Fail the batches that wait for a producer ID or epoch, because the producer cannot obtain one."""
         waiting = [queue for queue in self._active if self.sequencer is not None and self.sequencer.blocked(queue)]
         return [batch for queue in waiting for batch in self.drop_queue(queue, error)]

@@ -55,21 +55,21 @@ class InFlightProduce:
 class Failover:
     """Handles one producer's leader failures.
 
-    `report` receives permanently failed batches. `resume` is called when new leaders are found.
+    `report_failed_batches` receives permanent failures. `resume_sending` is called when new leaders are found.
     """
 
     def __init__(
         self,
         watch: LeaderWatch,
         accumulator: Accumulator,
-        report: Callable[[list[Batch]], None],
-        resume: Callable[[], None],
+        report_failed_batches: Callable[[list[Batch]], None],
+        resume_sending: Callable[[], None],
     ) -> None:
         self.requests: dict[InFlightProduce, None] = {}
         self._watch = watch
         self._accumulator = accumulator
-        self._report = report
-        self._resume = resume
+        self._report_failed_batches = report_failed_batches
+        self._resume_sending = resume_sending
         self._loop = get_running_loop()
         self._awaiting_leader: dict[PartitionQueue, int] = {}
         """Queues whose leader failed, with that leader's epoch."""
@@ -113,7 +113,7 @@ class Failover:
             return
         if not is_leadership_error(error) or self._stopped:
             return
-        if self._watch.has_newer(queue.tp, epoch):
+        if self._watch.has_newer_leader(queue.tp, epoch):
             queue.retry_at = 0.0
         else:
             self._awaiting_leader[queue] = epoch
@@ -151,21 +151,23 @@ class Failover:
         if self._stopped:
             return
         for queue, (_, epoch) in list(self._awaiting_connection.items()):
-            if self._watch.has_newer(queue.tp, epoch):
+            if self._watch.has_newer_leader(queue.tp, epoch):
                 del self._awaiting_connection[queue]
                 queue.retry_at = 0.0
         for queue, epoch in list(self._awaiting_leader.items()):
-            if self._watch.has_newer(queue.tp, epoch):
+            if self._watch.has_newer_leader(queue.tp, epoch):
                 del self._awaiting_leader[queue]
                 queue.retry_at = 0.0
         now = self._loop.time()
         for request in [r for r in self.requests if now - r.sent_at >= self._watch.suspect_seconds]:
             self._abandon_if_leader_changed(request, now)
-        self._resume()
+        self._resume_sending()
 
     def _abandon_if_leader_changed(self, request: InFlightProduce, now: float) -> None:
         """Abandon the request for partitions that have a newer leader, and retry their batches there."""
-        moved = [(index, queue) for index, queue, epoch in request.waiting() if self._watch.has_newer(queue.tp, epoch)]
+        moved = [
+            (index, queue) for index, queue, epoch in request.waiting() if self._watch.has_newer_leader(queue.tp, epoch)
+        ]
         if not moved:
             return
         error = ConnectionLost(
@@ -173,7 +175,7 @@ class Failover:
         )
         for index, queue in moved:
             request.queues[index] = None
-            self._report(self._accumulator.failed(queue, error, unknown=True, now=now))
+            self._report_failed_batches(self._accumulator.failed(queue, error, unknown=True, now=now))
             queue.retry_at = 0.0
         if request.connection.last_received < request.sent_at:
             request.connection.abort()  # the connection is unresponsive and would only delay other requests

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-BURST = 16
+MIN_BUSY_RECORDS = 16
 """The producer counts as busy if at least this many records are sent between two calls of `observe`."""
 _MIN_SECONDS = 0.005
 _MAX_SECONDS = 0.1
@@ -38,7 +38,7 @@ class AdaptiveLinger:
 
         `records` counts the records sent since the last call, and `total_bytes` all bytes ever buffered.
         """
-        self.busy = records >= BURST
+        self.busy = records >= MIN_BUSY_RECORDS
         self._bytes = total_bytes
         if not self._round_end or (self.busy and total_bytes - self._bytes_before_round < self._max_bytes):
             return False

@@ -92,7 +92,7 @@ class Sender:
         self._on_done = on_done
         sequencer = accumulator.sequencer
         self._identity = IdentitySource(cluster, sequencer, self._on_identity) if sequencer is not None else None
-        self._failover = Failover(cluster.watch, accumulator, self._report, self._resume)
+        self._failover = Failover(cluster.watch, accumulator, self._report_failed_batches, self._resume_sending)
         self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
         self._acks0_connections: dict[int, Connection] = {}
@@ -152,7 +152,7 @@ class Sender:
             if handle is not None:
                 handle.cancel()
         self.next_send_at = _NEVER
-        self._report(self._accumulator.abandon(error))
+        self._report_failed_batches(self._accumulator.abandon(error))
         self._on_done()
 
     def _send_ready(self) -> None:
@@ -166,10 +166,10 @@ class Sender:
             if self._failover.check_overdue(now):
                 self._resume_paused_queues()
         if self._accumulator.recreated:  # topics that were deleted and created again while records were buffered
-            self._report(self._accumulator.reroute())
+            self._report_failed_batches(self._accumulator.reroute())
             self._on_done()
         if expired := self._accumulator.expire(now):
-            self._report(expired)
+            self._report_failed_batches(expired)
             self._on_done()
         if self._identity is not None and self._accumulator.lacks_identity:
             self._identity.fetch_soon()
@@ -186,15 +186,15 @@ class Sender:
     def _observe_load(self, now: float) -> None:
         self._busy = self._accumulator.observe_load(now)
         if self._busy and self.load_check_interval:
-            self._loop.call_later(self.load_check_interval, self._observe_again)
+            self._loop.call_later(self.load_check_interval, self._observe_load_and_send)
         elif self._busy:
-            self._loop.call_soon(self._observe_again)
+            self._loop.call_soon(self._observe_load_and_send)
 
-    def _observe_again(self) -> None:
+    def _observe_load_and_send(self) -> None:
         self._observe_load(self._loop.time())
         self.send_if_due()
 
-    def _resume(self) -> None:
+    def _resume_sending(self) -> None:
         """Resume sending after new leaders were found."""
         self._resume_paused_queues()
         self._on_done()
@@ -213,13 +213,13 @@ class Sender:
         if self._stopped:
             return
         if error is not None:
-            self._report(self._accumulator.fail_blocked(error))
+            self._report_failed_batches(self._accumulator.fail_waiting_for_identity(error))
             self._on_done()
         self._send_ready()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
         """Handle the client reaching a different cluster: fail the batches of partitions with no request in flight."""
-        self._report(self._accumulator.drop_waiting(error))
+        self._report_failed_batches(self._accumulator.drop_waiting(error))
         self._on_done()
 
     def _abort_timed_out(self, now: float) -> None:
@@ -263,7 +263,7 @@ class Sender:
         return view.partitions[queue.partition]
 
     def _drop(self, queue: PartitionQueue, error: FlyqError) -> None:
-        self._report(self._accumulator.drop_queue(queue, error))
+        self._report_failed_batches(self._accumulator.drop_queue(queue, error))
         self._on_done()
 
     # -- sending ------------------------------------------------------------------------------------------
@@ -389,7 +389,9 @@ class Sender:
             else:  # the data may have arrived, and acks=0 does not retry
                 failure = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
-                self._report(self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False))
+                self._report_failed_batches(
+                    self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False)
+                )
         self._complete_request(broker_requests)
 
     def _on_response(
@@ -426,14 +428,14 @@ class Sender:
                 self._cluster.apply_leader_hint(queue.tp, queue.topic_id, error)
             elif isinstance(error, RecordTooLarge) and not self._stopped:
                 self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes has changed
-            self._report(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._report_failed_batches(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _apply_failure(self, request: InFlightProduce, error: FlyqError) -> None:
         """Apply the failure of a whole request to each of its partitions."""
         now = self._loop.time()
         for _, queue, epoch in request.waiting():
-            self._report(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
+            self._report_failed_batches(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _complete_request(self, broker_requests: InFlightRequests) -> None:
@@ -444,5 +446,5 @@ class Sender:
             if not self._accumulator.is_idle:
                 self._send_ready()
 
-    def _report(self, failed: list[Batch]) -> None:
+    def _report_failed_batches(self, failed: list[Batch]) -> None:
         report_failed_batches(self._cluster.events, failed)

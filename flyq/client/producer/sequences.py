@@ -1,7 +1,7 @@
 """Sequence numbers of an idempotent producer (P1, P4, P5). No I/O.
 
 A batch is numbered when first sent and keeps its sequence on retries, so that the broker can deduplicate it. A
-partition has at most `MAX_NUMBERED` numbered, unacknowledged batches.
+partition has at most `MAX_UNACKNOWLEDGED_BATCHES` batches that are numbered but not yet acknowledged.
 
 Abandoning a numbered batch would leave a gap in the sequence. If neither that batch nor a later one can be in the log,
 the numbers are reused. Otherwise the partition's queue is marked `stale`, and its sequence restarts at 0 under a newer
@@ -18,7 +18,7 @@ from flyq.client.producer.queues import PartitionQueue
 from flyq.model.errors import DeliveryUnknown, FencedProducer, FlyqError
 from flyq.records.header import stamp_producer
 
-MAX_NUMBERED = 5
+MAX_UNACKNOWLEDGED_BATCHES = 5
 """The limit on a partition's numbered, unacknowledged batches. Brokers remember this many per producer (P3, P4)."""
 _SEQUENCE_MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1

@@ -98,9 +98,9 @@ class RestProduce:
             return [m.ProduceResult(**m.error_fields(error))] * len(writes)
         self._registry.observe(apis.PRODUCE, stopwatch() - started, 0, None)
         assert reply is not None, "only acks=0 has no response"
-        # The append may use the payload until the future `settled` is done, so the body's memory must stay reserved.
-        if reply.settled is not None:
-            body.in_use.append(reply.settled)
+        # The append may still be using the payload, so the body's memory must stay reserved.
+        if reply.payload_released is not None:
+            body.in_use.append(reply.payload_released)
         return reply.message.partitions
 
 

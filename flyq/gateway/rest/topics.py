@@ -197,7 +197,7 @@ def _topics(request: web.Request) -> list[str] | None:
         return None
     found = [name[:255] for name in names.split(",") if name]
     if len(found) > MAX_TOPICS_PER_REQUEST:
-        raise InvalidRequest(f"`topics` names {len(found)} topics, {MAX_TOPICS_PER_REQUEST} are allowed")
+        raise InvalidRequest(f"`topics` lists {len(found)} topics; at most {MAX_TOPICS_PER_REQUEST} are allowed")
     return found
 
 

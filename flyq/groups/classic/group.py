@@ -77,7 +77,7 @@ class ClassicGroup:
         self.issued_ids: dict[bytes, float] = {}
         """The expiry time of each member id that was issued with `MemberIdRequired` and has not joined yet."""
         self._instances = {m.stored.instance: m for m in self.members.values() if m.stored.instance is not None}
-        self._preferences = Counter(_preference(m.stored) for m in self.members.values())
+        self._protocol_list_counts = Counter(_protocol_names(m.stored) for m in self.members.values())
         """For each list of protocol names, in order of preference, the number of members that sent it."""
         self._waiting_count = 0
         self._initial_delay_until = 0.0
@@ -201,11 +201,11 @@ class ClassicGroup:
     def _record_change(self, member_id: bytes, old: StoredMember | None, new: StoredMember | None) -> None:
         self.snapshot = self.snapshot.changed({member_id: new})
         if new is not None:
-            self._preferences[_preference(new)] += 1
+            self._protocol_list_counts[_protocol_names(new)] += 1
         if old is not None:
-            self._preferences[names := _preference(old)] -= 1
-            if not self._preferences[names]:
-                del self._preferences[names]
+            self._protocol_list_counts[names := _protocol_names(old)] -= 1
+            if not self._protocol_list_counts[names]:
+                del self._protocol_list_counts[names]
 
     def _wait(self, token: Token, member: Member, now: float) -> None:
         self._respond(member, RebalanceInProgress("superseded by a newer request"), now)
@@ -299,7 +299,7 @@ class ClassicGroup:
         return JoinGroupResponse(member_id, generation, members)
 
     def _common_protocols(self, names: Iterable[bytes]) -> set[bytes]:
-        return set(names).intersection(*self._preferences)
+        return set(names).intersection(*self._protocol_list_counts)
 
     def _check_protocols(self, request: JoinGroupRequest) -> None:
         if not request.protocol_type or (self.members and request.protocol_type != self.generation.protocol_type):
@@ -309,12 +309,12 @@ class ClassicGroup:
 
     def _select_protocol(self) -> bytes:
         """Let each member vote for its first choice among the common protocols. The current protocol wins a tie."""
-        common = self._common_protocols(next(iter(self._preferences)))
+        common = self._common_protocols(next(iter(self._protocol_list_counts)))
         votes: Counter[bytes] = Counter()
-        for names, count in self._preferences.items():
+        for names, count in self._protocol_list_counts.items():
             votes[next(name for name in names if name in common)] += count
         return max(votes, key=lambda name: (votes[name], name == self.generation.protocol))
 
 
-def _preference(member: StoredMember) -> tuple[bytes, ...]:
+def _protocol_names(member: StoredMember) -> tuple[bytes, ...]:
     return tuple(name for name, _ in member.protocols)

@@ -35,7 +35,7 @@ from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 # The defaults of two read-only broker settings. Any other value is reported with the origin "broker".
-_DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
+_READ_ONLY_DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
     TOPIC: RETRY_ERRORS,
@@ -101,7 +101,9 @@ def _read_only_configs(call: Call) -> dict[str, m.ConfigValue]:
         "num.partitions": broker.settings.num_partitions,
         "unclean.leader.election.enable": "false",
     }
-    configured = {"broker.id", "node.id", "log.dirs"} | {name for name in _DEFAULTS if values[name] != _DEFAULTS[name]}
+    configured = {"broker.id", "node.id", "log.dirs"} | {
+        name for name in _READ_ONLY_DEFAULTS if values[name] != _READ_ONLY_DEFAULTS[name]
+    }
     return {
         key: m.ConfigValue(str(value), "broker" if key in configured else "default") for key, value in values.items()
     }

@@ -15,7 +15,7 @@ from flyq.model.messages import core as m
 _SPECIAL_TIMESTAMPS = {-1: m.AT_LATEST, -2: m.AT_EARLIEST, -3: m.AT_MAX_TIMESTAMP, -4: m.AT_EARLIEST}
 """The native equivalents of Kafka's special timestamps. Kafka's -4 means the earliest offset on local disk."""
 _LATEST_TIERED = -5
-_NO_RECORD = 2**63 - 1
+_AFTER_ALL_TIMESTAMPS = 2**63 - 1
 """A timestamp that matches no record. It replaces `_LATEST_TIERED`, because FlyQ has no tiered storage."""
 
 
@@ -43,7 +43,7 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
 
 
 def _native_timestamp(timestamp: int) -> int:
-    return timestamp if timestamp >= 0 else _SPECIAL_TIMESTAMPS.get(timestamp, _NO_RECORD)
+    return timestamp if timestamp >= 0 else _SPECIAL_TIMESTAMPS.get(timestamp, _AFTER_ALL_TIMESTAMPS)
 
 
 async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.OffsetForLeaderEpochResponse:

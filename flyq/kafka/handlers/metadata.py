@@ -18,7 +18,7 @@ from flyq.model.security import CLUSTER, ResourceKind
 
 _CREATE_TIMEOUT_MS = 2_000
 """Short, because the connection's other requests wait. The client retries if the topic is not ready by then."""
-_MAX_CREATED = 100
+_MAX_AUTO_CREATED_TOPICS = 100
 """The most topics that one request creates. The client's retries create the rest."""
 _PERMANENT_ERRORS = (Code.TOPIC_AUTHORIZATION_FAILED, Code.INVALID_TOPIC_EXCEPTION, Code.POLICY_VIOLATION)
 
@@ -83,7 +83,7 @@ async def _describe_ids(call: Call, uuids: list[bytes]) -> list[t.MetadataTopic]
 
 async def _create_missing(call: Call, topics: list[t.MetadataTopic]) -> list[t.MetadataTopic]:
     unknown = kafka_code(UnknownTopic.code)
-    names = [topic.name for topic in topics if topic.name and topic.error_code == unknown][:_MAX_CREATED]
+    names = [topic.name for topic in topics if topic.name and topic.error_code == unknown][:_MAX_AUTO_CREATED_TOPICS]
     if not names:
         return topics
     wanted = [m.NewTopic(name, call.broker.settings.num_partitions) for name in names]

@@ -37,15 +37,15 @@ _ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog
 class _Write(msgspec.Struct, gc=False):
     """One partition of a request.
 
-    `stream` identifies an idempotent producer's batches to this partition, and is None for other producers. `is_oldest`
-    is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
+    `stream` identifies an idempotent producer's batches to this partition, and is None for other producers.
+    `is_oldest_unacked` is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
     """
 
     partition: int
     batch: memoryview
     stream: int | None = None
     sequence: int = -1
-    is_oldest: bool = False
+    is_oldest_unacked: bool = False
     code: int = 0
     message: str | None = None
     offset: int = -1
@@ -85,7 +85,9 @@ def produce(call: Call, reader: Reader) -> Result:
                 writes.append(write)
                 # The last argument lets a batch start at any sequence number if the partition does not know its
                 # producer. Only the producer's oldest unacknowledged batch may do that (P6).
-                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest))
+                wanted.append(
+                    m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest_unacked)
+                )
                 if write.stream is not None:
                     # An idempotent write always waits for all in-sync replicas.
                     effective_acks = -1
@@ -108,7 +110,7 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
         base_offset, length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
         if producer_id >= 0:
             write.stream = hash((topic, partition, producer_id, epoch))
-            write.is_oldest = call.session.batch_order.received(write.stream, write.sequence)
+            write.is_oldest_unacked = call.session.batch_order.received(write.stream, write.sequence)
         if length + PREFIX_SIZE == size and not base_offset:
             return write
     write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
@@ -129,8 +131,8 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
 
 
 def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
-    # An append that timed out may still be using the request's buffer. The `settled` future completes once it is free.
-    call.settled = reply.settled
+    # An append that timed out may still be using the request's buffer.
+    call.payload_released = reply.payload_released
     for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
             write.code, write.message = _error_code(write, result), result.message
@@ -153,9 +155,9 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
         for write in partitions:
             if write.code and not acks:
                 raise e.FlyqError(f"a write with acks=0 failed: {write.message or Code(write.code).name}")
-            end = _SUCCESS_END[call.version]
+            end = _SUCCESS_RESULT_SUFFIX[call.version]
             if write.message:
-                end = _result_end(call.version, write.message, write.invalid_records)
+                end = _result_suffix(call.version, write.message, write.invalid_records)
             parts += _RESULT.pack(write.partition, write.code, write.offset, write.append_time), end
         parts.append(tags)
     parts += INT32.pack(call.throttle_ms()), tags
@@ -174,7 +176,7 @@ def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
     return [number for number in positions or () if type(number) is int and 0 <= number < MAX_RECORDS_PER_BATCH]
 
 
-def _result_end(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
+def _result_suffix(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
     """Encode the end of a partition's result: the log start offset (always -1), record errors and error message."""
     if version < 8:
         return b"\xff" * (0 if version < 5 else 8)
@@ -187,12 +189,12 @@ def _result_end(version: int, message: str | None, invalid_records: Sequence[int
     return b"".join(parts) + text
 
 
-_SUCCESS_END = [_result_end(version, None) for version in range(12)]
+_SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(12)]
 
 
 def _error_code(write: _Write, result: m.ProduceResult) -> Code:
     details = result.details or {}
-    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.is_oldest:
+    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.is_oldest_unacked:
         return _RETRY  # an earlier batch is unacknowledged, and the client must deliver that one first
     if result.error == e.FencedProducer.code and "principal" in details:
         return Code.CLUSTER_AUTHORIZATION_FAILED  # the producer id was not issued to this principal

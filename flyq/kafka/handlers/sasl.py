@@ -73,7 +73,7 @@ def _scram(session: Session, token: bytes) -> bytes:
     logins.check_login_backoff(remote, server.user)  # check again, or concurrent attempts would escape the backoff
     try:
         # librdkafka before 2.6.1 repeats the client's part of the nonce.
-        proof = server.final(token, repeated_nonce=True)
+        proof = server.final(token, allow_doubled_nonce=True)
         _complete_login(session, logins.by_password(remote, server.user, server.matched_credential))
     except AuthenticationFailed:
         session.login_penalty = logins.failed(remote, server.user)

@@ -139,7 +139,8 @@ async def create_partitions(call: Call, request: t.CreatePartitionsRequest) -> t
         if topic.name in repeated:
             fail(results[topic.name], Code.INVALID_REQUEST, _DUPLICATE_MESSAGE)
         elif topic.count < 1:
-            fail(results[topic.name], Code.INVALID_PARTITIONS, f"the count must be positive, not {topic.count}")
+            message = f"the partition count must be positive, not {topic.count}"
+            fail(results[topic.name], Code.INVALID_PARTITIONS, message)
         else:
             replicas = [list(assignment.broker_ids) for assignment in topic.assignments or ()]
             wanted.append(ka.KafkaAlteration(topic.name, partitions=topic.count, replicas=replicas))

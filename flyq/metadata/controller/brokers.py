@@ -103,7 +103,9 @@ def _partition_after_registration(
     was_electable = broker_id in partition.isr or broker_id in partition.elr
     demoted = _without_leader(partition) if partition.leader == broker_id else partition
     isr = [member for member in demoted.isr if member != broker_id]
-    updated = change_isr(image, demoted, isr, min_insync, unclean=broker_id if unclean else None, fenced=fenced)
+    updated = change_isr(
+        image, demoted, isr, min_insync, exclude_from_elr=broker_id if unclean else None, fenced=fenced
+    )
     is_sole = partition.is_sole_replica(broker_id)
     if not (is_sole and was_electable and unclean) or key in damaged:
         return updated

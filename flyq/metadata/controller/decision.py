@@ -20,17 +20,22 @@ def change_isr(
     new_isr: Collection[int],
     min_insync: int,
     *,
-    unclean: int | None = None,
+    exclude_from_elr: int | None = None,
     fenced: Collection[int] | None = None,
 ) -> PartitionState:
     """Set the partition's ISR, update its eligible leader replicas (ELR) and elect a leader if needed (M0).
 
-    `unclean` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
+    `exclude_from_elr` is a broker whose replica may have lost records. `fenced` defaults to the image's fenced brokers.
     Brokers with a full or stalled disk (`image.impaired`) lead only if no other broker can (M12).
     """
     fenced = image.fenced if fenced is None else fenced
     return apply_isr_change(
-        partition, new_isr, min_insync=min_insync, fenced=fenced, impaired=image.impaired, unclean=unclean
+        partition,
+        new_isr,
+        min_insync=min_insync,
+        fenced=fenced,
+        impaired=image.impaired,
+        exclude_from_elr=exclude_from_elr,
     )
 
 

@@ -211,7 +211,7 @@ class GroupDraft:
         """Iterate over the topic's partitions that had a committed offset before this command."""
         return (key for key in self._base.offsets if key[0] == topic_id)
 
-    def all_keys(self) -> list[PartitionKey]:
+    def committed_partitions(self) -> list[PartitionKey]:
         """Return the partitions that had a committed offset before this command.
 
         They are sorted, so that every broker writes their records in the same order.

@@ -242,7 +242,7 @@ def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Deci
     group.remove_if_unused()
     for name in group.before.deleted_topics:
         group.set_deleted_topic(name, None)
-    keys = group.all_keys()
+    keys = group.committed_partitions()
     for key in keys:
         group.delete_offset(key, command.time_ms)
     return draft.record(image), Reply({"offsets": len(keys)})

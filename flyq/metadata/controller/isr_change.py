@@ -19,17 +19,17 @@ def apply_isr_change(
     min_insync: int,
     fenced: Collection[int] = (),
     impaired: Collection[int] = (),
-    unclean: int | None = None,
+    exclude_from_elr: int | None = None,
 ) -> PartitionState:
     """Set the ISR, update the ELR and elect a leader by rule M0. Return `partition` itself if nothing changes.
 
-    `min_insync` is the effective min.insync.replicas. `unclean` is a broker whose replica may have lost records, and is
-    excluded from the ELR. Only ISR and ELR members are elected. An `impaired` broker, whose disk is full or stalled,
+    `min_insync` is the effective min.insync.replicas. `exclude_from_elr` is a broker whose replica may have lost
+    records. Only ISR and ELR members are elected. An `impaired` broker, whose disk is full or stalled,
     is elected only as a last resort (M12).
     """
     electable = {*partition.isr, *partition.elr}
     isr = set(new_isr)
-    elr = set() if len(isr) >= min_insync else electable - isr - {unclean}
+    elr = set() if len(isr) >= min_insync else electable - isr - {exclude_from_elr}
     leader = partition.leader
     order = tuple(sorted(partition.replicas, key=impaired.__contains__)) if impaired else partition.replicas
     if leader not in isr or leader in fenced:

@@ -98,7 +98,7 @@ def drop_replica(image: MetadataImage, index: int, command: DropReplica) -> Deci
         if command.broker_id not in partition.replicas or partition.leader_epoch != entry.leader_epoch:
             return partition
         isr = [member for member in partition.isr if member != command.broker_id]
-        updated = change_isr(image, partition, isr, min_insync, unclean=command.broker_id)
+        updated = change_isr(image, partition, isr, min_insync, exclude_from_elr=command.broker_id)
         if updated.leader_epoch != partition.leader_epoch:
             return updated
         return msgspec.structs.replace(

@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.model.limits import MAX_OFFSETS_TOMBSTONES
 
-CHUNK = 256
+TOMBSTONES_PER_CHUNK = 256
 
 
 class Tombstone(msgspec.Struct, frozen=True, gc=False):
@@ -30,7 +30,10 @@ class Tombstones:
     __slots__ = ("_chunks", "_count")
 
     def __init__(self, tombstones: Sequence[Tombstone] = ()) -> None:
-        self._chunks = tuple(tuple(tombstones[index : index + CHUNK]) for index in range(0, len(tombstones), CHUNK))
+        self._chunks = tuple(
+            tuple(tombstones[index : index + TOMBSTONES_PER_CHUNK])
+            for index in range(0, len(tombstones), TOMBSTONES_PER_CHUNK)
+        )
         self._count = len(tombstones)
 
     def __len__(self) -> int:
@@ -62,10 +65,12 @@ class Tombstones:
             return self
         chunks = self._chunks
         last: tuple[Tombstone, ...] = ()
-        if chunks and len(chunks[-1]) < CHUNK:
+        if chunks and len(chunks[-1]) < TOMBSTONES_PER_CHUNK:
             chunks, last = chunks[:-1], chunks[-1]
         tail = (*last, *newer)
-        new_chunks = tuple(tail[index : index + CHUNK] for index in range(0, len(tail), CHUNK))
+        new_chunks = tuple(
+            tail[index : index + TOMBSTONES_PER_CHUNK] for index in range(0, len(tail), TOMBSTONES_PER_CHUNK)
+        )
         count = self._count + len(newer)
         chunks = (*chunks, *new_chunks)
         while count - len(chunks[0]) >= MAX_OFFSETS_TOMBSTONES:

@@ -263,15 +263,17 @@ class TlsTransport:
 
     async def _dial_forever(self, peer: int) -> None:
         backoff = MIN_BACKOFF
-        first = 0  # the index of the IP address to try first, if the peer's host name has several
+        first_ip_index = 0  # the index of the IP address to try first, if the peer's host name has several
         while not self._stopped and peer in self._peers:
             if (link := self._links.get(peer)) is not None:  # the peer connected to this node instead (`announce`)
                 await asyncio.shield(link.closed)
             try:
-                if await self._dial(peer, first):
+                if await self._dial(peer, first_ip_index):
                     backoff = MIN_BACKOFF
             except RefusedError as error:
-                first += 1  # an address that accepts connections but fails the handshake must not hide the others
+                first_ip_index += (
+                    1  # an address that accepts connections but fails the handshake must not hide the others
+                )
                 self._record_refusal(error, peer, "dialed")
                 if not error.transient:
                     backoff = REFUSED_BACKOFF if error.refusal is not Refusal.TLS else self._settings.max_backoff
@@ -289,10 +291,10 @@ class TlsTransport:
                 self._record_refusal(error, peer, "dialed")
             await asyncio.sleep(ANNOUNCE_SECONDS * (0.5 + self._rng.random()))
 
-    async def _dial(self, peer: int, first: int) -> bool:
+    async def _dial(self, peer: int, first_ip_index: int) -> bool:
         """Connect to `peer` and run the link until it closes. Returns False if no TCP connection was made."""
         link = Link(self._settings, self._tls.client if self._tls is not None else None, server=False)
-        if not await self._connect(peer, link, first):
+        if not await self._connect(peer, link, first_ip_index):
             link.abort()
             return False
         try:

@@ -37,7 +37,7 @@ class Leader:
         self._acked_send_times = dict.fromkeys(peers.by_id, -1)
         self.transferring = False
         """Whether a leadership transfer began in this term. If so, the lease is released and proposals are rejected."""
-        self._targets: list[int] = []
+        self._transfer_targets: list[int] = []
         self._transfer_ends = self._second_target_at = 0
 
     def propose(self, proposals: Iterable[Propose]) -> None:
@@ -78,10 +78,10 @@ class Leader:
             progress.on_reply(response)
             if voter and progress.match > before:
                 self.advance_commit()
-            if peer in self._targets:
+            if peer in self._transfer_targets:
                 self._send_timeout_now(peer)
-        elif progress.sender is not None:
-            progress.sender.on_reply(response)
+        elif progress.snapshot_sender is not None:
+            progress.snapshot_sender.on_reply(response)
         progress.note_response(now)
 
     def advance_commit(self) -> None:
@@ -94,8 +94,8 @@ class Leader:
         self.progress[peer].on_connection_changed(restarted=restarted)
         if restarted:
             self._acked_send_times[peer] = -1
-        if peer in self._targets and peer not in self._peers.connected():
-            self._targets.remove(peer)
+        if peer in self._transfer_targets and peer not in self._peers.connected():
+            self._transfer_targets.remove(peer)
             self._add_target()
 
     def on_observer_changed(self, peer: int) -> None:
@@ -108,7 +108,7 @@ class Leader:
     def snapshot_in_transit(self) -> int | None:
         """The index of the oldest snapshot that is being sent."""
         followers = (*self.progress.values(), *self.observers.values())
-        return min((p.sender.snapshot.index for p in followers if p.sender is not None), default=None)
+        return min((p.snapshot_sender.snapshot.index for p in followers if p.snapshot_sender is not None), default=None)
 
     # -- lease and timeouts -----------------------------------------------------------------------------------
 
@@ -139,7 +139,9 @@ class Leader:
         if self.transferring:
             if now >= self._transfer_ends:
                 return False
-            if now >= self._second_target_at and len(self._targets) == 1:  # the first target or its disk may be hung
+            if (
+                now >= self._second_target_at and len(self._transfer_targets) == 1
+            ):  # the first target or its disk may be hung
                 self._add_target()
         since_quorum_contact = now - max(self._quorum_time(now), self._elected_at)
         return not check_quorum or since_quorum_contact < self._config.fallback_ms * MS
@@ -159,7 +161,7 @@ class Leader:
 
     def transfer_failed(self) -> bool:
         """Whether a transfer has no target left."""
-        return self.transferring and not self._targets
+        return self.transferring and not self._transfer_targets
 
     def _successors(self) -> list[int]:
         """Return the connected followers, except those that are rejoining after losing their Raft state."""
@@ -169,10 +171,10 @@ class Leader:
         return max(peers, key=lambda peer: (self.progress[peer].match, self._acked_send_times[peer]), default=None)
 
     def _add_target(self, preferred: int | None = None) -> None:
-        eligible = [peer for peer in self._successors() if peer not in self._targets]
+        eligible = [peer for peer in self._successors() if peer not in self._transfer_targets]
         target = preferred if preferred in eligible else self._most_up_to_date(eligible)
         if target is not None:
-            self._targets.append(target)
+            self._transfer_targets.append(target)
             self._send_timeout_now(target)
 
     def _send_timeout_now(self, peer: int) -> None:

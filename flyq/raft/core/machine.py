@@ -74,8 +74,8 @@ class Machine:
             state.set_marker(True)
         self.log, self.peers, self.other_voters = state.log, self._peers.by_id, tuple(self._peers.by_id)
         self._outcomes: list[Outcome] = []
-        self._restore: SnapshotData | None = None
-        self._reported = self.role, self.term, self.leader
+        self._snapshot_to_restore: SnapshotData | None = None
+        self._reported_leadership = self.role, self.term, self.leader
 
     def handle(self, event: events.Event, now: int) -> None:
         """Process one event. Raises `RaftBroken` if the cluster's state is contradictory."""
@@ -119,10 +119,10 @@ class Machine:
                 raise RaftBroken("PySyncObj stepped down unexpectedly; this is a bug in FlyQ, please report it")
             self._leader.replicate(self._now)
         current = election.role, state.term, election.leader
-        change = events.Leadership(*current) if current != self._reported else None
+        change = events.Leadership(*current) if current != self._reported_leadership else None
         steps, outgoing = state.take_steps(self._now), self._peers.take_messages()
-        ready = Ready(steps, outgoing, self._restore, state.commit, self._outcomes.copy(), change)
-        self._reported, self._restore = current, None
+        ready = Ready(steps, outgoing, self._snapshot_to_restore, state.commit, self._outcomes.copy(), change)
+        self._reported_leadership, self._snapshot_to_restore = current, None
         self._outcomes.clear()
         return ready
 
@@ -222,7 +222,7 @@ class Machine:
                 self._election.on_term_durable(now)
                 self._apply_transitions()
             elif isinstance(step, events.InstallSnapshot):
-                self._restore = step.snapshot
+                self._snapshot_to_restore = step.snapshot
             elif isinstance(step, events.SaveSnapshot):
                 state.compact(step.snapshot, self._leader.snapshot_in_transit() if self._leader else None)
             elif self._rejoin is not None and step.seq == self._rejoin.marker_seq:

@@ -14,7 +14,7 @@ from flyq.raft.machine_types import (
     RaftBroken,
     RaftConfig,
     SaveSnapshot,
-    SetMarker,
+    SetMemberMarker,
     SnapshotData,
     Step,
     StepDone,
@@ -40,8 +40,8 @@ class PersistentState:
         self.snapshot = loaded.snapshot
         base = loaded.snapshot or SnapshotData(0, 0, b"")
         self.log = RaftLog(base.index, base.term, loaded.entries)
-        # `_hinted_commit` is the highest commit index that is on disk, or is queued in a `NoteCommit` step.
-        self.commit = self._hinted_commit = max(base.index, min(loaded.commit, self.log.last_index))
+        # `_commit_queued_for_disk` is the highest commit index on disk or queued in a `NoteCommit` step.
+        self.commit = self._commit_queued_for_disk = max(base.index, min(loaded.commit, self.log.last_index))
         # `_queued_index` is the last log index that is on disk or queued for writing.
         self.durable = self._queued_index = self.log.last_index
         """The last index that is on disk."""
@@ -128,7 +128,7 @@ class PersistentState:
         """
         self.full_member &= full_member
         self.is_new_node = False
-        return self._queue(SetMarker(self._seq + 1, self.generation, full_member))
+        return self._queue(SetMemberMarker(self._seq + 1, self.generation, full_member))
 
     def _is_newer(self, index: int) -> bool:
         return self.snapshot is None or index > self.snapshot.index
@@ -155,8 +155,8 @@ class PersistentState:
     def take_steps(self, now: int) -> list[Step]:
         """Return the steps that the writer has not been given yet."""
         self._queue_appends()
-        if self.commit > self._hinted_commit and self.installing is None:
-            self._hinted_commit = self.commit
+        if self.commit > self._commit_queued_for_disk and self.installing is None:
+            self._commit_queued_for_disk = self.commit
             self._queue(NoteCommit(self._seq + 1, self.generation, self.commit))
         if not self._queued:
             return []
@@ -179,11 +179,11 @@ class PersistentState:
                 self.undurable_bytes -= total_cost(step.entries)
             elif isinstance(step, InstallSnapshot):
                 self.installing, self.snapshot = None, step.snapshot
-                self.commit = self._hinted_commit = max(self.commit, step.snapshot.index)
-            elif isinstance(step, SetMarker):
+                self.commit = self._commit_queued_for_disk = max(self.commit, step.snapshot.index)
+            elif isinstance(step, SetMemberMarker):
                 self.full_member = step.full_member
-            # `done.refused` means that step `done.seq` was a snapshot that the writer skipped for lack of disk space.
-            if not (done.refused and step.seq == done.seq):
+            # The writer skips a snapshot if the disk is full.
+            if not (done.snapshot_skipped and step.seq == done.seq):
                 finished.append(step)
         return finished
 

@@ -28,7 +28,7 @@ class Progress:
         self._peer, self._state, self._peers, self._library = peer, state, peers, library
         self.rejoin = False
         """Whether the follower is rejoining: it may have lost state, so it does not count towards a quorum (RF18)."""
-        self.sender: SnapshotSender | None = None
+        self.snapshot_sender: SnapshotSender | None = None
         self.responded_at: int | None = None
         self.caught_up_at: int | None = None
         """When the follower last had the whole log. Like `responded_at`, it is used only for monitoring."""
@@ -48,13 +48,13 @@ class Progress:
         """Send as much as flow control allows. If `heartbeat` is set, send at least one message."""
         state, peer, next_index = self._state, self._peer, self._library.next
         first = next_index[peer]
-        if self.sender is None and first <= state.log.base_index:
-            self.sender = SnapshotSender(state)
+        if self.snapshot_sender is None and first <= state.log.base_index:
+            self.snapshot_sender = SnapshotSender(state)
         if heartbeat and self._unacknowledged_probes is not None:
             self._unacknowledged_probes += 1
             self._streaming |= self._unacknowledged_probes > MAX_UNACKNOWLEDGED_PROBES
-        if self.sender is not None:
-            if chunk := self.sender.next_chunk(now, heartbeat):
+        if self.snapshot_sender is not None:
+            if chunk := self.snapshot_sender.next_chunk(now, heartbeat):
                 self._peers.send(peer, chunk)
         elif self._streaming:
             while next_index[peer] <= state.log.last_index and self._in_flight_bytes < state.config.window_bytes:
@@ -88,7 +88,7 @@ class Progress:
         # rejection, `hint` is the last index at which the logs may match.
         if response.ok:
             self._accept(min(max(response.received, response.matched), self._state.log.last_index))
-        elif self.sender is None and response.prev_index > self.match:
+        elif self.snapshot_sender is None and response.prev_index > self.match:
             self._probe(min(self._library.next[self._peer], response.prev_index, response.hint + 1))
 
     def note_response(self, now: int) -> None:
@@ -105,9 +105,9 @@ class Progress:
         self.responded_at, self._last_index_at_response = now, last_index
 
     def _accept(self, received: int) -> None:
-        if self.sender is not None and received < self.sender.snapshot.index:
+        if self.snapshot_sender is not None and received < self.snapshot_sender.snapshot.index:
             return
-        if self.sender is not None or not self._streaming or received >= self._library.next[self._peer]:
+        if self.snapshot_sender is not None or not self._streaming or received >= self._library.next[self._peer]:
             self._probe(received + 1)
             self._streaming = True
         while self._in_flight and self._in_flight[0][0] <= received:
@@ -120,14 +120,14 @@ class Progress:
             self._library.reset_match(self._peer)
             self.rejoin = False
             self._probe(self._state.log.last_index + 1)
-        elif self.sender is None:
+        elif self.snapshot_sender is None:
             self._probe(self.match + 1)
         else:
-            self.sender.resume()
+            self.snapshot_sender.resume()
 
     def _probe(self, next_index: int) -> None:
         self._library.next[self._peer] = max(next_index, self.match + 1)
         self._streaming = self._probe_sent = False
-        self.sender = None
+        self.snapshot_sender = None
         self._in_flight.clear()
         self._in_flight_bytes = 0

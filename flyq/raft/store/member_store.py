@@ -23,7 +23,7 @@ from flyq.raft.machine_types import (
     LoadedState,
     NoteCommit,
     SaveSnapshot,
-    SetMarker,
+    SetMemberMarker,
     Step,
     StoreTerm,
     Truncate,
@@ -147,7 +147,7 @@ class MemberStore(RaftStore):
                     self._write_term(TermVote(step.term, step.vote))
                 case InstallSnapshot() | SaveSnapshot():
                     self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
-                case SetMarker():
+                case SetMemberMarker():
                     self._set_marker(step.full_member)
                 case NoteCommit():
                     self._hints.note(min(step.commit, self.journal.end_index))

@@ -36,8 +36,8 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
     """Encode the contents of a snapshot file."""
     cluster = snapshot.cluster_id.encode()
     body_crc = crc32c(snapshot.body)
-    sizes = (snapshot.index, snapshot.term, len(snapshot.body), body_crc)
-    head = _HEADER.pack(MAGIC, VERSION, len(cluster), *sizes) + cluster
+    numeric_fields = (snapshot.index, snapshot.term, len(snapshot.body), body_crc)
+    head = _HEADER.pack(MAGIC, VERSION, len(cluster), *numeric_fields) + cluster
     return b"".join([head, _CRC.pack(crc32c(head)), snapshot.body])
 
 

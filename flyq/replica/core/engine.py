@@ -265,7 +265,7 @@ class ReplicationEngine:
     def _commands(self, out: Outbox) -> list[Command]:
         """Batch the partitions' proposals into metadata commands."""
         me, incarnation, size = self.shared.me, self.shared.incarnation, MAX_PARTITIONS_PER_COMMAND
-        alter, resign, drop = out.isr_proposals, out.resigns, out.drops
+        alter, resign, drop = out.isr_proposals, out.resigns, out.replicas_to_drop
         if not (alter or resign or drop):
             return []
         return [

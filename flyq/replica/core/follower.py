@@ -118,7 +118,7 @@ class Follower:
         while self._queue and self._store.busy is None:
             push, batches = self._queue[0]
             try:
-                done = self._validate_push(push, batches, now)
+                done = self._try_apply_push(push, batches, now)
             except CorruptLog:
                 raise  # the caller handles a corrupt local log (S5)
             except StorageFailed as error:
@@ -132,7 +132,7 @@ class Follower:
         if not self._queue and self._store.busy is None:
             self._advance_log_start()
 
-    def _validate_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
+    def _try_apply_push(self, push: PartitionPush, batches: Batches, now: Now) -> bool:
         """Validate and apply a push. Returns True when it is finished, or False if a step must run first."""
         log = self._store.log
         if self._log_start_is_stale(push):
@@ -162,8 +162,7 @@ class Follower:
     def _log_start_is_stale(self, push: PartitionPush) -> bool:
         """Return whether the local log start exceeds the leader's and was set before an unclean recovery (F5)."""
         log = self._store.log
-        # `start_learned` is the leader epoch in which the log start offset last advanced.
-        return log.log_start_offset > push.log_start and log.start_learned < self._recovery_epoch
+        return log.log_start_offset > push.log_start and log.log_start_advanced_in_epoch < self._recovery_epoch
 
     def _must_reset(self, push: PartitionPush, start: int) -> bool:
         """Return whether the log must be discarded and replicated again from the leader's log start (F6).

@@ -65,7 +65,7 @@ class IsrProposer:
 
     def __init__(self) -> None:
         self.proposal: IsrProposal | None = None
-        self.barrier = NONE
+        self.catch_up_offset = NONE
         """During a reassignment, the log end offset that members should reach before the proposal is sent (A10)."""
         self.held_until: float | None = None
         """When the hold expires, or None if no proposal is held. A held proposal has never been sent (A10)."""
@@ -80,19 +80,19 @@ class IsrProposer:
         """Clear the proposal if `state` has a higher partition epoch, and return whether it was cleared."""
         if self.proposal is None or state.partition_epoch <= self.proposal.partition_epoch:
             return False
-        self.proposal, self.barrier, self.held_until = None, NONE, None
+        self.proposal, self.catch_up_offset, self.held_until = None, NONE, None
         return True
 
     def hold(self, log_end: int, now: float) -> None:
         """Hold the new proposal: do not send it until `release` is called."""
-        self.barrier, self.held_until = log_end, now + HOLD_SECONDS
+        self.catch_up_offset, self.held_until = log_end, now + HOLD_SECONDS
 
     def release(self) -> None:
         self.held_until = None
 
     def withdraw(self, now: float) -> None:
         """Drop a held proposal. This is safe only because it was never sent."""
-        self.proposal, self.barrier, self.held_until, self.withdrawn_at = None, NONE, None, now
+        self.proposal, self.catch_up_offset, self.held_until, self.withdrawn_at = None, NONE, None, now
 
     def propose(self, state: PartitionState, isr: Iterable[int], incarnations: Mapping[int, int]) -> None:
         """Open a proposal to change the ISR to `isr`."""

@@ -47,7 +47,7 @@ from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.files.log_types import ReadResult
-from flyq.storage.producers.snapshot import Rows
+from flyq.storage.producers.snapshot import ProducerRows
 
 DISK_FULL_BACKOFF_SECONDS = 5.0
 """How long produce requests are rejected after an append has found the disk full (L2)."""
@@ -130,14 +130,14 @@ class Leader:
             )
         if acks == ACKS_LEADER and not self._shared.lease.held(now.seconds):
             raise LeaseExpired
-        full_since = self.produce_queue.full_since
-        if full_since is not None and now.seconds - full_since < DISK_FULL_BACKOFF_SECONDS:
+        disk_full_at = self.produce_queue.disk_full_at
+        if disk_full_at is not None and now.seconds - disk_full_at < DISK_FULL_BACKOFF_SECONDS:
             raise StorageFull
         if self.produce_queue.offer(request, data, batches, acks, now):
             self._appended(now)
         else:  # nothing was appended, but a duplicate batch may be acknowledged at once (P3)
             self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())
-        if self.produce_queue.full_since != full_since:
+        if self.produce_queue.disk_full_at != disk_full_at:
             self.resign(now)
 
     def _check_isr_disk_space(self) -> None:
@@ -217,8 +217,8 @@ class Leader:
         This is normally the leader's `position`. While an ISR proposal may complete a reassignment and so change the
         leader, the whole quorum must have the records (A10).
         """
-        # `barrier`, the offset that the proposed members should reach, is set only while such a proposal is open.
-        if self.isr_proposer.barrier == NONE:
+        # `catch_up_offset` is set only while such a proposal is open.
+        if self.isr_proposer.catch_up_offset == NONE:
             return position
         return min_position(position, self._shared.me, self._members, self.pusher.position)
 
@@ -253,8 +253,8 @@ class Leader:
         isr_proposer, watermark = self.isr_proposer, self._store.log.high_watermark
         if (
             not expired
-            and min_position(isr_proposer.barrier, self._shared.me, isr_proposer.proposed, self.pusher.position)
-            < isr_proposer.barrier
+            and min_position(isr_proposer.catch_up_offset, self._shared.me, isr_proposer.proposed, self.pusher.position)
+            < isr_proposer.catch_up_offset
         ):
             return
         if all(self._may_join(broker, watermark) for broker in isr_proposer.proposed if broker not in self.state.isr):
@@ -324,7 +324,7 @@ class Leader:
             self._serve(now)
         if not self.serving:
             return
-        self._move_start()
+        self._maybe_move_log_start()
         if self.produce_queue.drain(now):
             self._schedule_push()
         self.reevaluate(now)
@@ -341,10 +341,10 @@ class Leader:
                 self._store.out.outcomes.append(WriteOutcome(request, error=error))
             return
         self.produce_queue.reject_first(error)
-        self.produce_queue.full_since = now.seconds
+        self.produce_queue.disk_full_at = now.seconds
         self.resign(now)
 
-    def read_done(self, step: ReadAhead, found: ReadResult | None, rows: Rows | None, now: Now) -> None:
+    def read_done(self, step: ReadAhead, found: ReadResult | None, rows: ProducerRows | None, now: Now) -> None:
         """Push the batches that a worker has read. `rows` is a snapshot of producer state, if one was read too."""
         if self.serving:
             self.pusher.read_done(step, found, rows, now)
@@ -394,11 +394,11 @@ class Leader:
         if request is not None:
             self._pending_deletes.append((target, request))
         self._target_log_start = max(self._target_log_start, target)
-        self._move_start()
+        self._maybe_move_log_start()
         if self._store.busy is None:
             self.reevaluate(now)
 
-    def _move_start(self) -> None:
+    def _maybe_move_log_start(self) -> None:
         if self._store.busy is None and self._target_log_start > self._store.log.log_start_offset:
             self._store.exclusive(MoveStart(self._target_log_start, self.leader_epoch))
 

@@ -123,7 +123,7 @@ class Link:
         """Account for a catch-up push of `size` bytes that is queued for the next frames."""
         self._catch_up_queued += size
 
-    def has_room(self) -> bool:
+    def has_catch_up_room(self) -> bool:
         """Return whether another catch-up push may be sent."""
         return self._catch_up_queued - self._catch_up_confirmed < CATCH_UP_BYTES
 

@@ -16,7 +16,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.messages import NONE, OK, PartitionAck, PartitionPush
 from flyq.storage.compaction.cleaner import PreparedSwap
-from flyq.storage.producers.snapshot import Rows
+from flyq.storage.producers.snapshot import ProducerRows
 
 
 class Now(msgspec.Struct, frozen=True, gc=False):
@@ -102,7 +102,7 @@ class Reset(Step, frozen=True):
 
     Attributes:
         previous_epoch: The leader epoch of the record before `offset`.
-        reported_in_epoch: The epoch of the leader that requests the reset.
+        leader_epoch: The epoch of the leader that requests the reset.
         horizon: The offset below which the leader's compaction has removed tombstones.
         generation: The leader's compaction generation (S8).
         producers: The leader's producer state at `offset`.
@@ -110,10 +110,10 @@ class Reset(Step, frozen=True):
 
     offset: int
     previous_epoch: int
-    reported_in_epoch: int
+    leader_epoch: int
     horizon: int
     generation: int
-    producers: Rows = ()
+    producers: ProducerRows = ()
 
 
 class SetAside(Step, frozen=True):
@@ -126,11 +126,11 @@ class SetAside(Step, frozen=True):
 class MoveStart(Step, frozen=True):
     """Durably advance the log start offset (L10). Result: the number of segments deleted below it.
 
-    `reported_in_epoch` is the current leader epoch.
+    `leader_epoch` is the current leader epoch.
     """
 
     offset: int
-    reported_in_epoch: int
+    leader_epoch: int
 
 
 class Swap(Step, frozen=True):
@@ -194,7 +194,7 @@ class Outbox:
         self.isr_proposals: list[IsrProposal] = []
         self.resigns: list[PartitionAtEpoch] = []
         """Partitions that this broker leads and for which it asks the controller to elect another leader."""
-        self.drops: list[PartitionAtEpoch] = []
+        self.replicas_to_drop: list[PartitionAtEpoch] = []
         """Damaged replicas that the controller must remove from the ISR and ELR (S5)."""
         self.advanced: list[PartitionId] = []
         """Partitions whose high watermark advanced. Fetches may be waiting for them."""
@@ -210,7 +210,7 @@ class Outbox:
             or self.outcomes
             or self.isr_proposals
             or self.resigns
-            or self.drops
+            or self.replicas_to_drop
             or self.advanced
             or self.fatal
         )

@@ -64,12 +64,11 @@ class ProduceQueue:
         self._on_append = on_append
         self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
-        # The two heaps hold (end offset, `_sequence`, outcome) for requests with acks=1 and acks=all, respectively.
-        # `_sequence` only breaks ties; it is not a producer sequence number.
-        self._sequence = 0
+        # The two heaps hold (end offset, `_tie_breaker`, outcome) for requests with acks=1 and acks=all, respectively.
+        self._tie_breaker = 0
         self._awaiting_leader: list[tuple[int, int, WriteOutcome]] = []
         self._awaiting_quorum: list[tuple[int, int, WriteOutcome]] = []
-        self.full_since: float | None = None
+        self.disk_full_at: float | None = None
         """When an append last found the disk full (L2)."""
 
     @property
@@ -133,14 +132,14 @@ class ProduceQueue:
         except DuplicateSequence as error:
             # The batch is in the log at an unknown offset. Clients take this error as success, so it is not sent until
             # the batch is committed (L6). The batch is known to lie below the offset in `details["below"]`.
-            self._sequence += 1
+            self._tie_breaker += 1
             heapq.heappush(
                 self._awaiting_quorum,
-                (int(error.details["below"]), self._sequence, WriteOutcome(queued.request, error=error)),
+                (int(error.details["below"]), self._tie_breaker, WriteOutcome(queued.request, error=error)),
             )
             return False
         except StorageFull as error:
-            self.full_since = now.seconds
+            self.disk_full_at = now.seconds
             self._reject(queued, error)
             return False
         except StorageFailed as error:  # the data may have reached the disk, where recovery would find it
@@ -181,8 +180,8 @@ class ProduceQueue:
         if queued.acks == ACKS_NONE:
             self._store.out.outcomes.append(outcome)
             return
-        self._sequence += 1
-        entry = (end, self._sequence, outcome)
+        self._tie_breaker += 1
+        entry = (end, self._tie_breaker, outcome)
         heapq.heappush(self._awaiting_leader if queued.acks == ACKS_LEADER else self._awaiting_quorum, entry)
 
     def complete_up_to(self, leader_offset: int, quorum_offset: int) -> None:

@@ -22,7 +22,7 @@ from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.replica.core.tail import BatchRange
 from flyq.storage.files.log_types import ReadResult
-from flyq.storage.producers.snapshot import Rows, encode_snapshot
+from flyq.storage.producers.snapshot import ProducerRows, encode_snapshot
 
 IMPAIRED_PUSH_BYTES = 16 * KIB
 """The push size for a follower with a full or stalled disk. Small, because the follower may drop every push."""
@@ -194,7 +194,7 @@ class Pusher:
         """Return when the throttles and the peer's backlog allow another push to a follower outside the quorum."""
         resume_at = max(throttle.wait_until(now.seconds) for throttle in self._throttles(progress))
         link = self._shared.links.get(peer)
-        if link is None or (resume_at <= now.seconds and link.has_room()):
+        if link is None or (resume_at <= now.seconds and link.has_catch_up_room()):
             return resume_at
         return max(resume_at, link.next_retry_at(now.seconds))
 
@@ -214,7 +214,9 @@ class Pusher:
         busy = self._store.busy
         return self._needs_producer_state(start) or (type(busy) is MoveStart and start <= busy.offset)
 
-    def read_done(self, step: ReadAhead, batches: ReadResult | None, producer_state: Rows | None, now: Now) -> None:
+    def read_done(
+        self, step: ReadAhead, batches: ReadResult | None, producer_state: ProducerRows | None, now: Now
+    ) -> None:
         """Push the batches that a worker has read, with their producer state if it was needed.
 
         `batches` is None if the offset is no longer in the log. If the log start offset advanced to these batches
@@ -236,7 +238,7 @@ class Pusher:
         self.push_to_follower(step.peer, progress, now)
 
     def _push_batches(
-        self, peer: int, progress: Progress, batches: ReadResult | BatchRange, producer_state: Rows, now: Now
+        self, peer: int, progress: Progress, batches: ReadResult | BatchRange, producer_state: ProducerRows, now: Now
     ) -> None:
         if progress.new_replica is not None:
             progress.new_replica.error = ""
@@ -251,7 +253,7 @@ class Pusher:
         data: bytes | bytearray | memoryview,
         offset_count: int,
         now: Now,
-        producer_state: Rows = (),
+        producer_state: ProducerRows = (),
     ) -> None:
         """Send a push that covers `offset_count` offsets from `start`. `producer_state` is as of `start` (F6)."""
         state, log = self._state, self._store.log

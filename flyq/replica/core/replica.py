@@ -201,7 +201,7 @@ class Replica:
 
     def _request_drop(self, now: Now) -> None:
         self._drop_requested_at = now.seconds
-        self._shared.out.drops.append(PartitionAtEpoch(*self.id, self.state.leader_epoch))
+        self._shared.out.replicas_to_drop.append(PartitionAtEpoch(*self.id, self.state.leader_epoch))
 
     def _may_set_aside(self) -> bool:
         """Whether a damaged log may be set aside: it has left the ISR and ELR, and is not the sole replica (S5, A9)."""
@@ -276,9 +276,9 @@ class Replica:
         elif isinstance(result, FlyqError) and not isinstance(result, OffsetOutOfRange):
             self.store.fail(result)
         elif isinstance(self.role, Leader):
-            # `rows` is the producer state before the first batch, or None (see `ReadAhead`).
-            batches, rows = (None, None) if isinstance(result, FlyqError) else result
-            self._call_role(lambda role: role.read_done(step, batches, rows, now), now)
+            # `producer_state` is the state before the first batch, or None (see `ReadAhead`).
+            batches, producer_state = (None, None) if isinstance(result, FlyqError) else result
+            self._call_role(lambda role: role.read_done(step, batches, producer_state, now), now)
 
     def _step_failed(self, step: Step, error: FlyqError, now: Now) -> None:
         disk_full = isinstance(error, StorageFull) and not isinstance(step, Sync)

@@ -33,7 +33,7 @@ from flyq.replica.core.outputs import (
 )
 from flyq.storage.files.log_types import AppendResult, ReadResult
 from flyq.storage.flush_policy import FlushPolicy, needs_unflushed_marker
-from flyq.storage.producers.snapshot import Rows
+from flyq.storage.producers.snapshot import ProducerRows
 from flyq.storage.segment.epochs import LeaderEpochCache
 
 FOREVER = float("inf")
@@ -56,7 +56,7 @@ class ReplicaLog(Protocol):
     @property
     def high_watermark_epoch(self) -> int: ...
     @property
-    def start_learned(self) -> int: ...  # the leader epoch in which the log start offset last advanced
+    def log_start_advanced_in_epoch(self) -> int: ...
     @property
     def tombstone_horizon(self) -> int: ...  # compaction may have removed tombstones below this offset
     @property
@@ -65,9 +65,9 @@ class ReplicaLog(Protocol):
     ) -> tuple[int, int]: ...  # the leader's (epoch, compaction generation) at the last reset
 
     # `producer_rows` returns the producer state before `start_offset`, as the rows of a producer snapshot.
-    def producer_rows(self, start_offset: int) -> Rows: ...
+    def producer_rows(self, start_offset: int) -> ProducerRows: ...
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool) -> list[int] | None: ...
-    def raise_high_watermark(self, value: int, reported_in_epoch: int) -> None: ...
+    def raise_high_watermark(self, value: int, leader_epoch: int) -> None: ...
     def mark_flushed(self, end: int) -> None: ...
     def ready_to_append(self, size: int, now_ms: int) -> bool: ...
     def append(

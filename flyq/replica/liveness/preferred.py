@@ -30,7 +30,7 @@ class PreferredLeaderElection:
             state.id: state
             for topic in image.topics_by_id.values()
             for state in topic.partitions
-            if may_move(image, state)
+            if can_elect_preferred(image, state)
         }
         self._eligible_since = {partition: self._eligible_since.get(partition, now) for partition in movable}
         due = [p for p, since in sorted(self._eligible_since.items()) if now - since >= self._settled_seconds][
@@ -41,7 +41,7 @@ class PreferredLeaderElection:
         return ElectPreferred([PartitionAtEpoch(*partition, movable[partition].leader_epoch) for partition in due])
 
 
-def may_move(image: MetadataImage, state: PartitionState) -> bool:
+def can_elect_preferred(image: MetadataImage, state: PartitionState) -> bool:
     """Return whether the preferred replica is eligible to replace a different current leader."""
     preferred = state.replicas[0]
     # `impaired` brokers are those with a full or stalled disk.

@@ -49,7 +49,7 @@ class Registration:
         self._damaged = sorted(damaged)
         """Partitions whose local replica is corrupt."""
         self._rack = rack
-        self._level = level
+        self._max_feature_level = level
         """The highest feature level that this broker supports."""
         self._incarnation = 0
         self._nonce = b""
@@ -90,5 +90,5 @@ class Registration:
             tried=list(self._earlier_attempts),
             lossy=[(topic_id, number) for topic_id, number in self._lossy],
             damaged=[(topic_id, number) for topic_id, number in self._damaged],
-            level=self._level,
+            level=self._max_feature_level,
         )

@@ -98,7 +98,7 @@ class Compactor:
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-compact")
         self._task: asyncio.Task[None] | None = None
-        self._not_before: dict[PartitionId, float] = {}
+        self._retry_at: dict[PartitionId, float] = {}
         self._planned: set[PartitionId] = set()
         self._requested: dict[PartitionId, Partition] = {}
         self._current_partition: PartitionId | None = None
@@ -128,7 +128,7 @@ class Compactor:
 
     def retry_seconds(self, partition_id: PartitionId) -> float:
         """Return the remaining retry delay after a failed compaction, or 0.0."""
-        return max(0.0, self._not_before.get(partition_id, 0.0) - self._loop.time())
+        return max(0.0, self._retry_at.get(partition_id, 0.0) - self._loop.time())
 
     def seconds_since(self, started_at: float) -> float:
         """Return the seconds elapsed since a `RunningPass.started_at` time."""
@@ -160,16 +160,16 @@ class Compactor:
         if self._stopping.is_set() or (self._task is not None and not self._task.done()):
             return
         now = self._loop.time()
-        self._not_before = {p: retry_at for p, retry_at in self._not_before.items() if retry_at > now}
+        self._retry_at = {p: retry_at for p, retry_at in self._retry_at.items() if retry_at > now}
         compactable = [
             partition
             for partition in partitions
             if partition.config.compacts
             and len(partition.log.segments) > 1
-            and partition.id not in self._not_before
+            and partition.id not in self._retry_at
             and not partition.is_replicating_to_new_replica
         ]
-        to_trim = [p for p in partitions if p.log.may_trim and p.id not in self._not_before]
+        to_trim = [p for p in partitions if p.log.may_trim and p.id not in self._retry_at]
         if compactable or to_trim:
             self._task = self._loop.create_task(self._round(compactable, to_trim), name="flyq-compaction")
 
@@ -249,7 +249,7 @@ class Compactor:
             _log.exception("compaction of %s failed", name)
             reason = repr(error)
         self._failed(partition, reason)
-        self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
+        self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS
         return None
 
     def _failed(self, partition: Partition, reason: str) -> None:
@@ -272,7 +272,7 @@ class Compactor:
         # appends, so `run_freeing` is used only if a full disk has already stopped them.
         prepared = await (context.run_freeing(job, self._run) if context.disk_full else self._run(job))
         if prepared is not None and not await partition.swap(prepared):
-            self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
+            self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS
             raise CompactionAborted
 
     async def _view(self, partition: Partition, now_ms: int) -> CompactionView:
@@ -303,7 +303,7 @@ class Compactor:
         while (prepared := await self._run(next, rewritten, None)) is not None:
             if not await partition.swap(prepared):
                 raise CompactionAborted
-        await self._run(log.compacted, compaction, clock.wall_ms())
+        await self._run(log.save_compaction_progress, compaction, clock.wall_ms())
         self.passes += 1
         seconds = clock.monotonic() - started_at
         self.history.finished(partition.id, Pass(clock.wall_ms(), seconds, compaction.report))

@@ -66,7 +66,7 @@ class Indexer:
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="flyq-index")
         self._task: asyncio.Task[None] | None = None
-        self._not_before: dict[PartitionId, float] = {}
+        self._retry_at: dict[PartitionId, float] = {}
         self._indexed_state: dict[PartitionId, object] = {}
 
     def start(self, partitions: Callable[[], Iterable[Partition]]) -> None:
@@ -114,7 +114,7 @@ class Indexer:
             if partition.config.index_secondary:
                 self.lookups.index_of(partition.log).record_caught_up()
             return False
-        return self._not_before.get(partition.id, 0.0) <= self._loop.time()
+        return self._retry_at.get(partition.id, 0.0) <= self._loop.time()
 
     def _state_of(self, log: Log) -> object:
         """Return a value that changes whenever there may be new indexing work for the log."""
@@ -122,8 +122,8 @@ class Indexer:
         if not fields:
             return id(log), fields
         index = self.lookups.indexes.get(log.identity.partition_id)
-        changes = index.changes if index is not None else 0
-        return id(log), fields, log.log_start_offset, log.high_watermark, changes
+        discard_count = index.discard_count if index is not None else 0
+        return id(log), fields, log.log_start_offset, log.high_watermark, discard_count
 
     async def _index_partition(self, partition: Partition) -> bool:
         """Index one log for up to `TIME_SLICE_SECONDS`, and return whether work remains.
@@ -148,12 +148,12 @@ class Indexer:
             _log.warning("indexing of %s is paused for %.0f s: %s", name, RETRY_SECONDS, error)
         except Exception:
             _log.exception("indexing of %s failed", name)
-        self._not_before[partition.id] = self._loop.time() + RETRY_SECONDS
+        self._retry_at[partition.id] = self._loop.time() + RETRY_SECONDS
         return False
 
     def _index_in_worker(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
         """Index in the worker thread. Return whether work remains, and `_state_of(log)` from before the last `step`."""
-        clock, pace = (
+        clock, io_throttle = (
             self._context.clock,
             IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),
         )
@@ -162,12 +162,12 @@ class Indexer:
         end, more = clock.monotonic() + TIME_SLICE_SECONDS, True
         while more and clock.monotonic() < end:
             state = self._state_of(log)
-            more = index.step(pace)
-            self._bound_memory(pace)
-        index.merge(pace)
+            more = index.step(io_throttle)
+            self._bound_memory(io_throttle)
+        index.merge(io_throttle)
         return more, state
 
-    def _bound_memory(self, pace: IoThrottle) -> None:
+    def _bound_memory(self, io_throttle: IoThrottle) -> None:
         """Write the largest in-memory indexes, of any partition, to disk until the rest fits the limit."""
         while self.lookups.memory > self._settings.memory:
-            max(list(self.lookups.indexes.values()), key=lambda index: index.memory).spill(pace)
+            max(list(self.lookups.indexes.values()), key=lambda index: index.memory).spill(io_throttle)

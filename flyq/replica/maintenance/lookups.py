@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import partial
 from typing import TypeVar
 
 from flyq.host.clock import Clock
@@ -118,7 +119,7 @@ class Lookups:
         index = self.index_of(log)
         self._in_flight += 1
         try:
-            return await self._run(self._pool, LOOKUP_SECONDS, log, lambda *pace: search(index, query, *pace))
+            return await self._run(self._pool, LOOKUP_SECONDS, log, partial(search, index, query))
         finally:
             self._in_flight -= 1
 
@@ -128,9 +129,7 @@ class Lookups:
         Raises `BrokerShuttingDown`, `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
         index = self.index_of(log)
-        return await self._run(
-            self._verify_pool, VERIFY_SECONDS, log, lambda *pace: check_field(index, field, offset, *pace)
-        )
+        return await self._run(self._verify_pool, VERIFY_SECONDS, log, partial(check_field, index, field, offset))
 
     async def _run(
         self, pool: Executor, seconds: float, log: Log, work: Callable[[IoThrottle, Callable[[], bool]], T]

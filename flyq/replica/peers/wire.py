@@ -62,7 +62,7 @@ def encode_message(
 def decode_message(data: bytes | memoryview) -> PeerMessage:
     """Decode a message without copying its payload. Raises `MalformedFrame`."""
     if len(data) < _FIXED.size:
-        raise MalformedFrame(f"an inter-broker message of {len(data)} bytes has an invalid size")
+        raise MalformedFrame(f"an inter-broker message of {len(data)} bytes is too short")
     number, correlation, method, size = _FIXED.unpack_from(data)
     kind = _KINDS.get(number)
     if kind is None:

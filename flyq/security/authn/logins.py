@@ -54,8 +54,8 @@ class Logins:
             `certificate`, `refused` or `paused` (rate-limited). It is also called with the outcome `metrics` when a
             request for metrics is denied.
         starting: Returns whether the security metadata may not be loaded yet.
-        private: If set, metrics and health details are hidden from all clients while the broker is starting and access
-            control appears disabled, because the metadata that enables it may not be loaded yet.
+        hide_metrics_while_starting: Hide metrics and health details from all clients while the broker is starting and
+            access control appears disabled, because the metadata that enables it may not be loaded yet.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Logins:
         session_ms: int = 3_600_000,
         observer: Callable[[str, str, str], None] = lambda outcome, remote, name: None,
         starting: Callable[[], bool] = lambda: False,
-        private: bool = False,
+        hide_metrics_while_starting: bool = False,
     ) -> None:
         self._view = view
         self._wall_ms = wall_ms
@@ -78,7 +78,7 @@ class Logins:
         self._rules = rules
         self._observer = observer
         self._starting = starting
-        self._private = private
+        self._hide_metrics_while_starting = hide_metrics_while_starting
         self._attempts = LoginBackoff()
         self._requires_login = False
         self._checked_view: SecurityView | None = None
@@ -96,7 +96,7 @@ class Logins:
 
     def can_describe_cluster(self, session: Session | None) -> bool:
         """Return whether the session has Describe permission on the cluster, for HTTP metrics and health details."""
-        if self._private and self._starting() and not self._view().enabled:
+        if self._hide_metrics_while_starting and self._starting() and not self._view().enabled:
             return False  # access control may only appear disabled because the metadata is not loaded yet
         principal, scopes = (session.principal, session.scopes) if session is not None else (ANONYMOUS, ())
         if scopes and not any(covers(scope, Operation.DESCRIBE) for scope in scopes):

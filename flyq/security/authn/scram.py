@@ -29,7 +29,7 @@ SALT_BYTES = 16
 _MIN_NONCE_LENGTH = 16
 _NONCE = re.compile(r"[!-+\--~]+\Z")
 """Printable ASCII except the comma."""
-_REFUSED = {
+_LOGIN_FAILURE_MESSAGES = {
     ScramHash.SHA_256: "the user name or the password is wrong",
     ScramHash.SHA_512: "the user name or the password is wrong, or the user has no SCRAM-SHA-512 credential; "
     "in that case, use SCRAM-SHA-256 or set the password again",
@@ -203,10 +203,10 @@ class ScramServer:
             offered = self._binding.name if self._binding else "none"
             raise AuthenticationFailed(f"channel binding {binding[:50]} is not supported; available: {offered}")
 
-    def final(self, client_final: bytes, *, repeated_nonce: bool = False) -> bytes:
+    def final(self, client_final: bytes, *, allow_doubled_nonce: bool = False) -> bytes:
         """Verify the client's proof and return the server-final message. `user` is then authenticated.
 
-        With `repeated_nonce`, also accept a nonce whose client part is doubled, as librdkafka before 2.6.1 sends it.
+        With `allow_doubled_nonce`, the nonce's client part may occur twice, as librdkafka before 2.6.1 sends it.
         """
         stored_credential, self._stored_credential = self._stored_credential, None
         if stored_credential is None:
@@ -216,7 +216,7 @@ class ScramServer:
         data = self._binding.data if self._binding and self._uses_binding else b""
         if not hmac.compare_digest(_decoded(encoded_binding), self._header + data):
             raise AuthenticationFailed("channel binding mismatch: the TLS connection may be intercepted")
-        if nonce != self._nonce and not (repeated_nonce and nonce == self._client_nonce + self._nonce):
+        if nonce != self._nonce and not (allow_doubled_nonce and nonce == self._client_nonce + self._nonce):
             raise AuthenticationFailed("the nonce does not match this login")
         auth_message = f"{self._auth_message},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
@@ -224,7 +224,7 @@ class ScramServer:
         key = _xor(proof, signature) if len(proof) == len(signature) else b""
         is_valid = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), stored_credential.stored_key)
         if not is_valid or not self._user_exists:
-            raise AuthenticationFailed(_REFUSED[self._algorithm])
+            raise AuthenticationFailed(_LOGIN_FAILURE_MESSAGES[self._algorithm])
         self.matched_credential = stored_credential
         return f"v={_encoded(_mac(stored_credential.server_key, auth_message, self._algorithm))}".encode()
 

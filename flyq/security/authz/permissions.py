@@ -30,14 +30,14 @@ class PerItem(NamedTuple):
         items: The request field that lists the items.
         results: The response field with one result per item, in the same order.
         refused: Builds the result of a denied item from the item and the error fields.
-        by_topic: Whether all items with the same `topic_id` require the same permissions.
+        depends_only_on_topic: Whether all items with the same `topic_id` require the same permissions.
     """
 
     items: str
     results: str
     needs: Needs
     refused: Callable[[Any, dict[str, Any]], m.Result]
-    by_topic: bool = False
+    depends_only_on_topic: bool = False
 
 
 class Listing(NamedTuple):
@@ -84,7 +84,7 @@ def per_partition(operation: Operation, result: type[m.PartitionResult]) -> Perm
     def refused(item: m.PartitionRef, fields: dict[str, Any]) -> m.Result:
         return result(topic_id=item.topic_id, partition=item.partition, **fields)
 
-    return Permission(each=PerItem("partitions", "partitions", _by_id(operation), refused, by_topic=True))
+    return Permission(each=PerItem("partitions", "partitions", _by_id(operation), refused, depends_only_on_topic=True))
 
 
 def _by_id(operation: Operation) -> Needs:

@@ -29,7 +29,7 @@ class FairThreads:
         self._lock = threading.Lock()
         self._queues: dict[str, deque[_Work]] = {}
         """The non-empty queues by owner, in the order in which they are served."""
-        self._busy: Counter[str] = Counter()
+        self._running_by_owner: Counter[str] = Counter()
 
     def executor_for(self, owner: str) -> Executor:
         return _OwnerExecutor(self, owner)
@@ -69,15 +69,15 @@ class FairThreads:
                 else:
                     future.set_result(result)
             with self._lock:
-                self._busy[owner] -= 1
-                if not self._busy[owner]:
-                    del self._busy[owner]
+                self._running_by_owner[owner] -= 1
+                if not self._running_by_owner[owner]:
+                    del self._running_by_owner[owner]
 
     def _next(self) -> tuple[str, _Work] | None:
         with self._lock:
             for owner, queue in self._queues.items():
-                if self._busy[owner] < self._max_per_owner:
-                    self._busy[owner] += 1
+                if self._running_by_owner[owner] < self._max_per_owner:
+                    self._running_by_owner[owner] += 1
                     work = queue.popleft()
                     del self._queues[owner]
                     if queue:

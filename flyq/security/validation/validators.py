@@ -47,7 +47,7 @@ class ProducedBatch:
 
 Validator: TypeAlias = Callable[[str, ProducedBatch], None]
 """Takes a topic name and a batch, and raises `RejectedByValidator` to reject the batch."""
-Find: TypeAlias = Callable[[str], Validator]
+ValidatorFactory: TypeAlias = Callable[[str], Validator]
 """Returns the validator for a rule. Raises `InvalidConfig`."""
 
 
@@ -117,7 +117,7 @@ def limit_record_size(size: str) -> Validator:
     return check
 
 
-def _without_argument(name: str, validator: Validator) -> Find:
+def _without_argument(name: str, validator: Validator) -> ValidatorFactory:
     def make(argument: str) -> Validator:
         if argument:
             raise InvalidConfig(f"{name} takes no argument, got {argument[:100]!r}")
@@ -126,7 +126,7 @@ def _without_argument(name: str, validator: Validator) -> Find:
     return make
 
 
-RULES: dict[str, Find] = {
+RULES: dict[str, ValidatorFactory] = {
     "key-required": _without_argument("key-required", require_keys),
     "utf8-keys": _without_argument("utf8-keys", require_utf8_keys),
     "record-count": _without_argument("record-count", check_record_count),
@@ -135,17 +135,17 @@ RULES: dict[str, Find] = {
 }
 """The built-in rules by name. Each value builds a validator from the rule's argument."""
 JSON_SCHEMA, PYTHON = "json-schema", "python"
-FILES: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
+FILE_RULE_EXTENSIONS: Mapping[str, str] = MappingProxyType({JSON_SCHEMA: ".json", PYTHON: ".py"})
 """File extensions of the rules whose argument names a file in each broker's `validation.folder` directory."""
 _FILE_NAME = re.compile(r"[A-Za-z0-9_-]+\Z")
-PLUG_INS = "flyq.validator"
+PLUGIN_GROUP = "flyq.validator"
 
 
 @lru_cache(maxsize=1024)
 def built_in(rule: str) -> Validator:
     name, _, argument = rule.partition(":")
     if name not in RULES:
-        raise InvalidConfig(f"there is no validator {name!r}{did_you_mean(name, [*RULES, *FILES])}")
+        raise InvalidConfig(f"there is no validator {name!r}{did_you_mean(name, [*RULES, *FILE_RULE_EXTENSIONS])}")
     return RULES[name](argument)
 
 
@@ -156,7 +156,7 @@ def check_validator_names(validators: str) -> None:
     """
     for rule in filter(None, validators.split(",")):
         name, _, argument = rule.partition(":")
-        if name in FILES:
+        if name in FILE_RULE_EXTENSIONS:
             if not _FILE_NAME.match(argument):
                 raise InvalidConfig(f"{name} needs a file name without its extension, like {name}:orders")
             if name == JSON_SCHEMA and find_spec("jsonschema_rs") is None:
@@ -164,9 +164,9 @@ def check_validator_names(validators: str) -> None:
         elif name in RULES:
             built_in(rule)
         else:
-            plugin_names = {point.name for point in entry_points(group=PLUG_INS)}
+            plugin_names = {point.name for point in entry_points(group=PLUGIN_GROUP)}
             if rule not in plugin_names:
-                suggestion = did_you_mean(name, [*RULES, *FILES, *plugin_names])
+                suggestion = did_you_mean(name, [*RULES, *FILE_RULE_EXTENSIONS, *plugin_names])
                 raise InvalidConfig(f"there is no validator {name[:100]!r}{suggestion}")
 
 
@@ -176,7 +176,7 @@ def check_validator_names(validators: str) -> None:
 class ValidatorChain:
     """A topic's rules, in order. If `isolated` is set, the chain must run in a worker process."""
 
-    def __init__(self, rules: Sequence[str], find: Find = built_in) -> None:
+    def __init__(self, rules: Sequence[str], find: ValidatorFactory = built_in) -> None:
         self.rules = tuple(rules)
         self.isolated = any(rule.partition(":")[0] not in RULES for rule in rules)
         self._find = find

@@ -23,9 +23,9 @@ from flyq.model.limits import MIB
 from flyq.model.registry import entry_points
 from flyq.records.header import iter_headers
 from flyq.security.validation.validators import (
-    FILES,
+    FILE_RULE_EXTENSIONS,
     JSON_SCHEMA,
-    PLUG_INS,
+    PLUGIN_GROUP,
     RULES,
     ProducedBatch,
     Validator,
@@ -56,13 +56,14 @@ class Library:
     def find(self, rule: str) -> Validator:
         """Return the validator for a rule such as `python:NAME`. Raises `InvalidConfig`, or any error from loading."""
         name, _, argument = rule.partition(":")
-        # `FILES` maps each kind of file-based validator to its file extension.
-        if name in FILES:
-            return self._file(rule, argument + FILES[name], _load_schema if name == JSON_SCHEMA else _load_function)
+        if name in FILE_RULE_EXTENSIONS:
+            return self._file(
+                rule, argument + FILE_RULE_EXTENSIONS[name], _load_schema if name == JSON_SCHEMA else _load_function
+            )
         if name in RULES:
             return built_in(rule)
         if rule not in self._plug_ins:
-            for point in entry_points(group=PLUG_INS):
+            for point in entry_points(group=PLUGIN_GROUP):
                 if point.name == rule:
                     self._plug_ins[rule] = point.load()
         if rule not in self._plug_ins:

@@ -32,7 +32,7 @@ class DiskReserve:
 
     def __init__(self, fs: FileSystem, data_dir: str, reserve: int) -> None:
         self.full = self.low = False
-        self.active_users = 0
+        self.jobs_using_reserve = 0
         """The number of running jobs that need the space freed by deleting the reserve file. While there are any,
         `refresh` does not recreate the file. Changed only on the event loop."""
         self._bytes_until_next_check = 0
@@ -78,7 +78,7 @@ class DiskReserve:
             usage = self._fs.disk_usage(self._data_dir)
             size, file_size = self._reserve_size(usage), self._reserve_file_size()
             reserved = file_size >= size  # false if the file is missing, or a crash interrupted its creation
-            if not reserved and not self.active_users and usage.free >= size - file_size + MIB:
+            if not reserved and not self.jobs_using_reserve and usage.free >= size - file_size + MIB:
                 reserved = self._create_reserve_file(size)
                 usage = self._fs.disk_usage(self._data_dir)
             self.low = usage.free < LOW_SPACE_FRACTION * usage.total

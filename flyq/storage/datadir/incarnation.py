@@ -103,7 +103,7 @@ class IncarnationTracker:
         self._replace(Incarnation(number, self._boot, nonce, tried))
         return number
 
-    def registered(self) -> None:
+    def mark_registered(self) -> None:
         """Record that this incarnation is registered, and drop the earlier ones, which can no longer register."""
         self._replace(msgspec.structs.replace(self._current, tried=((self.incarnation, self.nonce),)))
 

@@ -10,7 +10,7 @@ from flyq.model.errors import EngineError, StorageFailed, StorageFull
 DISK_FULL_ADVICE = "free space by deleting topics or records, or enlarge the disk; do not remove log files by hand"
 
 _NOT_WRITABLE = DISK_FULL_ERRNOS | {errno.EROFS, errno.EACCES, errno.EPERM}
-_REJECTED = {
+_PATH_OR_RESOURCE_ERRNOS = {
     errno.EACCES, errno.EBUSY, errno.EEXIST, errno.EINVAL, errno.EISDIR, errno.ELOOP, errno.EMFILE, errno.EMLINK,
     errno.ENAMETOOLONG, errno.ENFILE, errno.ENOENT, errno.ENOTDIR, errno.ENOTEMPTY, errno.EPERM, errno.EXDEV,
     None,  # `shutil.rmtree` rejects a symbolic link without an errno
@@ -30,7 +30,9 @@ def cannot_write(error: OSError) -> bool:
 def is_disk_failure(error: BaseException) -> bool:
     """Return whether written data may be lost, as opposed to the OS rejecting a path or running out of a resource."""
     cause = error.__cause__
-    return isinstance(error, StorageFailed) and not (isinstance(cause, OSError) and cause.errno in _REJECTED)
+    return isinstance(error, StorageFailed) and not (
+        isinstance(cause, OSError) and cause.errno in _PATH_OR_RESOURCE_ERRNOS
+    )
 
 
 def storage_error(error: OSError, operation: str) -> EngineError:

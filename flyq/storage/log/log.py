@@ -64,7 +64,7 @@ from flyq.storage.files.log_types import (
 )
 from flyq.storage.log.index_manager import IndexManager
 from flyq.storage.log.log_state import (
-    NOTHING,
+    NOTHING_PENDING,
     RESET,
     STATE_FILE,
     SWAP,
@@ -83,7 +83,7 @@ from flyq.storage.log.status import LogStatus
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
-    Rows,
+    ProducerRows,
     drop_snapshots,
     finish_reset_snapshot,
     prepare_reset,
@@ -119,9 +119,9 @@ COMPACTION_FREE_BYTES = 64 * MIB
 """Disk space that compaction leaves free for appends."""
 _TRUNCATIONS = frozenset((TRUNCATE, RESET))
 """Operations that must not be pending in the state file during an append."""
-_MIN_JOURNAL_ENTRIES = 512
+_MIN_INDEX_ENTRIES_PER_WRITE = 512
 """`sync` writes new index entries to the index files only once there are this many (about one memory page)."""
-_MAX_OFFSETS = MAX_RELATIVE // 2
+_MAX_OFFSETS_PER_SEGMENT = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
 
 
@@ -151,7 +151,7 @@ class Log:
         self._trimmed_to = self._trim_declined_at = 0
         """`_trimmed_to` is the log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted
         records (S7). `_trim_declined_at` is the log start offset when it last found too few deleted records."""
-        self._snapshots_from = -1
+        self._snapshots_dropped_below = -1
         """No producer snapshot remains below this offset."""
         self._state = state = recovered.state
         self._range = OffsetRange(state.log_start_offset, recovered.segments[-1].next_offset)
@@ -315,8 +315,8 @@ class Log:
             self._high_watermark = value
             self._high_watermark_epoch = max(self.leader_epochs.latest, 0)
 
-    def raise_high_watermark(self, value: int, reported_in_epoch: int) -> None:
-        """Advance the high watermark to `value`, as reported by the leader of epoch `reported_in_epoch` (F5).
+    def raise_high_watermark(self, value: int, leader_epoch: int) -> None:
+        """Advance the high watermark to `value`, as reported by the leader of epoch `leader_epoch` (F5).
 
         The log need not contain a record of that epoch. A lower value does nothing; one beyond the log end offset
         raises `OffsetOutOfRange` (I7).
@@ -325,7 +325,7 @@ class Log:
             raise OffsetOutOfRange(f"high watermark {value} exceeds the log end offset {self._range.end}")
         if value > self._high_watermark:
             self._high_watermark = value
-            self._high_watermark_epoch = reported_in_epoch
+            self._high_watermark_epoch = leader_epoch
 
     @property
     def high_watermark_epoch(self) -> int:
@@ -333,7 +333,7 @@ class Log:
         return self._high_watermark_epoch
 
     @property
-    def start_learned(self) -> int:
+    def log_start_advanced_in_epoch(self) -> int:
         """Leader epoch in which the log start offset last advanced (F5), or 0 if unknown."""
         return self._state.start_learned
 
@@ -435,7 +435,7 @@ class Log:
             )
             raise self._status.failure from error
 
-    def _save(self, state: LogState) -> None:
+    def _save_state(self, state: LogState) -> None:
         """Make `state` durable, then current. Raises `OSError`."""
         write_state(self._fs, self.directory, state)
         self._state = state
@@ -471,7 +471,7 @@ class Log:
         return (
             active.size + size > segment_limit(self.config)
             or now_ms - active.first_append_ms >= self._max_segment_age_ms()
-            or self._range.end - active.base_offset > _MAX_OFFSETS
+            or self._range.end - active.base_offset > _MAX_OFFSETS_PER_SEGMENT
         )
 
     def _max_segment_age_ms(self) -> int:
@@ -538,15 +538,15 @@ class Log:
         old.mark_sealed(index)
         self._segments.replace((*self._segments.all, new))
         try:
-            self._save(self._current_state())
+            self._save_state(self._current_state())
         except OSError as error:
             # A full disk is tolerated: the next checkpoint saves the state, and until then recovery is just slower.
             if not is_full(error):
                 raise
         first = self._segments.all[0].base_offset
-        if first != self._snapshots_from:  # avoid listing the directory at every roll
+        if first != self._snapshots_dropped_below:  # avoid listing the directory at every roll
             drop_snapshots(self._fs, self.directory, below=first)
-            self._snapshots_from = first
+            self._snapshots_dropped_below = first
 
     def _write_producers(self) -> None:
         """Snapshot the producers at the log end offset, which must be flushed (P2). Raises `OSError`."""
@@ -702,7 +702,7 @@ class Log:
             self._status.check_usable()
             end = self._range.end
             self._sync_active()
-            self._indexes.write_journal(_MIN_JOURNAL_ENTRIES)
+            self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)
             return end
 
     # -- Read -----------------------------------------------------------------------------------------------------
@@ -884,17 +884,17 @@ class Log:
         offset: int,
         *,
         previous_epoch: int = -1,
-        reported_in_epoch: int = 0,
+        leader_epoch: int = 0,
         horizon: int = 0,
         reset_epoch_and_generation: tuple[int, int] = (-1, 0),
-        producers: Rows = (),
+        producers: ProducerRows = (),
     ) -> None:
         """Durably discard all records and restart the log at `offset` (F6, L10). Runs in a worker with appends paused.
 
         Args:
             offset: The new log start and end offset.
             previous_epoch: The leader epoch of the record at `offset - 1`, if known.
-            reported_in_epoch: The epoch of the leader that requests the reset.
+            leader_epoch: The epoch of the leader that requests the reset.
             horizon: The leader's tombstone horizon: the offset below which tombstones may have been removed.
             reset_epoch_and_generation: The leader's (epoch, compaction generation), saved so that this reset is not
                 repeated. The compaction generation is the leader's own counter, unrelated to this log's `generation`.
@@ -911,8 +911,8 @@ class Log:
             self._status.check_usable()
             state = msgspec.structs.replace(
                 reset_state(self._current_state(), offset, previous_epoch),
-                high_watermark_epoch=max(previous_epoch, reported_in_epoch, 0),
-                start_learned=reported_in_epoch,
+                high_watermark_epoch=max(previous_epoch, leader_epoch, 0),
+                start_learned=leader_epoch,
                 tombstone_horizon=horizon,
                 restart_epoch=reset_epoch_and_generation[0],
                 restart_generation=reset_epoch_and_generation[1],
@@ -952,7 +952,7 @@ class Log:
         flushed, watermark = self._flushed, self._high_watermark
         self._flushed, self._high_watermark = min(flushed, offset), min(watermark, offset)
         try:
-            self._save(state)
+            self._save_state(state)
         except OSError as error:
             if not (is_full(error) and self._saved_state_unchanged()):
                 self._status.fail(error, operation, fatal=True)
@@ -984,16 +984,16 @@ class Log:
                 active.create_file()
             finish_reset_snapshot(self._fs, self.directory, active.base_offset, self._now_ms())
             self._fs.sync_dir(self.directory)
-        self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING))
+        self._save_state(msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING))
         if pending == RESET:
             self._fs.unlink(f"{self.directory}/{RESET_FILE}")
 
     # -- Retention ------------------------------------------------------------------------------------------------
 
-    def advance_log_start(self, offset: int, reported_in_epoch: int = 0) -> None:
+    def advance_log_start(self, offset: int, leader_epoch: int = 0) -> None:
         """Durably advance the log start offset (L10), making the segments entirely below it deletable.
 
-        Runs in a worker. `reported_in_epoch` is the epoch of the leader that requests it (F5). A lower offset does
+        Runs in a worker. `leader_epoch` is the epoch of the leader that requests it (F5). A lower offset does
         nothing. Raises `OffsetOutOfRange` beyond the log end offset, `StorageFull` or `StorageFailed`.
         """
         with self._lock:
@@ -1007,20 +1007,20 @@ class Log:
                 self._sync_active()  # otherwise a power failure could leave a log that ends before its start
                 self._flushed = end
             try:
-                self._save_log_start(offset, reported_in_epoch)
+                self._save_log_start(offset, leader_epoch)
             except OSError as error:
                 self._status.fail(error, "advancing the log start offset")
 
-    def _save_log_start(self, offset: int, reported_in_epoch: int) -> None:
+    def _save_log_start(self, offset: int, leader_epoch: int) -> None:
         epoch = self.leader_epochs.epoch_at(offset - 1)
         watermark = max(self._high_watermark, offset)
-        self._save(
+        self._save_state(
             msgspec.structs.replace(
                 self._current_state(),
                 log_start_offset=offset,
                 start_epoch=epoch,
                 high_watermark=watermark,
-                start_learned=max(self._state.start_learned, reported_in_epoch),
+                start_learned=max(self._state.start_learned, leader_epoch),
             )
         )
         self._range.start = offset
@@ -1156,10 +1156,10 @@ class Log:
             [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self._high_watermark
         )
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
-        # `due` is true if some tombstones have been kept for delete.retention.ms and can be removed.
-        due = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
+        # Tombstones expire once they have been kept for delete.retention.ms.
+        has_expired_tombstones = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
-        return CompactionView(found, self.compacted_to, since, due)
+        return CompactionView(found, self.compacted_to, since, has_expired_tombstones)
 
     def compaction_backlog(self, now_ms: int) -> CompactionBacklog:
         """Report how much of the log can be compacted now, and why the rest cannot.
@@ -1252,7 +1252,9 @@ class Log:
             try:
                 self._finish_truncation()
                 if self._state.pending == SWAP:
-                    self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0))
+                    self._save_state(
+                        msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0)
+                    )
             except OSError as error:
                 self._status.fail(error, "finishing a swap")
 
@@ -1324,7 +1326,7 @@ class Log:
             tombstone_horizon=max(self._state.tombstone_horizon, prepared.horizon),
         )
         try:
-            self._save(state)
+            self._save_state(state)
         except OSError as error:
             # If the state file may record the swap, keep the new files so that recovery can complete it.
             committed = not is_full(error) or self._swap_may_be_saved()
@@ -1346,13 +1348,15 @@ class Log:
 
     def _clear_pending_swap(self) -> None:
         try:
-            self._save(msgspec.structs.replace(self._current_state(), pending=NOTHING, pending_offset=0, swap_base=0))
+            self._save_state(
+                msgspec.structs.replace(self._current_state(), pending=NOTHING_PENDING, pending_offset=0, swap_base=0)
+            )
         except OSError as error:
             # On a full disk the swap stays pending. That is harmless, because recovery can safely repeat it.
             if not is_full(error):
                 raise
 
-    def compacted(self, compaction: CompactionPass, now_ms: int) -> None:
+    def save_compaction_progress(self, compaction: CompactionPass, now_ms: int) -> None:
         """Save the progress of a compaction pass once all its segments are swapped in.
 
         Runs in a worker. Raises `StorageFull`, `StorageFailed`.
@@ -1372,7 +1376,7 @@ class Log:
                 has_tombstones=new_tombstones,
             )
             try:
-                self._save(
+                self._save_state(
                     msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
                 )
             except OSError as error:
@@ -1483,7 +1487,7 @@ class Log:
             if state == self._state:
                 return
             try:
-                self._save(state)
+                self._save_state(state)
             except OSError as error:
                 self._status.fail(error, "writing a checkpoint")
 

@@ -16,7 +16,7 @@ from flyq.storage.segment.epochs import EpochEntry
 
 STATE_FILE = "log.state"
 _KIND = b"FQLS"
-NOTHING, TRUNCATE, RESET, SWAP = "", "truncate", "reset", "swap"
+NOTHING_PENDING, TRUNCATE, RESET, SWAP = "", "truncate", "reset", "swap"
 
 
 class LogState(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class LogState(msgspec.Struct, frozen=True):
     generation: int = 0
     active_base: int = 0
     active_since_ms: int = 0
-    pending: str = NOTHING
+    pending: str = NOTHING_PENDING
     pending_offset: int = 0
     start_learned: int = 0
     tombstone_horizon: int = 0
@@ -82,7 +82,7 @@ def read_state(fs: FileSystem, directory: str) -> LogState:
         state = msgspec.convert(content, LogState)
     except msgspec.ValidationError as error:
         raise CorruptState(f"{path} is invalid: {error}") from None
-    if state.pending not in (NOTHING, TRUNCATE, RESET, SWAP):
+    if state.pending not in (NOTHING_PENDING, TRUNCATE, RESET, SWAP):
         raise CorruptState(f"{path} contains the unknown pending operation {state.pending!r}")
     return state
 

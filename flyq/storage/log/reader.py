@@ -66,19 +66,21 @@ class LogReader:
         cached = self._position_cache[offset % POSITION_CACHE_SIZE]
         if cached is not None and cached[0] == offset and not cached[1].retired and cached[2] < cached[1].size:
             _, segment, position = cached
-            expected, read_ahead = offset, 0
+            expected_offset, read_ahead = offset, 0
         else:
             segment = self._segment_of(offset)
             scan_start = segment.locate_cached(offset) if cached_only else self._locate(segment, offset)
             if scan_start is None:
                 return None
-            position, expected = scan_start.position, segment.base_offset + scan_start.relative
+            position, expected_offset = scan_start.position, segment.base_offset + scan_start.relative
             read_ahead = min((scan_start.next_position or segment.size) - position, _MAX_READ_AHEAD)
         try:
             file = segment.file_if_open() if cached_only else segment.file()
             if file is None:
                 return None
-            return self._read_at(segment, file, position, expected, read_ahead, (offset, max_bytes, limit), cached_only)
+            return self._read_at(
+                segment, file, position, expected_offset, read_ahead, (offset, max_bytes, limit), cached_only
+            )
         except FileNotFoundError:
             self._handle_missing_file(segment, offset)
         except Damage as damage:
@@ -103,12 +105,12 @@ class LogReader:
         segment: Segment,
         file: File,
         position: int,
-        expected: int,
+        expected_offset: int,
         read_ahead: int,
         request: tuple[int, int, int],
         cached_only: bool,
     ) -> ReadResult | None:
-        """Read from the file `position`, where a batch with the base offset `expected` must start."""
+        """Read from the file `position`, where a batch with the base offset `expected_offset` must start."""
         offset, max_bytes, limit = request
         epochs, needed_bytes = self._epochs, max(max_bytes, _MIN_READ) + read_ahead
         while True:
@@ -117,9 +119,9 @@ class LogReader:
             if buffer is None:
                 return None
             if len(buffer) < length:
-                raise Damage(position, expected, f"the file ends at position {position + len(buffer)}")
+                raise Damage(position, expected_offset, f"the file ends at position {position + len(buffer)}")
             view = memoryview(buffer)
-            selection = select(view, position, expected, offset, max_bytes, limit, epochs)
+            selection = select(view, position, expected_offset, offset, max_bytes, limit, epochs)
             next_offset = selection.next_offset
             if next_offset > selection.start_offset:
                 self._position_cache[next_offset % POSITION_CACHE_SIZE] = (
@@ -130,9 +132,11 @@ class LogReader:
                 return ReadResult(view[selection.start : selection.stop], selection.start_offset, next_offset)
             if not selection.needed_bytes:
                 return ReadResult(b"", offset, offset)
-            position, expected = position + selection.start, next_offset
+            position, expected_offset = position + selection.start, next_offset
             if position + selection.needed_bytes > segment.size:
-                raise Damage(position, expected, f"the file ends inside a batch of {selection.needed_bytes} bytes")
+                raise Damage(
+                    position, expected_offset, f"the file ends inside a batch of {selection.needed_bytes} bytes"
+                )
             needed_bytes = max(selection.needed_bytes, max_bytes)
 
     def _segment_of(self, offset: int) -> Segment:

@@ -19,7 +19,16 @@ from flyq.model.topic_config import TopicConfig
 from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_swap
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
-from flyq.storage.log.log_state import NOTHING, RESET, SWAP, TRUNCATE, LogState, read_state, reset_epochs, write_state
+from flyq.storage.log.log_state import (
+    NOTHING_PENDING,
+    RESET,
+    SWAP,
+    TRUNCATE,
+    LogState,
+    read_state,
+    reset_epochs,
+    write_state,
+)
 from flyq.storage.log.segments import drop_files, finish_reset, mark_deleted, segment_bases
 from flyq.storage.producers.snapshot import RESET_FILE, drop_snapshots, finish_reset_snapshot, restore, snapshot_offsets
 from flyq.storage.producers.state import ProducerTable
@@ -64,10 +73,10 @@ class Recovery:
         self._clock = clock
         self._cache = cache
         self._checkpointed_point = point
-        self._strategy = index_strategy_or_default(config, partition)
+        self._index_strategy = index_strategy_or_default(config, partition)
         self._report = RecoveryReport()
         self._state_lost = False
-        self._names: list[str] = []
+        self._file_names: list[str] = []
         self._directory_synced = directory_synced
 
     def run(self) -> Recovered:
@@ -75,13 +84,13 @@ class Recovery:
         # After a process crash, directory entries may be only in the page cache. Sync them before relying on them.
         if not self._directory_synced:
             self._fs.sync_dir(self._directory)
-        self._names = self._fs.list_dir(self._directory)
+        self._file_names = self._fs.list_dir(self._directory)
         state = self._load_state()
         if state.pending == RESET:
             return self._finish_reset(state)
         if state.pending == SWAP:  # compaction was interrupted while it replaced segments with a compacted one
             complete_swap(self._fs, self._directory, state.swap_base, state.pending_offset)
-            self._names = self._fs.list_dir(self._directory)
+            self._file_names = self._fs.list_dir(self._directory)
             self._report.removed.append(f"segments compacted into segment {state.swap_base}")
         bases = self._bases(state)
         recovery_offset = state.flushed_to(self._checkpointed_point)
@@ -113,7 +122,7 @@ class Recovery:
             return read_state(self._fs, self._directory)
         except (FileNotFoundError, CorruptState) as error:
             self._state_lost = True
-            bases = segment_bases(self._names)
+            bases = segment_bases(self._file_names)
             if not bases:
                 raise self._corrupt(0, f"no segments and no valid state file: {error}") from None
             self._report.rebuilt.append(f"state file: {error}")
@@ -134,9 +143,9 @@ class Recovery:
 
         Segments entirely below the log start offset are marked as deleted and left out.
         """
-        bases = segment_bases(self._names)
+        bases = segment_bases(self._file_names)
         start = state.log_start_offset
-        if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING:
+        if (not bases or bases[-1] < state.active_base) and state.pending == NOTHING_PENDING:
             raise self._corrupt(state.active_base, f"the segment that starts at {state.active_base} is missing")
         if not bases or bases[0] > start:
             raise self._corrupt(start, f"the segment containing log start offset {start} is missing")
@@ -160,14 +169,14 @@ class Recovery:
 
     def _finish_reset(self, state: LogState) -> Recovered:
         finish_reset(self._fs, self._directory)
-        segment = Segment.new_active(self._fs, self._cache, self._directory, state.pending_offset, self._strategy)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, state.pending_offset, self._index_strategy)
         segment.create_file()
         segment.close_append()
         producers = finish_reset_snapshot(self._fs, self._directory, state.pending_offset, self._now_ms())
         self._fs.sync_dir(self._directory)
         epochs = LeaderEpochCache(self._fs, self._directory)
         epochs.replace(reset_epochs(state))
-        state = msgspec.structs.replace(state, pending=NOTHING)
+        state = msgspec.structs.replace(state, pending=NOTHING_PENDING)
         write_state(self._fs, self._directory, state)
         self._report.recovery_offset = state.recovery_offset
         self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
@@ -186,8 +195,8 @@ class Recovery:
             size,
         )
         if footer is not None and footer_matches and next_base <= recovery_offset:
-            return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._strategy)
-        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
+            return Segment.from_footer(self._fs, self._cache, self._directory, footer, self._index_strategy)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._index_strategy)
         segment.next_offset, segment.size = next_base, size
         segment.mark_synced()
         segment.mark_sealed(segment.index)
@@ -200,7 +209,7 @@ class Recovery:
         self, base: int, recovery_offset: int, truncate_at: int, epochs: LeaderEpochCache, state: LogState
     ) -> Segment:
         """Scan the last segment from the recovery point, and truncate a torn tail."""
-        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._strategy)
+        segment = Segment.new_active(self._fs, self._cache, self._directory, base, self._index_strategy)
         assert isinstance(segment.index, ActiveIndex) and segment.journal is not None
         size = self._fs.file_size(segment.path)
         journal = segment.journal.read()  # the index entries that were saved in the segment's index files
@@ -210,7 +219,7 @@ class Recovery:
         damage = self._scan_active(segment, size, truncate_at, epochs)
         if damage is not None and damage.offset < recovery_offset and used_index:
             # The index may be wrong, so scan again without it.
-            segment.index = ActiveIndex(*self._strategy)
+            segment.index = ActiveIndex(*self._index_strategy)
             damage = self._scan_active(segment, size, truncate_at, epochs)
         if segment.next_offset < recovery_offset:
             reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
@@ -285,7 +294,7 @@ class Recovery:
         Snapshots beyond `end`, the log end offset, are removed durably. Otherwise they would appear valid once new
         records reach their offsets.
         """
-        first, found = segments[0].base_offset, snapshot_offsets(self._names)
+        first, found = segments[0].base_offset, snapshot_offsets(self._file_names)
         if found and (found[0] < first or found[-1] > end):
             drop_snapshots(self._fs, self._directory, above=end)
             drop_snapshots(self._fs, self._directory, below=first)
@@ -324,7 +333,7 @@ class Recovery:
             high_watermark_epoch=epoch,
             active_base=active.base_offset,
             active_since_ms=active.first_append_ms,
-            pending=NOTHING,
+            pending=NOTHING_PENDING,
             pending_offset=0,
             swap_base=0,
         )

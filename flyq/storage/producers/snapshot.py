@@ -29,7 +29,7 @@ _OFFSET_DIGITS = 20
 _MAX_READ_BYTES = 64 * MIB
 """The read limit, far above the largest snapshot: 30,000 rows of about 110 bytes each."""
 
-Rows = Sequence[tuple[int, int, int, bytes]]
+ProducerRows = Sequence[tuple[int, int, int, bytes]]
 """Snapshot rows: (producer id, epoch, idle time in ms, packed recent batches). See `ProducerTable.rows`."""
 
 
@@ -51,22 +51,22 @@ def snapshot_offsets(names: Iterable[str]) -> list[int]:
     return sorted(int(stem) for stem in stems if len(stem) == _OFFSET_DIGITS and stem.isascii() and stem.isdigit())
 
 
-def encode_snapshot(offset: int, rows: Rows) -> bytes:
+def encode_snapshot(offset: int, rows: ProducerRows) -> bytes:
     """Return the contents of a snapshot file."""
     return encode_checked(_KIND, msgspec.to_builtins(_Content(offset, list(rows)), builtin_types=(bytes,)))
 
 
-def write_snapshot(fs: FileSystem, path: str, offset: int, rows: Rows) -> None:
+def write_snapshot(fs: FileSystem, path: str, offset: int, rows: ProducerRows) -> None:
     """Write a snapshot durably. Raises `OSError`."""
     write_durably(fs, path, encode_snapshot(offset, rows))
 
 
-def read_snapshot(fs: FileSystem, path: str, offset: int) -> Rows:
+def read_snapshot(fs: FileSystem, path: str, offset: int) -> ProducerRows:
     """Return the rows of a snapshot file. Raises `FileNotFoundError`, `OSError`, `CorruptState`."""
     return decode_snapshot(fs.read_bytes(path, limit=_MAX_READ_BYTES), path, offset)
 
 
-def decode_snapshot(data: bytes, path: str, offset: int) -> Rows:
+def decode_snapshot(data: bytes, path: str, offset: int) -> ProducerRows:
     """Return the rows. Raises `CorruptState` unless `data` is a valid snapshot at `offset`."""
     content = decode_checked(data, _KIND, path)
     try:
@@ -138,7 +138,7 @@ def drop_snapshots(fs: FileSystem, directory: str, *, above: int = -1, below: in
     return bool(found)
 
 
-def prepare_reset(fs: FileSystem, directory: str, offset: int, rows: Rows) -> None:
+def prepare_reset(fs: FileSystem, directory: str, offset: int, rows: ProducerRows) -> None:
     """Save the producer state for a reset to `offset`, before the reset is recorded. Raises `OSError`."""
     path = f"{directory}/{RESET_FILE}"
     if rows:

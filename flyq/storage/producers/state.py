@@ -25,7 +25,7 @@ SEQUENCES = 2**31
 SEQUENCE_MASK = SEQUENCES - 1
 
 _ENTRY = struct.Struct(">IIQ")
-_RANGE = struct.Struct(">II")
+_SEQUENCE_RANGE = struct.Struct(">II")
 ENTRY_SIZE = _ENTRY.size
 _RETAINED_BYTES = (WINDOW - 1) * ENTRY_SIZE
 
@@ -53,7 +53,7 @@ class ProducerState(msgspec.Struct, gc=False):
 
     def offset_of(self, first: int, last: int) -> int:
         """Return the base offset of the batch in the window with exactly these sequences, or -1."""
-        sequences = _RANGE.pack(first, last)
+        sequences = _SEQUENCE_RANGE.pack(first, last)
         for position in range(0, len(self.window), ENTRY_SIZE):
             if self.window.startswith(sequences, position):
                 return int.from_bytes(self.window[position + 8 : position + 16], "big")

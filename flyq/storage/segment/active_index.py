@@ -74,21 +74,21 @@ class ActiveIndex:
         self._time_offsets = array("I")
         self._last_position = self._last_relative = 0
 
-    def index_batch(self, position: int, relative: int, max_before: int) -> None:
-        """Index a batch if the strategy selects it. `max_before` is the largest timestamp of earlier batches."""
+    def index_batch(self, position: int, relative: int, max_earlier_timestamp: int) -> None:
+        """Index a batch if the strategy selects it. `max_earlier_timestamp` covers all earlier batches."""
         newest = self._times[-1] if self._times else NO_TIMESTAMP
         # `tuple.__new__` avoids the Python frame of a named tuple's constructor.
         candidate = tuple.__new__(
-            Candidate, (position, relative, max_before, self._last_position, self._last_relative, newest)
+            Candidate, (position, relative, max_earlier_timestamp, self._last_position, self._last_relative, newest)
         )
         if not self._wants(candidate) or relative > MAX_RELATIVE:
             return
         self._positions.append(position)
         self._relative_offsets.append(relative)
         self._last_position, self._last_relative = position, relative
-        if max_before > newest:
+        if max_earlier_timestamp > newest:
             self._time_offsets.append(relative)
-            self._times.append(max_before)
+            self._times.append(max_earlier_timestamp)
 
     def locate(self, relative: int) -> ScanStart:
         """The last entry at or below `relative`."""
@@ -200,10 +200,10 @@ class IndexJournal:
         times = decode_journal(TIMES, time_data, self._times.seed)
         offsets = decode_journal(OFFSETS, offset_data, self._offsets.seed, times.crcs)
         self._offsets.written, self._offsets.crc = offsets.counts[-1], offsets.crcs[-1]
-        # `offsets.link` is the number of time journal blocks that preceded the last valid offset block.
-        self._times.written, self._times.crc = times.counts[offsets.link], times.crcs[offsets.link]
+        # `offsets.time_blocks` is the number of time journal blocks that preceded the last valid offset block.
+        self._times.written, self._times.crc = times.counts[offsets.time_blocks], times.crcs[offsets.time_blocks]
         intact = offsets.valid_bytes == len(offset_data) and times.valid_bytes == len(time_data)
-        self._start_new_files = not (intact and offsets.valid_bytes and offsets.link == len(times.crcs) - 1)
+        self._start_new_files = not (intact and offsets.valid_bytes and offsets.time_blocks == len(times.crcs) - 1)
         return offsets.entries, times.entries[: self._times.written * TIMES.entry.size]
 
     def _bytes(self, kind: IndexKind) -> bytes:

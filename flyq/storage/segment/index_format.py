@@ -40,12 +40,12 @@ class IndexKind(NamedTuple):
     magic: bytes
     suffix: str
     entry: struct.Struct
-    check: int
+    check_marker: int
     """The value of an entry's first field that marks it as a check entry."""
 
     def check_entry(self, crc: int) -> bytes:
         """The check entry that holds `crc`."""
-        return self.entry.pack(self.check, crc)
+        return self.entry.pack(self.check_marker, crc)
 
 
 OFFSETS = IndexKind(b"FlyQoix1", ".index", OFFSET_ENTRY, _CHECK_RELATIVE)
@@ -113,15 +113,15 @@ class Journal(NamedTuple):
         valid_bytes: The length of the prefix in bytes.
         crcs: The running checksum before the first block and after each block.
         counts: The cumulative number of entries before the first block and after each block.
-        link: For the offset journal, the number of time journal blocks that preceded its last block. It is an index
-            into the `links` argument of `decode_journal`.
+        time_blocks: For the offset journal, the number of time journal blocks that preceded its last block. It is an
+            index into the `time_crcs` argument of `decode_journal`.
     """
 
     entries: bytes
     valid_bytes: int
     crcs: list[int]
     counts: list[int]
-    link: int
+    time_blocks: int
 
 
 def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tuple[bytes, int]:
@@ -133,30 +133,34 @@ def encode_block(kind: IndexKind, entries: bytes, crc: int, link: int = 0) -> tu
     return entries + kind.check_entry(crc), crc
 
 
-def decode_journal(kind: IndexKind, data: Buffer, seed: int, links: Sequence[int] = (0,)) -> Journal:
+def decode_journal(kind: IndexKind, data: Buffer, seed: int, time_crcs: Sequence[int] = (0,)) -> Journal:
     """Decode a journal up to its last valid check entry.
 
-    For the offset journal, `links` are the time journal's successive checksums. Each block must have been encoded with
-    the same checksum from `links` as the previous block, or with a later one.
+    For the offset journal, `time_crcs` are the time journal's successive checksums. Each block must have been encoded
+    with the same checksum from `time_crcs` as the previous block, or with a later one.
     """
     width, first = kind.entry.size, _first_field(kind)
     view = memoryview(data)
     entries = bytearray()
     crcs, counts = [seed], [0]
-    block, link = 0, 0
+    block, time_blocks = 0, 0
     for position in range(0, len(view) - width + 1, width):
-        if first.unpack_from(view, position)[0] != kind.check:
+        if first.unpack_from(view, position)[0] != kind.check_marker:
             continue
         stored, entries_crc = kind.entry.unpack_from(view, position)[1], crc32c(view[block:position], crcs[-1])
-        found = [n for n in range(link, len(links)) if crc32c(links[n].to_bytes(4, "little"), entries_crc) == stored]
+        found = [
+            n
+            for n in range(time_blocks, len(time_crcs))
+            if crc32c(time_crcs[n].to_bytes(4, "little"), entries_crc) == stored
+        ]
         if not found:
             break
-        link = found[0]
+        time_blocks = found[0]
         entries += view[block:position]
         crcs.append(stored)
         counts.append(len(entries) // width)
         block = position + width
-    return Journal(bytes(entries), block, crcs, counts, link)
+    return Journal(bytes(entries), block, crcs, counts, time_blocks)
 
 
 def _first_field(kind: IndexKind) -> struct.Struct:

@@ -111,7 +111,7 @@ class SealedIndex:
         i = bisect_left(range(len(view) // width), timestamp, key=lambda n: unpack(view, n * width)[0])
         return int(unpack(view, (i - 1) * width)[1]) if i else 0
 
-    def index_batch(self, position: int, relative: int, max_before: int) -> None:
+    def index_batch(self, position: int, relative: int, max_earlier_timestamp: int) -> None:
         """Raise `RuntimeError`, because a sealed segment cannot grow."""
         raise RuntimeError(f"{self._stem} is sealed")
 

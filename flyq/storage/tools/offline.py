@@ -211,8 +211,8 @@ def _count(fs: FileSystem, path: str, kind: IndexKind) -> int:
     """Count the entries of an index journal without verifying them, because its strategy is unknown."""
     data = fs.read_bytes(path, limit=_MAX_INDEX_BYTES) if fs.exists(path) else b""
     complete_entries = memoryview(data)[: len(data) // kind.entry.size * kind.entry.size]
-    # Entries whose first field is `kind.check` hold checksums, so they are not counted.
-    return sum(first != kind.check for first, _ in kind.entry.iter_unpack(complete_entries))
+    # Entries whose first field is `kind.check_marker` hold checksums, so they are not counted.
+    return sum(first != kind.check_marker for first, _ in kind.entry.iter_unpack(complete_entries))
 
 
 # -- reindex ----------------------------------------------------------------------------------------------------

@@ -62,7 +62,7 @@ TARGETS = (
         lambda data: snapshot.decode_snapshot(data, "s"),
         [snapshot.encode_snapshot(snapshot.Snapshot(_CLUSTER, 5, 1, b"body"))],
     ),
-    Target("hints", lambda data: hints.newest_hint(data, _CLUSTER), [hints.encode_hint(_CLUSTER, 9) * 3], ()),
+    Target("hints", lambda data: hints.highest_hinted_commit(data, _CLUSTER), [hints.encode_hint(_CLUSTER, 9) * 3], ()),
     Target(
         "marker",
         lambda data: marker.decode_marker(data, "m"),

@@ -93,7 +93,7 @@ def _audit(data: bytes) -> None:
 
 def _password_reset(body: bytes) -> None:
     request = password_reset.decode_request(password_reset._sign(body, b"key") + b"\n" + body, b"key", 0)
-    assert abs(request.time_ms) <= password_reset.VALID_MS
+    assert abs(request.time_ms) <= password_reset.REQUEST_LIFETIME_MS
 
 
 TARGETS = (

@@ -190,7 +190,7 @@ TARGETS = (
     ),
     _small_file_target(
         "incarnation",
-        lambda fs: IncarnationTracker(fs, "d", [_PARTITION]).registered(),
+        lambda fs: IncarnationTracker(fs, "d", [_PARTITION]).mark_registered(),
         lambda fs: IncarnationTracker(fs, "d", []),
     ),
 )

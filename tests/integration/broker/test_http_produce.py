@@ -171,12 +171,12 @@ async def test_partial_and_unknown_outcomes(rig: Any, monkeypatch: pytest.Monkey
         (NotLeader("moved", {"outcome": "unknown"}), (409, False, "unknown")),
         (NotEnoughReplicas(), (503, True, "not written")),
     ]:
-        settled = asyncio.get_running_loop().create_future()
-        replies.append(Reply(m.ProduceResponse([m.ProduceResult(**m.error_fields(error))]), (), settled))
+        payload_released = asyncio.get_running_loop().create_future()
+        replies.append(Reply(m.ProduceResponse([m.ProduceResult(**m.error_fields(error))]), (), payload_released))
         status, body = await post(rig, {"value": "v"})
         assert (status, body["error"]["retriable"], body["records"][0]["outcome"]) == expected
         assert registry.budget.used > 0
-        settled.set_result(None)
+        payload_released.set_result(None)
     await rig.http("/livez")
     assert registry.budget.used == 0
 

@@ -185,6 +185,6 @@ async def test_a_request_that_no_broker_reads_is_withdrawn(directory, monkeypatc
 def test_a_request_expires():
     request = reset.ResetRequest("verifier", "root", 1000)
     data = reset.encode_request(request, b"key")
-    assert reset.decode_request(data, b"key", 1000 + reset.VALID_MS) == request
+    assert reset.decode_request(data, b"key", 1000 + reset.REQUEST_LIFETIME_MS) == request
     with pytest.raises(InvalidRequest, match="expired"):
-        reset.decode_request(data, b"key", 1001 + reset.VALID_MS)
+        reset.decode_request(data, b"key", 1001 + reset.REQUEST_LIFETIME_MS)

@@ -21,7 +21,7 @@ from flyq.raft.machine_types import (
     Ready,
     Received,
     Role,
-    SetMarker,
+    SetMemberMarker,
     Stalled,
     Tick,
     Truncate,
@@ -295,7 +295,7 @@ class Cluster:
                 self.checker.staged(before or 0, step.entries)
             elif isinstance(step, Truncate):
                 self.count("truncations")
-            elif isinstance(step, SetMarker):
+            elif isinstance(step, SetMemberMarker):
                 self.count("markers")
             node.ahead.done(step)
         node.steps.extend(ready.steps)

@@ -15,7 +15,7 @@ from flyq.raft.machine_types import (
     RaftConfig,
     Ready,
     SaveSnapshot,
-    SetMarker,
+    SetMemberMarker,
     SnapshotTaken,
     Step,
     StepDone,
@@ -147,7 +147,7 @@ class Node:
     def track_membership(self, group: list[Step]) -> None:
         """Track from the written steps whether the node is a full member."""
         for step in group:
-            if isinstance(step, SetMarker):
+            if isinstance(step, SetMemberMarker):
                 self.full_on_disk, self.reinstalled = step.full_member, False
 
     def wipe(self, directory: str) -> None:
@@ -185,7 +185,7 @@ class Node:
     def is_leaving(self) -> bool:
         """Whether the marker is being removed, or was when the process ended."""
         steps = (*self.steps, *self.writing, *self.interrupted)
-        return any(isinstance(step, SetMarker) and not step.full_member for step in steps)
+        return any(isinstance(step, SetMemberMarker) and not step.full_member for step in steps)
 
     def is_saving(self) -> bool:
         return any(isinstance(step, SaveSnapshot) for step in (*self.steps, *self.writing))

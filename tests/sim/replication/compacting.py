@@ -400,7 +400,7 @@ class CompactingFaults(Faults):
                 try:
                     prepared = next(rewritten, None)
                     if prepared is None:
-                        log.compacted(compaction, node.clock.wall_ms())
+                        log.save_compaction_progress(compaction, node.clock.wall_ms())
                         self.world.count("compacted")
                     done = prepared is None
                 except CorruptLog as error:

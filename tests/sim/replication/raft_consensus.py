@@ -24,7 +24,7 @@ from flyq.raft.machine_types import (
     Ready,
     Role,
     SaveSnapshot,
-    SetMarker,
+    SetMemberMarker,
     Step,
     StepDone,
 )
@@ -166,7 +166,7 @@ class Member(RaftNode):
     def _wrote(self, steps: Sequence[Step], last: Step) -> None:
         for step in steps:
             self.disk.done(step)
-            if isinstance(step, SetMarker):
+            if isinstance(step, SetMemberMarker):
                 self.full_on_disk = step.full_member
         rest = [step for step in self.writing if step not in steps]
         self.writing = rest
@@ -180,7 +180,7 @@ class Member(RaftNode):
         if not isinstance(step, SaveSnapshot):
             return None
         self.writing = []
-        return StepDone(step.seq, step.generation, refused=True)
+        return StepDone(step.seq, step.generation, snapshot_skipped=True)
 
     # -- checks -----------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError
-from flyq.raft.hints import newest_hint
+from flyq.raft.hints import highest_hinted_commit
 from flyq.raft.journal_format import JournalHeader, scan
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
@@ -163,7 +163,7 @@ def test_marker_and_hints_files() -> None:
     assert (snapshot.cluster_id, snapshot.index, snapshot.term) == ("golden-cluster", 4, 2)
     assert snapshot.body == golden("metadata_snapshot")
     assert decode_marker(golden("raft_marker"), "raft_marker.bin") == Marker("golden-cluster", 1)
-    assert newest_hint(golden("raft_hints"), "golden-cluster") == 6
+    assert highest_hinted_commit(golden("raft_hints"), "golden-cluster") == 6
 
 
 @pytest.mark.parametrize("journal", ["raft_journal", "raft_journal_rewritten"])

@@ -51,7 +51,7 @@ def test_a_peer_waiting_for_memory_is_not_slow_but_times_out(deadlines: Deadline
     end = 100 + limits.MEMORY_TIMEOUT_MS / 1000
     assert timeout_error(deadlines, end) is None
     assert isinstance(timeout_error(deadlines, end + 1, is_reading=False), BrokerBusy)
-    assert deadlines.timeout_error(end + 1, 100.0, False, TIMEOUT, unacknowledged=True) is None
+    assert deadlines.timeout_error(end + 1, 100.0, False, TIMEOUT, sends_acks0_writes=True) is None
 
 
 def test_a_peer_that_reads_no_responses_is_closed_without_an_error_frame(deadlines: Deadlines) -> None:

@@ -451,14 +451,14 @@ async def test_bytes_that_came_early_wait_for_memory_too() -> None:
 async def test_a_request_is_counted_until_its_background_work_ends() -> None:
     """A timely response does not mean that the request's bytes are released."""
     async with served() as (broker, client, _):
-        settled = asyncio.get_running_loop().create_future()
-        broker.respond = lambda _: Reply(EMPTY_METADATA, (), settled)
+        payload_released = asyncio.get_running_loop().create_future()
+        broker.respond = lambda _: Reply(EMPTY_METADATA, (), payload_released)
         await client.start_call(apis.METADATA, MetadataRequest())
         assert broker.registry.budget.used > 0
         await client.start_call(apis.PRODUCE, ProduceRequest([]))
         assert broker.registry.budget.used > 0
         await client.aclose()
-        settled.set_result(None)
+        payload_released.set_result(None)
         await asyncio.sleep(0)
         assert broker.registry.budget.used == 0
 

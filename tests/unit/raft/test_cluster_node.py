@@ -588,7 +588,7 @@ async def test_a_stall_is_reported_before_the_next_event(
     done = StepDone(0, 0)
     calls: dict[str, Callable[[], None]] = {
         "turn": driver.turn,
-        "completion": lambda: driver.step_done(done, hint=True),
+        "completion": lambda: driver.step_done(done, commit_index_only=True),
         "message": lambda: driver.peer_message(
             group.follower(leader).node_id, messages.encode(messages.TermQuery(0, 1))
         ),

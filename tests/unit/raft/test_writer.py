@@ -173,7 +173,7 @@ async def test_a_snapshot_does_not_wait_for_disk_space(bench: Bench) -> None:
     bench.disk.errors = [StorageFull("full")]
     bench.writer.put([SaveSnapshot(1, 0, SnapshotData(1, 1, b"")), append(2, 1)])
     await bench.drain()
-    assert bench.done == [StepDone(1, 0, refused=True), StepDone(2, 0)]
+    assert bench.done == [StepDone(1, 0, snapshot_skipped=True), StepDone(2, 0)]
     assert bench.disk.tries == 2
     assert bench.failures == []
     assert bench.full_after == []

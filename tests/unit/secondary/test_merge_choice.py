@@ -6,13 +6,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.limits import MIB
-from flyq.secondary.merging import MANY_FILES, MAX_MERGED_BYTES, SMALL_FILES, files_to_merge
+from flyq.secondary.merging import MAX_MERGED_BYTES, MIN_LARGE_MERGE_FILES, MIN_SMALL_MERGE_FILES, files_to_merge
 
 
 def test_few_files_stay() -> None:
     assert files_to_merge([]) is None
     assert files_to_merge([1, 1]) is None
-    assert files_to_merge([5 * MIB] * (MANY_FILES - 1)) is None
+    assert files_to_merge([5 * MIB] * (MIN_LARGE_MERGE_FILES - 1)) is None
 
 
 def test_small_neighbours_are_put_together() -> None:
@@ -22,7 +22,7 @@ def test_small_neighbours_are_put_together() -> None:
 
 
 def test_many_neighbours_are_put_together() -> None:
-    assert files_to_merge([5 * MIB] * MANY_FILES) == (0, MANY_FILES)
+    assert files_to_merge([5 * MIB] * MIN_LARGE_MERGE_FILES) == (0, MIN_LARGE_MERGE_FILES)
 
 
 @given(st.lists(st.integers(1, 200 * MIB), max_size=40))
@@ -31,7 +31,7 @@ def test_a_chosen_run_is_worth_merging(sizes: list[int]) -> None:
     chosen = files_to_merge(sizes)
     if chosen is not None:
         run = sizes[slice(*chosen)]
-        assert len(run) >= SMALL_FILES
+        assert len(run) >= MIN_SMALL_MERGE_FILES
         assert sum(run) < MAX_MERGED_BYTES
         assert 2 * max(run) <= sum(run)
 

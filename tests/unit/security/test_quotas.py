@@ -10,7 +10,7 @@ from flyq.model.errors import QuotaExceeded
 from flyq.model.security import ANONYMOUS, Quota
 from flyq.model.token_bucket import MAX_WAIT_SECONDS, TokenBucket
 from flyq.protocol.request import Peer
-from flyq.security.quotas import GROUP_SECONDS, HOUR, Quotas
+from flyq.security.quotas import GROUP_IDLE_SECONDS, HOUR, Quotas
 
 BATCH = Peer(remote="10.1.2.3:5000", principal="User:batch")
 
@@ -119,10 +119,10 @@ def test_groups_count_while_their_members_are_active() -> None:
     quotas, _ = make_quotas({"User:batch": {"groups": 2}})
     quotas.track_group(BATCH, b"a", 0.0)
     quotas.track_group(BATCH, b"b", 0.0)
-    quotas.track_group(BATCH, b"b", GROUP_SECONDS)
-    quotas.track_group(BATCH, b"c", GROUP_SECONDS + 1)
+    quotas.track_group(BATCH, b"b", GROUP_IDLE_SECONDS)
+    quotas.track_group(BATCH, b"c", GROUP_IDLE_SECONDS + 1)
     with pytest.raises(QuotaExceeded, match="2 consumer groups"):
-        quotas.track_group(BATCH, b"a", GROUP_SECONDS + 1)
+        quotas.track_group(BATCH, b"a", GROUP_IDLE_SECONDS + 1)
 
 
 def test_connections_are_counted_by_user_and_by_address() -> None:

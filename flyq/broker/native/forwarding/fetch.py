@@ -37,7 +37,7 @@ READ_BYTES = 2 * MIB
 """The size limit of one forwarded read. A single batch may exceed it."""
 READS_PER_LEADER = 4
 """The limit on forwarded reads in flight to one broker, over all clients. Further reads wait."""
-READ_SECONDS = 5.0
+READ_TIMEOUT_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 """Response memory counts as exhausted when the size limit for a response is at or below this."""
@@ -129,7 +129,7 @@ class ForwardedFetch:
         message = select_partitions(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)
         body = encode_forwarded(request, message, cancel_fetch_id=self._poll_ids.pop(broker, 0))
         async with shared.read_semaphore(broker):
-            return await shared.run_remote(request, broker, positions, body, (), READ_SECONDS)
+            return await shared.run_remote(request, broker, positions, body, (), READ_TIMEOUT_SECONDS)
 
     def _with_limits(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
         return replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)

@@ -254,9 +254,9 @@ class Forwarding:
         if getattr(message, "acks", None) == 0:
             return None
         response, payload = merge(request.api, len(message.partitions), responses)
-        # A `settled` future completes when a part that has timed out no longer uses the request's payload.
-        settled = [part.settled for _, part in responses if part.settled is not None]
-        return Reply(response, payload, settled[0] if settled else None)
+        # A part that has timed out may still be using the request's payload.
+        payload_released = [part.payload_released for _, part in responses if part.payload_released is not None]
+        return Reply(response, payload, payload_released[0] if payload_released else None)
 
     # -- logs ---------------------------------------------------------------------------------------------
 
@@ -331,13 +331,13 @@ class Forwarding:
     async def _encode_response(
         self, result: ServiceResult[Any], size: int, wait_only: bool
     ) -> tuple[bytes, Sequence[Buffer]]:
-        settled: asyncio.Future[Any] | None = None
+        payload_released: asyncio.Future[Any] | None = None
         try:
             reply = result if result is None or isinstance(result, Reply) else await result
             if reply is None:
                 return b"", ()
             # If this future is set, the request's payload stays in use, and counts as received bytes, until it is done.
-            settled = reply.settled
+            payload_released = reply.payload_released
             if wait_only:  # the forwarding broker wants to know only that records are available
                 return _without_records(reply), ()
             return encode_message(reply.message), reply.payload
@@ -347,10 +347,10 @@ class Forwarding:
                 raise
             raise NotAvailable("the forwarding broker cancelled the request") from None
         finally:
-            if settled is None or settled.done():
+            if payload_released is None or payload_released.done():
                 self._received_bytes -= size
             else:
-                settled.add_done_callback(lambda _: self._release_bytes(size))
+                payload_released.add_done_callback(lambda _: self._release_bytes(size))
 
     def _release_bytes(self, size: int) -> None:
         self._received_bytes -= size
@@ -360,7 +360,7 @@ def _to_partial_response(reply: Reply[Any] | None) -> PartialResponse:
     """Convert the local handler's reply. With acks=0 there is none, and the result is empty."""
     if reply is None:
         return PartialResponse(())
-    return PartialResponse(reply.message.partitions, reply.payload, reply.settled)
+    return PartialResponse(reply.message.partitions, reply.payload, reply.payload_released)
 
 
 def _without_records(reply: Reply[m.FetchResponse]) -> bytes:

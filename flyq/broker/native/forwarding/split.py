@@ -52,7 +52,7 @@ class PartialResponse(NamedTuple):
 
     results: Sequence[Any]
     payload: Sequence[Buffer] = ()
-    settled: Future[Any] | None = None
+    payload_released: Future[Any] | None = None
     """If the request's payload is still in use after this response, this future completes when that use ends."""
 
 

@@ -43,7 +43,7 @@ class BrokerConfigHandlers:
             # Validate the command as if the feature level had already been raised.
             self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, BROKER_CONFIG_LEVEL)))
             if not message.validate_only:
-                await self._proposer.raise_level(BROKER_CONFIG_LEVEL, deadline)
+                await self._proposer.raise_feature_level(BROKER_CONFIG_LEVEL, deadline)
                 await self._proposer.propose(command, deadline=deadline)
         return Reply(Result())
 

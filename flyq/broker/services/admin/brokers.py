@@ -28,7 +28,7 @@ async def alter_broker(
     level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, context.image().feature_level))
     result = proposer.validate(command, after=level)
     if not message.validate_only:
-        await proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
+        await proposer.raise_feature_level(REASSIGNMENT_LEVEL, deadline)
         result = await proposer.propose(command, message.timeout_ms)
     return Reply(AlterBrokerResponse(result["changed"]))
 

@@ -156,7 +156,7 @@ class ClusterController:
         command = AcknowledgeLoss(request.topic_id, request.partition, request.recovery_epoch)
         result = self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, DATA_LOSS_LEVEL)))
         if result["changed"] and not request.validate_only:
-            await self._proposer.raise_level(DATA_LOSS_LEVEL, deadline)
+            await self._proposer.raise_feature_level(DATA_LOSS_LEVEL, deadline)
             result = await self._proposer.propose(command, deadline=deadline)
         return bool(result["changed"])
 
@@ -184,7 +184,7 @@ class ClusterController:
         command = AlterClusterConfigs(configs, removed, request.expected)
         result: dict[str, Any] = self._proposer.validate(command, after=level)
         if not request.validate_only:
-            await self._proposer.raise_level(required_level, deadline)
+            await self._proposer.raise_feature_level(required_level, deadline)
             result = await self._proposer.propose(command, request.timeout_ms)
             remaining_seconds = max(0.0, deadline - asyncio.get_running_loop().time())
             await self._partitions.wait_applied(remaining_seconds)

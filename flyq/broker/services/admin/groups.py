@@ -239,7 +239,7 @@ class GroupAdminHandlers:
             )
         self._proposer.validate(command, after=SetFeatureLevel(UNUSED_GROUPS_LEVEL))
         if not dry_run:
-            await self._proposer.raise_level(UNUSED_GROUPS_LEVEL, deadline)
+            await self._proposer.raise_feature_level(UNUSED_GROUPS_LEVEL, deadline)
             await self._proposer.propose(command, deadline=deadline)
 
 

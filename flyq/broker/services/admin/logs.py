@@ -26,7 +26,7 @@ from flyq.model.names import is_internal
 from flyq.model.request import Reply, ServiceRequest
 from flyq.storage.segment.details import SegmentDetails
 
-PAGE_PARTITIONS = 500
+PAGE_PARTITIONS_AND_SEGMENTS = 500
 """A page ends once it lists this many partitions and segments in total. Each takes about 200 bytes."""
 
 _MAX_SEGMENTS_PER_RESPONSE = 4_000
@@ -74,7 +74,7 @@ def _describe_from_memory(context: LogContext, message: DescribeLogsRequest) -> 
     infos: list[LogInfo] = []
     cost = 0
     for name, partition, topic_id in entries[start:]:
-        if cost >= PAGE_PARTITIONS:
+        if cost >= PAGE_PARTITIONS_AND_SEGMENTS:
             last = infos[-1]
             return DescribeLogsResponse(infos, [last.topic, last.partition], context.health())
         info = _describe(context, name, PartitionId(topic_id, partition), message.segments)

@@ -38,7 +38,7 @@ class ReassignmentHandlers:
         result = self._proposer.validate(command, after=SetFeatureLevel(max(image.feature_level, REASSIGNMENT_LEVEL)))
         _check_disks(image, targets)
         if any(result["changed"]) and not message.validate_only:
-            await self._proposer.raise_level(REASSIGNMENT_LEVEL, deadline)
+            await self._proposer.raise_feature_level(REASSIGNMENT_LEVEL, deadline)
             result = await self._proposer.propose(command, deadline=deadline)
         return Reply(r.AlterReassignmentsResponse(result["changed"]))
 

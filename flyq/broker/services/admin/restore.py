@@ -60,7 +60,7 @@ class RestoreHandlers:
         topic = KafkaNewTopic(**asdict(message.topic))  # this type accepts the Kafka-only settings in a backup
         if message.validate_only:
             return (await self._topics.create(topic, deadline, dry_run=True)).topic_id
-        await self._proposer.raise_level(RESTORE_LEVEL, deadline)
+        await self._proposer.raise_feature_level(RESTORE_LEVEL, deadline)
         markers = {RESTORED_FROM: message.backup_id, RESTORE_INCOMPLETE: "true"}
         return (await self._topics.create(topic, deadline, markers=markers)).topic_id
 

@@ -201,7 +201,7 @@ class TopicController:
             if dry_run:
                 return Change(0, spec.partitions)
             if level:
-                await self._proposer.raise_level(level.level, deadline)
+                await self._proposer.raise_feature_level(level.level, deadline)
             reply = await self._proposer.propose(placed, deadline=deadline)
         change = Change(reply["topic_id"], reply["partitions"])
         await self._serving.wait(change.topic_id, change.partitions, deadline)
@@ -249,7 +249,7 @@ class TopicController:
             if dry_run:
                 return Change(topic.topic_id, count)
             if level:
-                await self._proposer.raise_level(level.level, deadline)
+                await self._proposer.raise_feature_level(level.level, deadline)
             for command in commands:
                 await self._proposer.propose(command, deadline=deadline)
         await self.wait_until_applied(topic.topic_id, count, deadline)

@@ -157,15 +157,15 @@ async def describe_selected(client: Client, names: Sequence[str], *, regex: bool
     Raises `UnknownGroup` if `regex` is set and no group matches.
     """
     # The group IDs to describe and, if the groups were listed, the number of committed offsets of each.
-    expected: Mapping[bytes, int] | Iterable[bytes]
+    groups_to_describe: Mapping[bytes, int] | Iterable[bytes]
     if regex:
         listed = {listing.group: listing.partitions for listing in await client.admin.list_groups()}
-        expected = {group: listed[group] for group in select_groups(names, listed, regex=True)}
-        if not expected:
+        groups_to_describe = {group: listed[group] for group in select_groups(names, listed, regex=True)}
+        if not groups_to_describe:
             raise UnknownGroup(_NO_MATCH)
     else:
-        expected = select_groups(names, (), regex=False)
-    return list((await client.admin._groups.describe(expected)).values())
+        groups_to_describe = select_groups(names, (), regex=False)
+    return list((await client.admin._groups.describe(groups_to_describe)).values())
 
 
 def _flatten(documents: Iterable[Mapping[str, Any]], key: str) -> Iterable[dict[str, Any]]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.cluster.producer_owners import check_owner, id_for, number_of
+from flyq.broker.cluster.producer_owners import check_owner, owned_producer_number, producer_id_for
 from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.image.image import MetadataImage
@@ -33,8 +33,8 @@ def batches(*producer_ids: int) -> Any:
 
 
 def test_an_id_is_valid_only_for_its_owner() -> None:
-    ann, bob = id_for(5, "User:ann", SECURE), id_for(5, "User:bob", SECURE)
-    assert ann != bob and number_of(ann, "User:ann", SECURE) == 5
+    ann, bob = producer_id_for(5, "User:ann", SECURE), producer_id_for(5, "User:bob", SECURE)
+    assert ann != bob and owned_producer_number(ann, "User:ann", SECURE) == 5
     check_owner(batches(ann, -1), "User:ann", SECURE)
     for made_up in (bob, 5, ann + 1, ann + 2**PRODUCER_NUMBER_BITS):
         with pytest.raises(FencedProducer, match="not issued to User:ann; request a new one"):
@@ -43,19 +43,19 @@ def test_an_id_is_valid_only_for_its_owner() -> None:
 
 def test_the_id_format_is_stable() -> None:
     """Producers keep their ids across a broker upgrade."""
-    assert id_for(7, "User:ann", SECURE) == 4518372390723387399
-    assert max(id_for(n, "User:ann", SECURE) for n in range(100)) < 2**62, "what requests may have"
+    assert producer_id_for(7, "User:ann", SECURE) == 4518372390723387399
+    assert max(producer_id_for(n, "User:ann", SECURE) for n in range(100)) < 2**62, "what requests may have"
 
 
 def test_ids_can_be_exhausted() -> None:
-    id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
+    producer_id_for(2**PRODUCER_NUMBER_BITS - 1, "User:ann", SECURE)
     with pytest.raises(InvalidRequest, match="exhausted"):
-        id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
+        producer_id_for(2**PRODUCER_NUMBER_BITS, "User:ann", SECURE)
 
 
 def test_without_principals_ids_have_no_owner() -> None:
-    assert id_for(5, "anonymous", OPEN) == 5
-    check_owner(batches(5, id_for(6, "User:ann", SECURE)), "anonymous", OPEN)
+    assert producer_id_for(5, "anonymous", OPEN) == 5
+    check_owner(batches(5, producer_id_for(6, "User:ann", SECURE)), "anonymous", OPEN)
 
 
 class Consensus:
@@ -96,10 +96,12 @@ async def test_ids_have_owners_once_every_broker_supports_them(
     assert await init_producer() == (0, 0)
     check_owner(batches(0), "User:bob", consensus.machine.image)
     consensus.register(2, PRODUCER_OWNERS_LEVEL, incarnation=2)
-    assert await init_producer(0, 0) == (id_for(1, "User:ann", SECURE), 0), "an id without an owner is replaced"
+    assert await init_producer(0, 0) == (producer_id_for(1, "User:ann", SECURE), 0), (
+        "an id without an owner is replaced"
+    )
     with pytest.raises(FencedProducer):
         check_owner(batches(0), "User:ann", consensus.machine.image)
-    own = id_for(1, "User:ann", SECURE)
+    own = producer_id_for(1, "User:ann", SECURE)
     assert await init_producer(own, 0) == (own, 1)
-    assert await init_producer(own, 0, user="bob") == (id_for(2, "User:bob", SECURE), 0)
+    assert await init_producer(own, 0, user="bob") == (producer_id_for(2, "User:bob", SECURE), 0)
     assert await init_producer(own, 1) == (own, 2), "nobody else can raise it"

@@ -151,13 +151,13 @@ async def test_a_reply_in_time_says_when_the_late_appends_are_done(
     reply = await produce(batch(b"a"), batch(b"b"), ids=[(1, 0), (1, 1)], timeout_ms=1)
     partition.pending[0].set_exception(StorageFull("late"))
     await asyncio.sleep(0)
-    assert not reply.settled.done()
+    assert not reply.payload_released.done()
     other.pending[0].set_result(None)
     async with asyncio.timeout(5):
-        await reply.settled
+        await reply.payload_released
     in_time = produce(batch(b"c"))
     partition.pending[1].set_exception(StorageFull("full"))
-    assert (await in_time).settled is None
+    assert (await in_time).payload_released is None
 
 
 async def test_a_late_failure_is_the_partition_s_error(partition: Any, make_partition: Any, produce: Any) -> None:

@@ -91,7 +91,7 @@ def whole(sort: str = THROUGHPUT, *, every: bool = False) -> dict[str, Any]:
         {b"at-end": [committed("busy", 200)], b"late": [committed("busy", 50), committed("sick", 0)],
          b"elsewhere": []},
     )  # fmt: skip
-    return view(before, now, sort=sort, every_partition=every)
+    return view(before, now, sort=sort, topics_selected=every)
 
 
 def test_the_busiest_first() -> None:
@@ -128,13 +128,13 @@ def test_groups_by_their_lag() -> None:
 
 def test_unknown_values_are_not_guessed() -> None:
     now = sample(3.0, [], [state("busy", 200, leader=None)], {b"g": [committed("busy", 50)]})
-    document = view(None, now, sort=THROUGHPUT, every_partition=False)
+    document = view(None, now, sort=THROUGHPUT, topics_selected=False)
     [topic] = document["topics"]
     assert (topic["records_per_second"], topic["replica_lag"], topic["leaderless"]) == (None, None, 1)
     assert document["groups"][0]["lag_records"] is None
     assert (document["seconds"], document["records_per_second"]) == (None, None)
     assert "throughput unknown" in header_lines(document)[1]
-    assert view(None, sample(1.0, [], []), sort=TROUBLE, every_partition=False)["topics"] == []
+    assert view(None, sample(1.0, [], []), sort=TROUBLE, topics_selected=False)["topics"] == []
 
 
 def test_a_silent_broker_says_why() -> None:
@@ -175,7 +175,7 @@ def test_output_fits_the_screen_height(height: int) -> None:
 
 def test_a_section_uses_only_the_rows_it_needs() -> None:
     assert allocate_rows(whole(), 60) == {"topics": 3, "partitions": 1, "groups": 3}
-    empty = view(None, sample(1.0, [], []), sort=NAME, every_partition=False)
+    empty = view(None, sample(1.0, [], []), sort=NAME, topics_selected=False)
     assert allocate_rows(empty, 24) == {"topics": 0, "partitions": 0, "groups": 0}
 
 

@@ -64,7 +64,11 @@ async def test_other_brokers_are_polled_until_there_is_a_newer_leader() -> None:
     await cluster.ended()
     assert cluster.notified.is_set() and len(cluster.requests) == 4
     assert all(requests == ({"t"}, {1}) for requests in cluster.requests)
-    assert cluster.watch.has_newer(TP, 5) and not cluster.watch.has_newer(TP, 7) and not cluster.watch.lost_leaders
+    assert (
+        cluster.watch.has_newer_leader(TP, 5)
+        and not cluster.watch.has_newer_leader(TP, 7)
+        and not cluster.watch.lost_leaders
+    )
 
 
 async def test_polling_stops_when_the_leader_recovers() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.client.producer.linger import BURST, AdaptiveLinger
+from flyq.client.producer.linger import MIN_BUSY_RECORDS, AdaptiveLinger
 from tests.unit.client.producer.test_accumulator import machine, put, topic
 
 
@@ -12,7 +12,7 @@ def test_batches_wait_only_while_the_producer_is_busy() -> None:
     acc = machine(linger=None)
     queues = topic(acc, partitions=4)
     assert put(acc, queues, b"", 1.0).ready_at == 1.0 and not acc.observe_load(1.0)
-    for _ in range(BURST):
+    for _ in range(MIN_BUSY_RECORDS):
         put(acc, queues, b"", 1.0)
     assert acc.observe_load(1.0)
     first, second = put(acc, queues, b"", 1.0, partition=1), put(acc, queues, b"", 1.001, partition=2)
@@ -27,7 +27,7 @@ def test_batches_wait_only_while_the_producer_is_busy() -> None:
 def test_an_explicit_linger_does_not_grow(linger: float) -> None:
     acc = machine(linger=linger)
     queues = topic(acc, partitions=2)
-    for _ in range(BURST):
+    for _ in range(MIN_BUSY_RECORDS):
         put(acc, queues, b"")
     assert not acc.observe_load(0.0)
     assert put(acc, queues, b"", partition=1).ready_at == linger
@@ -38,13 +38,13 @@ def test_an_explicit_linger_does_not_grow(linger: float) -> None:
 )
 def test_the_wait_grows_with_the_partitions_in_use(partitions: int, timeout: float, wait: float) -> None:
     linger = AdaptiveLinger(1000, timeout)
-    linger.observe(BURST, 0)
+    linger.observe(MIN_BUSY_RECORDS, 0)
     assert linger.ready_at(0.0, partitions) == pytest.approx(wait)
 
 
 def test_a_round_ends_before_the_buffer_is_full() -> None:
     linger = AdaptiveLinger(1000, 9)
-    linger.observe(BURST, 5000)
+    linger.observe(MIN_BUSY_RECORDS, 5000)
     linger.ready_at(0.0, 1)
-    assert not linger.observe(BURST, 5100)
-    assert linger.observe(BURST, 5500) and linger.busy
+    assert not linger.observe(MIN_BUSY_RECORDS, 5100)
+    assert linger.observe(MIN_BUSY_RECORDS, 5500) and linger.busy

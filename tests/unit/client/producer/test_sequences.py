@@ -13,7 +13,7 @@ from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.sequences import MAX_NUMBERED, Identity, Sequencer
+from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Identity, Sequencer
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     ConnectionLost,
@@ -97,13 +97,13 @@ def test_nothing_is_sent_without_a_producer_id() -> None:
 def test_records_fail_when_no_producer_id_is_available() -> None:
     rig = Rig()
     (batch,) = rig.put(b"a")
-    assert rig.acc.fail_blocked(NotLeader("no")) == [batch]
+    assert rig.acc.fail_waiting_for_identity(NotLeader("no")) == [batch]
     assert isinstance(batch.error, NotLeader) and rig.acc.buffered == 0
 
 
 def test_batches_are_numbered_when_they_are_taken_and_five_at_most(rig: Rig) -> None:
     rig.put(*[b"%d" % i for i in range(8)])
-    assert rig.take() == [(7, 0, n) for n in range(MAX_NUMBERED)]
+    assert rig.take() == [(7, 0, n) for n in range(MAX_UNACKNOWLEDGED_BATCHES)]
     assert rig.acc.ready(0.0) == [], "one request under way"
     rig.acc.succeeded(rig.queue, 40)
     assert rig.take() == [(7, 0, n) for n in (5, 6, 7)]

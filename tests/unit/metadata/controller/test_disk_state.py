@@ -9,7 +9,7 @@ from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, MetadataConflict
-from flyq.replica.liveness.preferred import may_move
+from flyq.replica.liveness.preferred import can_elect_preferred
 from tests.support.metadata_cluster import MetadataCluster
 
 
@@ -73,10 +73,10 @@ def test_preferred_elections_wait_for_its_recovery(cluster):
     cluster.set_disk_state(first, full=True)
     state = cluster.state()
     election = c.ElectPreferred([c.PartitionAtEpoch(state.topic_id, 0, state.leader_epoch)])
-    assert not may_move(cluster.image, state)
+    assert not can_elect_preferred(cluster.image, state)
     assert cluster.do(election)["changed"] == [False]
     cluster.set_disk_state(first)
-    assert may_move(cluster.image, cluster.state())
+    assert can_elect_preferred(cluster.image, cluster.state())
     assert cluster.do(election)["changed"] == [True]
 
 

@@ -28,10 +28,10 @@ def state(replicas: tuple[int, ...], isr: set[int], elr: set[int], leader: int |
 
 
 def oracle(
-    p: PartitionState, new: set[int], m: int, fenced: set[int], unclean: int | None
+    p: PartitionState, new: set[int], m: int, fenced: set[int], exclude_from_elr: int | None
 ) -> tuple[set[int], set[int], int | None]:
     old = set(p.isr) | set(p.elr)
-    elr = set() if len(new) >= m else (old - new) - {unclean}
+    elr = set() if len(new) >= m else (old - new) - {exclude_from_elr}
     isr = set(new)
     if p.leader in isr and p.leader not in fenced:
         return isr, elr, p.leader
@@ -65,7 +65,7 @@ def test_settle_follows_the_isr_rule(
     new: set[int],
     fenced: set[int],
     m: int,
-    unclean: int | None,
+    exclude_from_elr: int | None,
     data: st.DataObject,
 ) -> None:
     replicas = BROKERS[:size]
@@ -73,8 +73,8 @@ def test_settle_follows_the_isr_rule(
     elr = (elr & set(replicas)) - isr
     leader = data.draw(st.sampled_from([None, *sorted(isr)]))
     before = state(replicas, isr, elr, leader)
-    after = apply_isr_change(before, new, min_insync=min(m, size), fenced=fenced, unclean=unclean)
-    want_isr, want_elr, want_leader = oracle(before, new, min(m, size), fenced, unclean)
+    after = apply_isr_change(before, new, min_insync=min(m, size), fenced=fenced, exclude_from_elr=exclude_from_elr)
+    want_isr, want_elr, want_leader = oracle(before, new, min(m, size), fenced, exclude_from_elr)
     assert (set(after.isr), set(after.elr), after.leader) == (want_isr, want_elr, want_leader)
     assert after.leader_epoch - before.leader_epoch == (after.leader != before.leader)
     changed = (after.isr, after.elr, after.leader) != (before.isr, before.elr, before.leader)
@@ -100,5 +100,5 @@ def test_the_last_member_is_remembered_and_elected_again() -> None:
 
 def test_an_unclean_replica_is_not_eligible() -> None:
     alone = state((1, 2, 3), {1}, {2}, 1)
-    gone = apply_isr_change(alone, set(), min_insync=2, fenced={2, 3}, unclean=1)
+    gone = apply_isr_change(alone, set(), min_insync=2, fenced={2, 3}, exclude_from_elr=1)
     assert (gone.isr, gone.elr, gone.leader) == ((), (2,), None)

@@ -15,7 +15,7 @@ from flyq.raft.machine_types import (
     RaftConfig,
     Result,
     Role,
-    SetMarker,
+    SetMemberMarker,
     StoreTerm,
 )
 from flyq.raft.messages import (
@@ -148,12 +148,14 @@ def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
     assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(6, 0)]
     bench.append(1, 6, (1, 6), 6, last=3)
     bench.write()
-    assert not any(isinstance(s, SetMarker) for s in bench.write()), "the target was not shown after T was durable"
+    assert not any(isinstance(s, SetMemberMarker) for s in bench.write()), (
+        "the target was not shown after T was durable"
+    )
     bench.append(1, 6, (2, 6), last=3)
     bench.append(1, 6, (2, 6), 6, last=5)
     steps = [bench.write(1)[0] for _ in range(1)]
     assert isinstance(steps[0], AppendGroup)
-    assert [s.full_member for s in bench.steps if isinstance(s, SetMarker)] == [True]
+    assert [s.full_member for s in bench.steps if isinstance(s, SetMemberMarker)] == [True]
     assert bench.take(AppendReply)[-1].rejoin
     bench.write()
     assert not bench.last_reply().rejoin
@@ -230,7 +232,7 @@ def test_a_demand_to_rejoin_takes_the_marker_away() -> None:
     bench.write()
     bench.receive(1, RejoinDemand(0, 1))
     assert (bench.machine.role, bench.machine.full_member) == (Role.FOLLOWER, False)
-    assert [s.full_member for s in bench.write() if isinstance(s, SetMarker)] == [False]
+    assert [s.full_member for s in bench.write() if isinstance(s, SetMemberMarker)] == [False]
 
 
 def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:

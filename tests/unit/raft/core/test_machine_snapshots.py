@@ -164,5 +164,5 @@ def test_a_snapshot_without_room_on_the_disk_changes_nothing() -> None:
     bench.accept(2, 1)
     bench.feed(SnapshotTaken(1, b"state"))
     step = bench.steps[-1]
-    bench.feed(StepDone(step.seq, step.generation, refused=True))
+    bench.feed(StepDone(step.seq, step.generation, snapshot_skipped=True))
     assert (bench.machine.snapshot, bench.machine.log.base_index) == (None, 0)

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.errors import CorruptState
-from flyq.raft.hints import HINT_SIZE, MAX_HINTS_BYTES, Hints, encode_hint, newest_hint
+from flyq.raft.hints import HINT_SIZE, MAX_HINTS_BYTES, Hints, encode_hint, highest_hinted_commit
 from flyq.raft.store.marker import Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
 from tests.support.sim_filesystem import SimFileSystem
@@ -45,15 +45,15 @@ def test_any_bytes_are_refused(junk: bytes) -> None:
     for decode in (decode_snapshot, decode_marker):
         with pytest.raises(CorruptState):
             decode(junk, "file")
-    assert newest_hint(junk, "cluster-1") == 0
+    assert highest_hinted_commit(junk, "cluster-1") == 0
 
 
 def test_the_highest_good_hint_counts() -> None:
     hints = [encode_hint("c", n) for n in (3, 9, 5)]
-    assert newest_hint(b"".join(hints), "c") == 9
-    assert newest_hint(hints[0] + hints[1][:-1], "c") == 3
-    assert newest_hint(b"rubbish" + hints[0], "c") == 3
-    assert newest_hint(b"".join(hints), "another cluster") == 0
+    assert highest_hinted_commit(b"".join(hints), "c") == 9
+    assert highest_hinted_commit(hints[0] + hints[1][:-1], "c") == 3
+    assert highest_hinted_commit(b"rubbish" + hints[0], "c") == 3
+    assert highest_hinted_commit(b"".join(hints), "another cluster") == 0
 
 
 @pytest.mark.parametrize("opened", [False, True])
@@ -88,7 +88,7 @@ def test_damaged_hints_never_count_for_more() -> None:
     for at in range(len(data)):
         bad = bytearray(data)
         bad[at] ^= 0x20
-        assert newest_hint(bytes(bad), "c") in (3, 9)
+        assert highest_hinted_commit(bytes(bad), "c") in (3, 9)
 
 
 def test_hints_start_over_when_the_file_is_long() -> None:

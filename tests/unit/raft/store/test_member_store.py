@@ -16,7 +16,7 @@ from flyq.raft.machine_types import (
     LoadedState,
     NoteCommit,
     SaveSnapshot,
-    SetMarker,
+    SetMemberMarker,
     SnapshotData,
     Step,
     StoreTerm,
@@ -323,7 +323,7 @@ def test_without_a_marker_a_node_rejoins_with_its_existing_log(also: list[str]) 
     assert boot.commit == 0
     assert boot.entries == (() if "journal" in also else entries(4, 7, 2))
     assert boot.term == (0 if "term" in also else 2)
-    store.execute(SetMarker(0, 0, True))
+    store.execute(SetMemberMarker(0, 0, True))
     fs.crash("lose")
     assert opened(fs)[1].full_member
 
@@ -342,7 +342,7 @@ def test_an_operators_acceptance_of_loss_counts_for_one_start_and_only_in_a_rejo
 def test_a_marker_that_was_taken_away_stays_away() -> None:
     fs = filled(2)
     store, _ = opened(fs)
-    store.execute(SetMarker(0, 0, False))
+    store.execute(SetMemberMarker(0, 0, False))
     fs.crash("lose")
     assert not opened(fs)[1].full_member
 

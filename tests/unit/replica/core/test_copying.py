@@ -54,7 +54,7 @@ def test_a_corrupt_sole_replica_keeps_serving(cold):
     assert "corrupt" in add_replica(bench).new_replica.problem(bench.now.seconds)
     bench.produce("later")
     bench.run()
-    assert bench.outcomes()["later"] == (RECORDS, RECORDS + 1) and not bench.out.drops
+    assert bench.outcomes()["later"] == (RECORDS, RECORDS + 1) and not bench.out.replicas_to_drop
 
 
 def nearly_in_sync():

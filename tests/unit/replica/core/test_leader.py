@@ -445,10 +445,10 @@ def test_s5_corruption_stops_the_leader_until_no_replica_depends_on_it(bench: Be
     with pytest.raises(PartitionOffline):
         bench.produce("b")
     assert isinstance(bench.step(), MarkDamaged)
-    assert len(bench.out.drops) == 1 and bench.out.steps == []
+    assert len(bench.out.replicas_to_drop) == 1 and bench.out.steps == []
     bench.apply_state(leader_epoch=2, leader=2)
     assert bench.out.steps == []  # still in the ISR: another proposal, nothing emptied
-    assert [drop.leader_epoch for drop in bench.out.drops] == [1, 2]
+    assert [drop.leader_epoch for drop in bench.out.replicas_to_drop] == [1, 2]
     bench.apply_state(leader_epoch=3, isr=(2, 3))
     assert isinstance(bench.step(), SetAside)
     assert bench.log.log_end_offset == 0

@@ -164,8 +164,14 @@ def test_a_starting_broker_does_not_treat_unloaded_acls_as_none(cluster: Cluster
     known, cluster.view = cluster.view, NO_SECURITY
     starting = True
     logins = [
-        Logins(lambda: cluster.view, lambda: cluster.wall_ms, lambda: 0.0, starting=lambda: starting, private=private)
-        for private in (True, False)
+        Logins(
+            lambda: cluster.view,
+            lambda: cluster.wall_ms,
+            lambda: 0.0,
+            starting=lambda: starting,
+            hide_metrics_while_starting=hide_metrics_while_starting,
+        )
+        for hide_metrics_while_starting in (True, False)
     ]
     assert [one.can_describe_cluster(None) for one in logins] == [False, True]
     with pytest.raises(NotReady, match="cannot verify the token yet"):

@@ -187,13 +187,13 @@ def test_every_incarnation_since_the_last_register_is_named_with_its_nonce() -> 
     tracker = begin(fs)
     first = (1, tracker.nonce)
     assert tracker.tried == (first,) and len(tracker.nonce) == 16
-    tracker.registered()
+    tracker.mark_registered()
     fs.crash("lose")
     tracker = begin(fs)
     second = (2, tracker.nonce)
     assert tracker.tried == (first, second), "the life that was registered, and this one"
     tracker.raise_incarnation(above=7)
     assert tracker.tried == (first, second, (8, tracker.nonce))
-    tracker.registered()
+    tracker.mark_registered()
     assert tracker.tried == ((8, tracker.nonce),)
     assert begin(fs).tried[0] == (8, tracker.nonce)

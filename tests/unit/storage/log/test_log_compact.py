@@ -75,7 +75,7 @@ def compact(log: Log, now_ms: int = NOW) -> CompactionPass:
     done.build_key_map()
     for prepared in done.rewrite():
         assert log.swap(prepared)
-    log.compacted(done, now_ms)
+    log.save_compaction_progress(done, now_ms)
     return done
 
 
@@ -248,7 +248,7 @@ def test_a_pass_over_deleted_segments_is_abandoned(log: Log) -> None:
     log.reset_to(200)
     with pytest.raises(CompactionAborted):
         next(done.rewrite())
-    log.compacted(done, NOW)
+    log.save_compaction_progress(done, NOW)
     assert log.compacted_to == 0
 
 
@@ -277,7 +277,7 @@ def test_an_unfinished_swap_state_is_resolved_before_the_next_pass(
     with monkeypatch.context() as patch:
         patch.setattr(Log, "_clear_pending_swap", lambda self: None)  # as a full disk does
         compact(log)
-    log.compacted(begin(log), NOW)
+    log.save_compaction_progress(begin(log), NOW)
     assert read_state(fs, DIRECTORY).pending == ""
 
 
