@@ -68,7 +68,7 @@ def _no_horizon(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def feed_without_horizon(self: CompactionFilter, header: Any, batch: memoryview) -> Any:
         result = feed(self, header, batch)
-        self.horizon = 0
+        self.tombstone_horizon = 0
         return result
 
     monkeypatch.setattr(CompactionFilter, "feed", feed_without_horizon)

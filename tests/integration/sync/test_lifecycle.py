@@ -128,11 +128,11 @@ def test_an_unreferenced_client_is_closed(address: str) -> None:
     assert [delivery.result(30).offset for delivery in deliveries] == list(range(3000))
     current = background.current()
     for _ in range(1000):
-        if end not in current.open:
+        if end not in current.open_clients:
             break
         current.run_function(lambda: None)
         time.sleep(0.01)
-    assert end not in current.open
+    assert end not in current.open_clients
 
 
 # -- forks ------------------------------------------------------------------------------------------------

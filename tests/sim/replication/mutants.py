@@ -377,7 +377,7 @@ def m0_unclean_replicas_stay_eligible() -> Patches:
     settle = brokers.change_isr
 
     def keep(image: Any, partition: Any, members: Any, min_insync: int, **more: Any) -> Any:
-        return settle(image, partition, members, min_insync, **{**more, "unclean": None})
+        return settle(image, partition, members, min_insync, **{**more, "exclude_from_elr": None})
 
     yield brokers, "change_isr", keep
 

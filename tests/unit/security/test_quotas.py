@@ -101,7 +101,7 @@ def test_a_quota_that_changes_takes_effect_at_once_and_others_go_on() -> None:
     quotas.use({"address:*": Quota("address:*", {"bytes_in_per_second": 20})})
     assert client_quota.wait(0.0) == 0
     quotas.use({})
-    assert not quotas.is_set
+    assert not quotas.any_configured
 
 
 def test_count_quotas_refuse_the_excess() -> None:

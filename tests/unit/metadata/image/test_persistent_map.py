@@ -78,5 +78,5 @@ def test_tombstones_have_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     kept = Tombstones()
     for at in range(0, 5_000, 100):
         kept = kept.with_appended([Tombstone(b"g", 1, 0, at + n, 0) for n in range(100)])
-    assert 1_000 <= len(kept) < 1_000 + module.CHUNK
+    assert 1_000 <= len(kept) < 1_000 + module.TOMBSTONES_PER_CHUNK
     assert [t.log_offset for t in kept] == list(range(5_000 - len(kept), 5_000))
