@@ -274,7 +274,9 @@ KEYS: dict[str, Key] = {
         size(0, 64 * GIB), "maximum read rate of the corruption scan, in bytes per second; 0 = no limit"
     ),
     "validation.folder": Key(
-        text(), "directory with NAME.json for json-schema:NAME and NAME.py for python:NAME; identical on every broker"
+        text(),
+        "directory of validator files: json-schema:NAME uses NAME.json, and python:NAME uses NAME.py; "
+        "identical on every broker",
     ),
     "validation.timeout_ms": Key(_TIMEOUT, "time limit for schema and Python validators on one partition's batches"),
     "validation.memory": Key(size(64 * MIB, 64 * GIB), "memory limit for schema and Python validators"),

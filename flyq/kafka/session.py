@@ -144,7 +144,7 @@ class Call:
         """If set, the request's buffer stays in use after the response, until this future completes."""
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
-        """Call the broker service that handles `message`, which must be known to be within the limits of its type."""
+        """Call the broker service that handles `message`, without checking its fields' sizes and ranges."""
         # The last argument is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 

@@ -132,7 +132,7 @@ def serialize_body(batch: Buffer) -> bytes:
 
 
 def serialize_with_len(batch: Buffer) -> bytes:
-    """Serialize a batch as a log frame.
+    """Return a copy of the encoded batch, whose header includes its length.
 
     Args:
         batch: One encoded batch.

@@ -85,7 +85,7 @@ class OffsetsPartition:
         return await self._context.run(self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
-        """Return how far the indexes match the configuration, without I/O."""
+        """Return which indexes still have to be rebuilt to match the index settings. Does no I/O."""
         return self.log.index_state()
 
     async def verify_indexes(self, offset: int, max_bytes: int) -> tuple[list[IndexGap], int]:

@@ -16,7 +16,7 @@ from flyq.replica.maintenance.secondary import SecondaryIndexes
 from flyq.secondary.search import Query, SearchResult
 
 _EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
-"""Response memory counts as exhausted when the size limit for a response is at or below this."""
+"""The broker lowers the size limit of responses as unsent ones use up memory. At or below this, lookups are refused."""
 
 
 async def lookup(

@@ -137,8 +137,8 @@ def consume(
     Each value is written unchanged, followed by a newline. Control characters are escaped on a terminal. TIME is
     ISO 8601 (UTC by default), Unix milliseconds or an age: 2024-05-01T12:00, 1714564800000, 90m.
 
-    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. In GROUP,
-    write unprintable bytes with the escapes shown by flyq admin groups list.
+    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. Type a
+    group ID with unprintable bytes in the escaped form printed by flyq admin groups list.
     """
     if group is None and (instance is not None or no_commit):
         raise UsageError("--instance and --no-commit require -g")

@@ -79,7 +79,9 @@ class RestorePlan:
             missing = {}
         for key, value in self._source.configs.items():
             if (self._target.configs | missing).get(key) != value:
-                self.warnings.append(f"the cluster default {key}={value} applies only to the restored topics")
+                self.warnings.append(
+                    f"the original cluster's default {key}={value} applies only to the restored topics"
+                )
         return missing
 
     def _topic(self, topic: ExportedTopic) -> TopicPlan:

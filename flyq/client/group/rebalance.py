@@ -62,7 +62,7 @@ class Rebalance:
         self.should_store_start_offsets = False
         """Whether to store where the group starts, so that a crash before the first commit skips no records."""
         self.fallback_starts: Mapping[PartitionKey, Reset] = {}
-        """If a partition's end offset was unavailable at subscription, it is read from the time of subscription."""
+        """A partition whose end offset could not be fetched when subscribing starts at the time of subscription."""
         self.listener_enabled = asyncio.Event()
         """Set once the application's rebalance listener may be called."""
         self.auto_commits = group.enable_auto_commit

@@ -44,7 +44,7 @@ class Sync(Step, frozen=True):
 
 
 class ReadAhead(Step, frozen=True):
-    """Read batches to push to a follower, if they are not in the page cache or begin at the log start.
+    """Read batches to push to a follower, because they begin at the log start or are not in the page cache.
 
     Result: `(ReadResult, rows)`. If the first batch begins at or below a non-zero log start offset, `rows` is the
     producer state before that batch, in the format of a producer snapshot (F6). Otherwise it is None.
