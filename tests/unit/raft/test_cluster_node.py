@@ -29,6 +29,7 @@ from flyq.model.errors import (
 from flyq.raft import messages
 from flyq.raft import node as cluster_module
 from flyq.raft.core import rejoin
+from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.disk_watch import DiskWatch
 from flyq.raft.driver import LATE_SECONDS
 from flyq.raft.interfaces import Applied
@@ -255,16 +256,25 @@ async def test_one_copy_suffices_when_an_operator_accepts_the_loss(
     assert group.nodes[wiped].status().full_member
 
 
-async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: Group) -> None:
+async def test_the_same_incarnation_with_another_process_id_must_rejoin(group: Group, monkeypatch) -> None:
     """RF19: a directory that was restored or copied."""
     await group.start()
     leader = await group.leader()
     victim = group.follower(leader).node_id
+    await leader.propose(b"seen")  # once the victim applies this, the leader knows its first process id
+    await group.until(lambda: all(machine.applied == [b"seen"] for machine in group.machines.values()))
     await group.nodes[victim].stop()
+    # A rejoin can finish between two polls of the status, so record every change of membership.
+    changes, original = [], PersistentState.set_marker
+
+    def record(state, full_member):
+        changes.append(full_member)
+        return original(state, full_member)
+
+    monkeypatch.setattr(PersistentState, "set_marker", record)
     group.incarnations[victim] -= 1
     await group.start(victim)
-    await group.until(lambda: not group.nodes[victim].status().full_member)
-    await group.until(lambda: group.nodes[victim].status().full_member)
+    await group.until(lambda: changes == [False, True] and group.nodes[victim].status().full_member)
     group.nodes[victim].set_incarnation(5)
     assert group.nodes[victim].driver.own_hello().incarnation == 5
 
