@@ -22,6 +22,10 @@ class BatchOrder:
     def __init__(self) -> None:
         self._newest_sequence: dict[int, int] = {}
 
+    def has_unacknowledged(self, stream: int) -> bool:
+        """Return whether this connection has received a batch of `stream` that it has not acknowledged."""
+        return stream in self._newest_sequence
+
     def received(self, stream: int, sequence: int) -> bool:
         """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
 

@@ -39,6 +39,7 @@ class _Write(msgspec.Struct, gc=False):
 
     `stream` identifies an idempotent producer's batches to this partition, and is None for other producers.
     `is_oldest_unacked` is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
+    `may_resume` lets the batch start at any sequence number if the partition does not know its producer (P6).
     """
 
     partition: int
@@ -46,6 +47,7 @@ class _Write(msgspec.Struct, gc=False):
     stream: int | None = None
     sequence: int = -1
     is_oldest_unacked: bool = False
+    may_resume: bool = False
     code: int = 0
     message: str | None = None
     offset: int = -1
@@ -83,11 +85,7 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code, write.message = call.missing_topic_error(name), ""
             elif not write.code:
                 writes.append(write)
-                # The last argument lets a batch start at any sequence number if the partition does not know its
-                # producer. Only the producer's oldest unacknowledged batch may do that (P6).
-                wanted.append(
-                    m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.is_oldest_unacked)
-                )
+                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.may_resume))
                 if write.stream is not None:
                     # An idempotent write always waits for all in-sync replicas.
                     effective_acks = -1
@@ -110,7 +108,11 @@ def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
         base_offset, length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
         if producer_id >= 0:
             write.stream = hash((topic, partition, producer_id, epoch))
-            write.is_oldest_unacked = call.session.batch_order.received(write.stream, write.sequence)
+            order = call.session.batch_order
+            # An earlier batch may have gone to the previous leader. Only a retry is certain to be the oldest batch.
+            is_retry = order.has_unacknowledged(write.stream)
+            write.is_oldest_unacked = order.received(write.stream, write.sequence)
+            write.may_resume = write.is_oldest_unacked and (is_retry or write.sequence == 0)
         if length + PREFIX_SIZE == size and not base_offset:
             return write
     write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
@@ -194,7 +196,10 @@ _SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(12)
 
 def _error_code(write: _Write, result: m.ProduceResult) -> Code:
     details = result.details or {}
-    if result.error in (e.UnknownProducer.code, e.OutOfOrderSequence.code) and not write.is_oldest_unacked:
+    was_evicted = result.error == e.FencedProducer.code and not details
+    if (result.error == e.UnknownProducer.code or was_evicted) and not write.may_resume:
+        return _RETRY  # the client then retries in order, starting with its oldest batch
+    if result.error == e.OutOfOrderSequence.code and not write.is_oldest_unacked:
         return _RETRY  # an earlier batch is unacknowledged, and the client must deliver that one first
     if result.error == e.FencedProducer.code and "principal" in details:
         return Code.CLUSTER_AUTHORIZATION_FAILED  # the producer id was not issued to this principal

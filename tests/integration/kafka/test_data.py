@@ -106,11 +106,19 @@ async def test_sequence_rules_follow_kafka(raw: RawClient) -> None:
     second = await raw.call(p.InitProducerIdRequest(None, 0, first.producer_id, 0))
     assert second.producer_id != first.producer_id and second.producer_epoch == 0
     batches = [batch(b"a", producer=(7, 0, sequence)) for sequence in range(10, 17)]
+    assert await write(raw, batches[0], acks=1) == [(19, -1)]  # only a retry may start above sequence 0
     assert await write(raw, *batches, acks=1) == [(0, offset) for offset in range(7)]
     assert await write(raw, batches[-1]) == [(0, 6)]
     assert await write(raw, batch(b"a", producer=(7, 0, 30))) == [(45, -1)]
     assert await write(raw, batches[0]) == [(45, -1)]
     assert await write(raw, batch(b"a", producer=(7, 1, 0)), batches[-1]) == [(0, 7), (47, -1)]
+
+
+async def test_a_batch_does_not_overtake_one_sent_to_the_previous_leader(raw: RawClient) -> None:
+    """If the second batch succeeded, librdkafka would report the first as delivered without retrying it."""
+    batches = [batch(b"a", producer=(7, 0, sequence)) for sequence in range(3)]
+    assert await write(raw, *batches[1:]) == [(19, -1), (19, -1)]
+    assert await write(raw, *batches) == [(0, 0), (0, 1), (0, 2)]
 
 
 @pytest.mark.parametrize("topic", ["t", "compact"], ids=["at once", "after a worker"])
@@ -201,7 +209,8 @@ async def test_a_new_leader_does_not_overlook_committed_records(
 
 async def test_epochs_after_a_restart(broker: Broker, raw: RawClient) -> None:
     first = batch(b"a", b"b", producer=(7, 0, 5))
-    await write(raw, first)
+    assert await write(raw, first) == [(19, -1)]
+    assert await write(raw, first) == [(0, 0)]
     await broker.stop()
     await broker.start()
     async with raw_client(broker.kafka_address) as raw:
