@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
+from tests.support.port_rotation import PortRotation
 from tests.support.seed import SEED
 
 settings.register_profile(
@@ -53,6 +54,7 @@ def pytest_configure(config: pytest.Config) -> None:
         size = 10_000 // worker["workercount"]
         ports.LOWEST = 10_000 + size * int(worker["workerid"].removeprefix("gw"))
         ports.HIGHEST = ports.LOWEST + size
+    ports._random = PortRotation()
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
 

@@ -38,15 +38,9 @@ async def replace(cluster: ProcessCluster, version: Version, *nodes: Node) -> No
         await cluster.in_sync()
 
 
-def unused_ports(cluster: ProcessCluster, count: int) -> list[int]:
-    """Return free ports that no stopped broker is configured to use."""
-    configured = "".join(path.read_text() for path in cluster.directory.glob("*/flyq.toml"))
-    return [port for port in free_ports(count + 10) if str(port) not in configured][:count]
-
-
 def enable_kafka(cluster: ProcessCluster, *nodes: Node) -> list[int]:
     """Configure the Kafka listener for the next start, and return its ports."""
-    ports = unused_ports(cluster, len(nodes))
+    ports = free_ports(len(nodes))
     for node, port in zip(nodes, ports, strict=True):
         with (node.directory / "flyq.toml").open("a") as file:
             file.write(f"\n[kafka]\nenabled = true\nport = {port}\n")

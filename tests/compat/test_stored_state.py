@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from flyq import TopicPartition
-from tests.compat.deployment import deploy, start, unused_ports
+from flyq.host.ports import free_ports
+from tests.compat.deployment import deploy, start
 from tests.compat.test_upgrade import assert_healthy, dump
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, Version, on_releases
 from tests.support.cluster import ProcessCluster
@@ -38,7 +39,7 @@ async def grow(release: Version, cluster: ProcessCluster) -> None:
     await cluster.stop()
     for path in cluster.directory.glob("authority.*"):
         path.unlink()
-    ports = iter(unused_ports(cluster, 11))
+    ports = iter(free_ports(11))
     client_ports = {1: cluster.nodes[1].port, 2: next(ports), 3: next(ports)}
     brokers = ",".join(f"{n}@127.0.0.1:{port}:{next(ports)}:{next(ports)}" for n, port in client_ports.items())
     line = f"--dir {cluster.directory} --brokers {brokers} --yes" + "".join(f" --kafka-port {port}" for port in ports)

@@ -35,3 +35,8 @@ def test_reserved_ports_are_skipped_but_can_be_bound(monkeypatch: pytest.MonkeyP
             free_ports(1)
         socket.create_server(("127.0.0.1", reserved[0])).close()
     assert free_ports(1) == reserved
+
+
+def test_tests_do_not_get_a_port_twice() -> None:
+    found = [port for _ in range(100) for port in free_ports(3)]
+    assert len(set(found)) == len(found)
