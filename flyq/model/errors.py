@@ -491,3 +491,34 @@ class OffsetMetadataTooLarge(MetadataError, code=187):
 
 class InvalidPattern(MetadataError, code=188):
     """The subscription's regular expression is malformed or too slow."""
+
+
+# -- transactions: 200-219 ----------------------------------------------------------------------------------
+
+
+class InvalidTransactionState(MetadataError, code=200):
+    """The transaction is not open, does not include the partition, or has ended with the opposite outcome."""
+
+
+class UnknownTransactionalId(MetadataError, code=201):
+    """The transactional id does not exist, has expired, or belongs to another producer id."""
+
+
+class TransactionNotReady(MetadataError, code=202, retriable=True):
+    """The request may be a delayed duplicate, or the previous transaction is still completing; retry."""
+
+
+class InvalidTransactionTimeout(MetadataError, code=203):
+    """The transaction timeout is not positive, or exceeds the broker's limit."""
+
+
+class TransactionLimitReached(MetadataError, code=204):
+    """A limit on transactional ids or on the size of transactions was reached; nothing was changed."""
+
+
+class UnstableOffset(MetadataError, code=205, retriable=True):
+    """An open transaction is about to replace the committed offset; retry shortly."""
+
+
+class TransactionAborted(MetadataError, code=206):
+    """The transaction was aborted; none of its records or offsets were committed."""

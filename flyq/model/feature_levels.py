@@ -33,6 +33,8 @@ RECORD_SETTINGS_LEVEL = 6
 """The topic settings for compression and timestamps."""
 BROKER_CONFIG_LEVEL = 6
 """Replication throttles that are set per broker."""
+TRANSACTIONS_LEVEL = 7
+"""Transactional ids in the metadata, and transactional batches and markers in logs."""
 
 HIGHEST_LEVEL = 6
 """The highest level that this version supports."""

@@ -228,6 +228,16 @@ RAFT_TAIL_BYTES = 4 * MIB
 MAX_RAFT_UNFLUSHED_BYTES = 64 * MIB
 """Bytes of entries that a node has accepted but not yet flushed. At the limit, it accepts no more entries."""
 
+# -- transactions -----------------------------------------------------------------------------------------
+MAX_TRANSACTIONAL_ID = 1_024
+"""Bytes of a transactional id. Kafka Streams and Flink derive ids from application and task names."""
+MAX_TRANSACTIONAL_IDS = 50_000
+"""Transactional ids in the metadata, which every broker keeps in memory. A new id replaces the oldest idle one."""
+MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
+"""Ids that one request describes, and the size of a page."""
+MAX_GROUPS_PER_TRANSACTION = 100
+"""Groups whose offsets one transaction commits, all in one metadata command."""
+
 # -- between brokers --------------------------------------------------------------------------------------
 MAX_PEER_HEAD = 5 * MIB
 """Metadata of one message between brokers. It must fit the metadata of a forwarded response, and a principal."""

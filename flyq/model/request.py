@@ -37,6 +37,8 @@ class Peer(msgspec.Struct):
         session: How the client authenticated.
         binding: Type and data of the TLS channel binding.
         login: State of an authentication exchange in progress, owned by its handler.
+        seen_index: The Raft index that this broker had applied when it accepted the connection, or last responded to
+            a transaction request on it (T1).
     """
 
     remote: str = ""
@@ -49,6 +51,7 @@ class Peer(msgspec.Struct):
     session: Session | None = None
     binding: tuple[str, bytes] | None = None
     login: Any = None
+    seen_index: int = 0
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

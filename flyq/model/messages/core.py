@@ -14,7 +14,7 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct, field
 
 from flyq.model.errors import FlyqError
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MAX_TOPICS_PER_REQUEST
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MAX_TOPICS_PER_REQUEST, MAX_TRANSACTIONAL_ID
 
 Id = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Number = Annotated[int, Meta(ge=0, lt=2**31)]
@@ -24,6 +24,7 @@ Millis = Annotated[int, Meta(ge=0, lt=2**31)]
 Name = Annotated[str, Meta(max_length=255)]
 Text = Annotated[str, Meta(max_length=4096)]
 Names = Annotated[list[Name], Meta(max_length=MAX_TOPICS_PER_REQUEST)]
+TransactionalId = Annotated[bytes, Meta(min_length=1, max_length=MAX_TRANSACTIONAL_ID)]
 Formats = Annotated[tuple[Number, ...], Meta(min_length=1, max_length=16)]
 """The batch formats (magic numbers) that a client reads. The leader converts batches of another format."""
 UserInput = str
@@ -275,12 +276,16 @@ class ProduceRequest(Message):
     """Appends batches. `format` is the magic number of all of them.
 
     `acks` is 0 for no response, 1 to wait for the leader's write, or -1 to wait for all in-sync replicas (L6).
+    Transactional batches need their `transactional_id`. With `add_partitions`, the leader adds its partitions to the
+    transaction, as in version 2 of Kafka's transaction protocol (T3).
     """
 
     partitions: Annotated[list[ProducePartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
     acks: Annotated[int, Meta(ge=-1, le=1)] = -1
     timeout_ms: Millis = 30_000
     format: Annotated[int, Meta(ge=2, le=3)] = 3
+    transactional_id: TransactionalId | None = None
+    add_partitions: bool = False
 
 
 class ProduceResult(PartitionResult):

@@ -150,10 +150,14 @@ class KafkaCommitRequest(Message):
 
 
 class KafkaOffsetsRequest(Message):
-    """Reads committed offsets (O2). If `partitions` is None, it reads all topics that the principal may describe."""
+    """Reads committed offsets (O2). If `partitions` is None, it reads all topics that the principal may describe.
+
+    With `require_stable`, a partition whose offset is part of an open transaction gets `UnstableOffset` (T6).
+    """
 
     group: GroupId
     partitions: NamedOffsets | None = None
+    require_stable: bool = False
 
 
 class DeleteOffsetsRequest(Message):
