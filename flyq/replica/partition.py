@@ -1,5 +1,8 @@
 """A partition as used by requests: appends, reads below the high watermark, and log maintenance.
 
+A `committed` read ends at the last stable offset instead (T7). Reads return batches as stored, including markers and
+aborted batches, which the caller must filter (T10).
+
 All methods run on the event loop and hand blocking disk work to worker threads.
 """
 
@@ -41,7 +44,7 @@ REINDEX_SECONDS = 1.0
 
 
 class Partition:
-    """A local replica as seen by requests. Invariant: log start <= high watermark <= log end."""
+    """A local replica as seen by requests. Invariant: log start <= LSO <= high watermark <= log end."""
 
     def __init__(
         self, topic: str, replica: Replica, driver: ReplicationDriver, context: ReplicaContext, damage: str = ""
@@ -55,6 +58,7 @@ class Partition:
         self._context = context
         self._loop = asyncio.get_running_loop()
         self._readers = ReadWaiters()
+        self._uncommitted_readers: ReadWaiters | None = None
         self._close_reason: str | None = None
 
     # -- state and inspection -----------------------------------------------------------------------------
@@ -90,7 +94,12 @@ class Partition:
 
     @property
     def high_watermark(self) -> int:
-        """The offset below which consumers may read."""
+        """The offset below which records are replicated."""
+        return self.replica.store.log.high_watermark
+
+    @property
+    def last_stable_offset(self) -> int:
+        """The offset below which records are replicated and every transaction has ended (T7)."""
         return self.replica.store.log.high_watermark
 
     @property
@@ -234,7 +243,7 @@ class Partition:
     # -- reads --------------------------------------------------------------------------------------------
 
     def read(
-        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
         """Read whole batches below the high watermark (C1). Return a future if they are not in the page cache.
 
@@ -245,6 +254,8 @@ class Partition:
         """
         self._check_epoch(leader_epoch)
         watermark = self.replica.leader.check_fetch(offset, -1, last_epoch)
+        if committed:
+            watermark = self.last_stable_offset
         if offset >= watermark:
             return ReadResult(b"", offset, offset)
         try:
@@ -274,41 +285,61 @@ class Partition:
             self._context.on_fatal(error)
             raise
 
-    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]:
+    async def read_backwards(
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+    ) -> list[Buffer]:
         """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
         self._check_epoch(leader_epoch)
         watermark = self.replica.leader.check_fetch(before, -1, -1)
+        if committed:
+            watermark = self.last_stable_offset
         return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark)
 
-    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
         """Call `wake` once when `offset` is readable, the partition closes or its leader changes.
 
         Return a function that cancels the wait.
         """
-        if self._close_reason is not None or not self.leads or self.high_watermark > offset:
+        if self._close_reason is not None or not self.leads or self._readable_end(committed) > offset:
             self._loop.call_soon(wake)
             return _no_op
-        return self._readers.add(offset, wake)
+        if committed:
+            return self._readers.add(offset, wake)
+        if self._uncommitted_readers is None:
+            self._uncommitted_readers = ReadWaiters()
+        return self._uncommitted_readers.add(offset, wake)
+
+    def _readable_end(self, committed: bool) -> int:
+        return self.last_stable_offset if committed else self.high_watermark
 
     def on_watermark_advanced(self) -> None:
-        """Wake the readers whose offsets are now below the high watermark."""
-        self._readers.advanced(self.replica.store.log.high_watermark)
+        """Wake the readers whose offsets are readable now that the high watermark or the LSO has advanced."""
+        self._readers.advanced(self.last_stable_offset)
+        if self._uncommitted_readers is not None:
+            self._uncommitted_readers.advanced(self.high_watermark)
 
     def on_leader_epoch_changed(self) -> None:
         """Wake all readers after a change of leader epoch."""
+        self._wake_all_readers()
+
+    def _wake_all_readers(self) -> None:
         self._readers.wake_all()
+        if self._uncommitted_readers is not None:
+            self._uncommitted_readers.wake_all()
 
-    async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
-        """Return (offset, timestamp) of the first committed record at or after `timestamp_ms`, or None."""
+    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
+        """Return (offset, timestamp) of the first readable record at or after `timestamp_ms`, or None."""
         self._check_open()
         self.check_restored()
-        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.log.high_watermark)
+        end = self._readable_end(committed)
+        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, end)
 
-    def latest_offset(self) -> int:
-        """Return the high watermark for ListOffsets. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
+    def latest_offset(self, committed: bool = True) -> int:
+        """Return the readable end for ListOffsets. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
         self._check_open()
         self.check_restored()
-        return self.replica.leader.latest_offset(-1, self._driver.now())
+        watermark = self.replica.leader.latest_offset(-1, self._driver.now())
+        return self.last_stable_offset if committed else watermark
 
     # -- log maintenance ----------------------------------------------------------------------------------
 
@@ -409,7 +440,7 @@ class Partition:
         """Fail waiting and later requests with `LogClosed`. The log is closed or removed by the caller."""
         if self._close_reason is None:
             self._close_reason = reason
-            self._readers.wake_all()
+            self._wake_all_readers()
 
     def _check_open(self) -> None:
         if self._close_reason is not None:
@@ -451,7 +482,7 @@ class Partition:
         if self._close_reason is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
             self._driver.execute_outputs()
-            self._readers.wake_all()
+            self._wake_all_readers()
 
 
 def _no_op() -> None:

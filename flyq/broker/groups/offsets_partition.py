@@ -72,7 +72,12 @@ class OffsetsPartition:
         """Always true. Reads need no leader lease: this log comes from committed metadata, so at worst it is stale."""
         return True
 
-    def latest_offset(self) -> int:
+    @property
+    def last_stable_offset(self) -> int:
+        """The high watermark, because offsets logs hold no transactional batches."""
+        return self.high_watermark
+
+    def latest_offset(self, committed: bool = True) -> int:
         """Return the high watermark. Raises `NotReady` or `LogClosed`."""
         self._check_available()
         return self.high_watermark
@@ -111,7 +116,7 @@ class OffsetsPartition:
         raise InternalTopic(f"topic {self.topic} is internal; its records expire automatically")
 
     def read(
-        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
         """See `ServedPartition`.
 
@@ -132,7 +137,7 @@ class OffsetsPartition:
         )
 
     def read_translated(
-        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
         """Like `read`, but convert the batches, and the keys and values of their records, to Kafka's formats."""
         if offset == self._check_fetch(offset, leader_epoch):
@@ -149,7 +154,9 @@ class OffsetsPartition:
         assert found is not None
         return found
 
-    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]:
+    async def read_backwards(
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+    ) -> list[Buffer]:
         """See `ServedPartition`. Raises the same errors as `read`."""
         watermark = self._check_fetch(before, leader_epoch)
         try:
@@ -180,13 +187,13 @@ class OffsetsPartition:
     def _not_ready(self) -> NotReady:
         return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
 
-    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
         if self.rebuilding or self.high_watermark > offset:
             asyncio.get_running_loop().call_soon(wake)
             return _no_op
         return self._readers.add(offset, wake)
 
-    async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None:
+    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
         self._check_available()
         try:
             return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)

@@ -92,7 +92,7 @@ async def with_append_times(partition: ServedPartition, batches: Batches, outcom
 
 async def _stored_time(partition: ServedPartition, offset: int) -> int:
     try:
-        read = partition.read(offset, HEADER_SIZE, -1, -1)
+        read = partition.read(offset, HEADER_SIZE, -1, -1, committed=False)
         header = parse_header((await read if isinstance(read, asyncio.Future) else read).data)
     except FlyqError:  # the write has succeeded, even if its records are already deleted
         return -1

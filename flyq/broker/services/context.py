@@ -84,6 +84,10 @@ class ServedPartition(Protocol):
     def high_watermark(self) -> int: ...
 
     @property
+    def last_stable_offset(self) -> int:
+        """The end of `committed` reads (T7). Other reads end at the high watermark. Neither kind is filtered."""
+
+    @property
     def log_start_offset(self) -> int: ...
 
     @property
@@ -93,17 +97,21 @@ class ServedPartition(Protocol):
         self, data: memoryview, batches: Batches, acks: int, leader_epoch: int
     ) -> Appended | asyncio.Future[Any]: ...
 
-    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int) -> Read | asyncio.Future[Any]: ...
+    def read(
+        self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
+    ) -> Read | asyncio.Future[Any]: ...
 
-    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> list[Buffer]: ...
+    async def read_backwards(
+        self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
+    ) -> list[Buffer]: ...
 
-    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
         """Call `wake` when `offset` is readable, the partition closes or its leader changes.
 
         Return a function that cancels the wait.
         """
 
-    async def offset_for_timestamp(self, timestamp_ms: int) -> tuple[int, int] | None: ...
+    async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None: ...
 
     async def delete_records(self, before_offset: int) -> int: ...
 
@@ -121,7 +129,7 @@ class ServedPartition(Protocol):
     @property
     def lease_held(self) -> bool: ...
 
-    def latest_offset(self) -> int: ...
+    def latest_offset(self, committed: bool = True) -> int: ...
 
 
 class Partitions(Protocol):

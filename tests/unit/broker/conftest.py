@@ -57,7 +57,11 @@ class FakePartition:
     def log_end_offset(self) -> int:
         return len(self.records)
 
-    def latest_offset(self) -> int:
+    @property
+    def last_stable_offset(self) -> int:
+        return self.high_watermark
+
+    def latest_offset(self, committed: bool = True) -> int:
         return self.high_watermark
 
     def produce(self, data: memoryview, batches: Any, acks: int, leader_epoch: int) -> Any:
@@ -78,7 +82,7 @@ class FakePartition:
                 del self.watches[key]
                 wake()
 
-    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int) -> Any:
+    def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
         self.reads.append((offset, max_bytes))
         if not self.log_start_offset <= offset <= len(self.records):
             raise OffsetOutOfRange(f"{offset}")
@@ -91,13 +95,13 @@ class FakePartition:
             at += 1
         return Found(data, at)
 
-    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int) -> Any:
+    async def read_backwards(self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True) -> Any:
         self.reads.append((before, max_bytes))
         if not self.log_start_offset <= before <= len(self.records):
             raise OffsetOutOfRange(f"{before}")
         return self.records[max(0, before - 2) : before]
 
-    def when_readable(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
+    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
         if self.high_watermark > offset:
             asyncio.get_running_loop().call_soon(wake)
             return lambda: None
