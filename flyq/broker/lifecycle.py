@@ -84,7 +84,12 @@ class BrokerCore:
             fs, clock, settings, self._broker_metrics, lambda: self.image.security, lambda: not self.started
         )
         self.logins = self._security.logins
-        self.registry = ConnectionRegistry(self.handle, observe=self._on_request_finished, session_policy=self.logins)
+        self.registry = ConnectionRegistry(
+            self.handle,
+            observe=self._on_request_finished,
+            session_policy=self.logins,
+            applied_index=lambda: self.image.index,
+        )
         self.started = False
         self.stopping = False
         self.failure: FlyqError | None = None

@@ -100,9 +100,16 @@ class ConnectionRegistry:
     """All client connections of a broker."""
 
     def __init__(
-        self, handler: Handler, *, observe: RequestObserver = _ignore, session_policy: SessionPolicy | None = None
+        self,
+        handler: Handler,
+        *,
+        observe: RequestObserver = _ignore,
+        session_policy: SessionPolicy | None = None,
+        applied_index: Callable[[], int] = lambda: 0,
     ) -> None:
+        """`applied_index` returns the index of the last Raft entry that the broker has applied."""
         self.handler = handler
+        self._applied_index = applied_index
         self._session_policy = session_policy or AnonymousSessionPolicy()
         self.observe = observe
         self.budget = ByteBudget()
@@ -191,6 +198,7 @@ class ConnectionRegistry:
         self.wait_seconds_by_limit[limit] = self.wait_seconds_by_limit.get(limit, 0.0) + seconds
 
     def add(self, connection: TrackedConnection) -> None:
+        connection.peer.seen_index = self._applied_index()  # T1
         self.connections.add(connection)
         self._begin_sweeping()
 

@@ -20,6 +20,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
 
 if TYPE_CHECKING:  # type variables have defaults only from Python 3.13
     import typing_extensions
@@ -106,6 +107,13 @@ EXPORT_METADATA = _register(60, "export_metadata", bk.ExportMetadataRequest, bk.
 EXPORT_RECORDS = _register(61, "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse)
 RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse)
 RESTORE_RECORDS = _register(63, "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse)
+INIT_TRANSACTIONS = _register(70, "init_transactions", t.InitTransactionsRequest, t.TransactionResponse)
+END_TRANSACTION = _register(71, "end_transaction", t.EndTransactionRequest, t.TransactionResponse)
+DESCRIBE_TRANSACTIONS = _register(
+    72, "describe_transactions", t.DescribeTransactionsRequest, t.DescribeTransactionsResponse
+)
+ABORT_TRANSACTION = _register(73, "abort_transaction", t.AbortTransactionRequest, t.TransactionResponse)
+DESCRIBE_PRODUCERS = _register(74, "describe_producers", t.DescribeProducersRequest, t.DescribeProducersResponse)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

@@ -28,6 +28,12 @@ ProducerEpoch = Annotated[int, Meta(ge=-(2**15), lt=2**15)]
 Partitions = Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
 
 
+class FindTransactionCoordinatorRequest(Message):
+    """Finds the broker that enforces an id's timeouts. The response is a `FindCoordinatorResponse`."""
+
+    transactional_id: TransactionalId
+
+
 class InitTransactionsRequest(Message):
     """Aborts the id's open transaction, fences its earlier producers and returns a new epoch (T2).
 
