@@ -18,6 +18,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.segment.segment import Segment
 from tests.sim.compaction_sim import CompactionSim
 from tests.sim.run_storage import STEPS, run_seed
+from tests.support.mutation import check_detection
 from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "40"))
@@ -133,6 +134,7 @@ def test_a_mutant_is_detected(
 ) -> None:
     """`known_seed` has detected the mutant before, so it is tried first."""
     apply_mutant(monkeypatch)
-    with pytest.raises(AssertionError, match="replay: python -m tests"):
+    with pytest.raises(AssertionError, match="replay: python -m tests") as failure:
         for seed in (known_seed, *range(150)):
             run_seed(seed, simulation="compaction")
+    check_detection(failure.value)

@@ -12,6 +12,7 @@ import pytest
 
 from flyq.secondary import field_index, memory_part, partition_index
 from tests.sim.secondary_sim import SecondarySim
+from tests.support.mutation import check_detection
 from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "24"))
@@ -79,7 +80,8 @@ def test_a_part_that_indexes_replaced_records_is_detected(monkeypatch: pytest.Mo
     for seed in (3, *range(60)):  # seed 3 is known to detect it
         try:
             run(seed)
-        except AssertionError:
+        except AssertionError as error:
+            check_detection(error)
             return
     raise AssertionError("no seed detected the mutant")
 

@@ -11,6 +11,7 @@ import pytest
 
 from tests.sim.run_storage import STEPS, run_seed
 from tests.sim.storage_sim import StorageSim
+from tests.support.mutation import check_detection
 from tests.support.seed import SEED
 
 SEEDS = int(os.environ.get("FLYQ_SIM_SEEDS", "300"))
@@ -96,6 +97,7 @@ def test_a_skipped_step_is_detected(monkeypatch: pytest.MonkeyPatch, function: s
     """The simulation detects each disabled function."""
     monkeypatch.setattr(function, no_op)
     first = FIRST_SEEDS.get(function, 0)
-    with pytest.raises(AssertionError, match="replay: python -m tests"):
+    with pytest.raises(AssertionError, match="replay: python -m tests") as failure:
         for seed in range(first, first + 60):
             run_seed(seed, simulation=simulation)
+    check_detection(failure.value)

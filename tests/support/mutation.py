@@ -1,13 +1,31 @@
-"""Temporary source edits of one method, to check that a test notices a broken rule."""
+"""Temporary source edits of one method, to check that a test notices a broken rule, and checks of such mutants."""
 
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 from unittest import mock
+
+_STALE_CODE = (AttributeError, NameError, TypeError)
+_STALE_COMMAND = re.compile(rf"nothing changed: ({'|'.join(kind.__name__ for kind in _STALE_CODE)})")
+"""The metadata machine turns an exception into a reply with this text."""
+
+
+class BrokenMutant(Exception):
+    """A mutant no longer fits the code that it replaces, so a failure says nothing about its rule."""
+
+
+def check_detection(failure: BaseException) -> None:
+    """Raise `BrokenMutant` if a simulation failed in the way that stale code does, for example after a rename."""
+    error: BaseException | None = failure
+    while error is not None:
+        if isinstance(error, _STALE_CODE) or _STALE_COMMAND.search(str(error)):
+            raise BrokenMutant(f"{type(error).__name__}: {error}".partition("\n")[0]) from failure
+        error = error.__cause__
 
 
 class Edit(NamedTuple):

@@ -21,6 +21,7 @@ class Consensus:
 
     def commit(self, command: Command) -> Outcome:
         outcome = self.machine.apply(len(self.committed) + 1, encode_command(command))
+        assert not outcome.reply.message.startswith("internal error"), f"R6: {outcome.reply.message}"
         self.committed.append((command, outcome))
         return outcome
 

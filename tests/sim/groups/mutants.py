@@ -36,6 +36,7 @@ from flyq.model.errors import OK_CODE
 from tests.sim.groups import logs
 from tests.sim.groups.broker import Broker
 from tests.sim.groups.run import STEPS, run_seed
+from tests.support.mutation import check_detection
 
 Patches = Iterator[tuple[Any, str, Any]]
 MUTANTS: dict[str, Callable[[], Patches]] = {}
@@ -514,6 +515,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
             try:
                 run_seed(first + number, steps_each, kafka=name.startswith(("o6", "o7", "o8", "o9")))
             except AssertionError as error:
+                check_detection(error)
                 return number + 1, str(error).partition("\n")[0]
     return None
 

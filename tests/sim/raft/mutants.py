@@ -30,7 +30,7 @@ from flyq.raft.store import store as store_module
 from flyq.raft.store.journal import HeaderCheck, Journal
 from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.run import STEPS, run_seed
-from tests.support.mutation import Edit
+from tests.support.mutation import Edit, check_detection
 
 
 class VoteNotStored(MemberStore):
@@ -186,6 +186,7 @@ def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, st
             with EDITS[name].applied() if name in EDITS else nullcontext():
                 run_seed(seed, steps, make_store=STORES.get(name, MemberStore))
         except AssertionError as error:
+            check_detection(error)
             return seed, str(error).partition("\n")[0]
     return None
 

@@ -27,6 +27,7 @@ class Consensus:
     def commit(self, command: Command) -> Outcome:
         """Commit a command, which every broker will then apply."""
         outcome = self.machine.apply(len(self.committed) + 1, encode_command(command))
+        assert not outcome.reply.message.startswith("internal error"), f"R6: {outcome.reply.message}"
         self.committed.append(outcome)
         return outcome
 

@@ -37,6 +37,7 @@ from flyq.storage.manager import LogManager
 from tests.sim.replication import degraded_mutants, move_mutants, node, producer_mutants
 from tests.sim.replication.mutant_registry import MUTANTS, Patches, mutant
 from tests.sim.replication.run import STEPS, run_seed
+from tests.support.mutation import check_detection
 
 assert producer_mutants.__doc__ and move_mutants.__doc__  # importing them registers their mutants
 
@@ -527,8 +528,7 @@ def hunt(name: str, first: int, seeds: int, steps_each: int = STEPS) -> tuple[in
             try:
                 run_seed(first + number, steps_each, raft=False, trap=TRAPS.get(name), **modes)
             except AssertionError as error:
-                if isinstance(error.__cause__, TypeError | NameError | AttributeError):
-                    raise  # the mutant no longer fits the code that it replaces
+                check_detection(error)
                 return number + 1, str(error).partition("\n")[0]
     return None
 
