@@ -343,6 +343,9 @@ class FetchRequest(Message):
 
     Batches are never split, and only the first in the response may exceed a `max_bytes`. With `backwards`, the broker
     responds at once with as many batches directly before each `offset` as fit, oldest first.
+
+    Transaction markers arrive as holes. So do aborted batches, and reading ends at the last stable offset, unless
+    `read_uncommitted` is set (T10).
     """
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -351,6 +354,7 @@ class FetchRequest(Message):
     max_bytes: Size = 16 << 20
     backwards: bool = False
     formats: Formats = (3,)
+    read_uncommitted: bool = False
 
 
 class FetchResult(PartitionResult):
@@ -358,12 +362,21 @@ class FetchResult(PartitionResult):
 
     The first batch may start before the requested offset. If `lease` is False, the leader cannot prove that it still
     leads (L9), and the client should request newer metadata from other brokers.
+
+    `high_watermark` is where this reader's log ends: the last stable offset, unless it reads uncommitted records.
+    While an open transaction holds the last stable offset below the partition's high watermark, `undecided` gives both.
     """
 
     size: int = 0
     high_watermark: int = -1
     log_start_offset: int = -1
     lease: bool = True
+    undecided: tuple[int, int] | None = None
+
+    @property
+    def ends(self) -> tuple[int, int]:
+        """The partition's last stable offset and high watermark."""
+        return self.undecided or (self.high_watermark, self.high_watermark)
 
 
 class FetchResponse(Message):
@@ -395,9 +408,13 @@ class OffsetQuery(PartitionRef):
 
 
 class ListOffsetsRequest(Message):
-    """Looks up offsets in several partitions."""
+    """Looks up offsets in several partitions.
+
+    Without `read_uncommitted`, `AT_LATEST` is the last stable offset, and timestamps match only committed records.
+    """
 
     partitions: Annotated[list[OffsetQuery], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
+    read_uncommitted: bool = False
 
 
 class OffsetResult(PartitionResult):

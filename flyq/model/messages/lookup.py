@@ -29,7 +29,8 @@ class LookupPartition(PartitionRef):
 class LookupRequest(Message):
     """Finds the records of one partition whose `field` equals `value` or, with `prefix`, starts with it.
 
-    The response has at most `limit` records, in batches of about `max_bytes` in total.
+    The response has at most `limit` records, in batches of about `max_bytes` in total. Without `read_uncommitted`,
+    aborted records never match, and the search and the result's `high_watermark` end at the last stable offset.
     """
 
     partitions: Annotated[list[LookupPartition], Meta(min_length=1, max_length=1)]
@@ -40,6 +41,7 @@ class LookupRequest(Message):
     limit: Annotated[int, Meta(ge=1, le=MAX_LOOKUP_HITS)] = 100
     max_bytes: Annotated[int, Meta(ge=0, le=MAX_LOOKUP_BYTES)] = 1 << 20
     formats: Formats = (3,)  # the batch formats (magic numbers) that the client can read
+    read_uncommitted: bool = False
 
 
 class LookupResult(PartitionResult):
