@@ -237,6 +237,12 @@ MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
 """Ids that one request describes, and the size of a page."""
 MAX_GROUPS_PER_TRANSACTION = 100
 """Groups whose offsets one transaction commits, all in one metadata command."""
+MAX_PARTITIONS_PER_TRANSACTION = 10_000
+"""Partitions that one transaction writes to. Its offsets are limited to `MAX_COMMIT_ENTRIES`."""
+MAX_TRANSACTION_OPERATIONS = 1_000
+"""Operations in one metadata command."""
+MAX_TRANSACTION_STATE_BYTES = 32 * MIB
+"""Estimated memory of all open transactions and missing markers. At the limit, transactions can end but not grow."""
 
 # -- between brokers --------------------------------------------------------------------------------------
 MAX_PEER_HEAD = 5 * MIB

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from flyq.metadata.image.group_image import GroupsImage
+from flyq.metadata.image.transaction_image import NO_TRANSACTIONS, TransactionsImage
 from flyq.model.ids import PartitionId
 from flyq.model.security import NO_SECURITY, SecurityView
 from flyq.model.topic_config import TopicConfig
@@ -174,6 +175,7 @@ class MetadataImage:
         security: SecurityView = NO_SECURITY,
         roster: Roster | None = None,
         broker_configs: Mapping[int, Mapping[str, str]] = MappingProxyType({}),
+        transactions: TransactionsImage = NO_TRANSACTIONS,
     ) -> None:
         self.cluster_id = cluster_id
         self.index = index
@@ -195,6 +197,8 @@ class MetadataImage:
         """Consumer groups; None before `__consumer_offsets` was created (O5)."""
         self.security = security
         """Users, tokens, ACLs and quotas. Successive images share this object until it changes."""
+        self.transactions = transactions
+        """Transactional ids. Successive images share this object until it changes."""
 
     def _replace(self, index: int, **changed: Any) -> MetadataImage:
         """Return a copy of this image at `index`, with the given fields replaced."""
@@ -210,6 +214,7 @@ class MetadataImage:
             "security": self.security,
             "roster": self.roster,
             "broker_configs": self.broker_configs,
+            "transactions": self.transactions,
         }
         return MetadataImage(self.cluster_id, index=index, **(parts | changed))
 
@@ -228,6 +233,7 @@ class MetadataImage:
             and self.security == other.security
             and self.roster == other.roster
             and self.broker_configs == other.broker_configs
+            and self.transactions == other.transactions
         )
 
     __hash__ = None  # type: ignore[assignment]
@@ -335,3 +341,7 @@ class MetadataImage:
     def with_security(self, index: int, security: SecurityView) -> MetadataImage:
         """Return a copy with the users, tokens, ACLs and quotas replaced."""
         return self._replace(index, security=security)
+
+    def with_transactions(self, index: int, transactions: TransactionsImage) -> MetadataImage:
+        """Return a copy with the transactional ids replaced."""
+        return self._replace(index, transactions=transactions)

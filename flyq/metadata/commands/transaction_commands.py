@@ -1,0 +1,170 @@
+"""The metadata command for transactions: a batch of operations, each of which succeeds or fails alone (T1).
+
+Operations are encoded as arrays that start with the operation's name, because a command can hold a thousand.
+
+`seen` is the Raft index that the request's connection has seen (T1). None skips that check, which is right for all
+operations of version 2 except `init`.
+
+`new_producer_id` is an unused producer id that the proposer has allocated for the principal that `owner` identifies.
+It is used only if the transactional id needs a new one (T2).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flyq.metadata.commands.field_types import PartitionName, PartitionNumber, TimeMs, TopicId
+from flyq.metadata.commands.group_commands import Commit, GroupId, InstanceId, KafkaOffset, RaftIndex
+from flyq.model.errors import OK_CODE, FlyqError, error_from_code
+from flyq.model.limits import (
+    MAX_COMMIT_ENTRIES,
+    MAX_GROUPS_PER_TRANSACTION,
+    MAX_PARTITIONS_PER_TRANSACTION,
+    MAX_TRANSACTION_OPERATIONS,
+)
+from flyq.model.messages.core import TransactionalId
+from flyq.model.messages.group import OptionalMemberId
+from flyq.model.messages.kafka_group import Int32, Int64
+
+LAST_EPOCH = 32_766
+"""The highest epoch that a transactional producer gets. The one above it only fences, which needs no new id (T2)."""
+
+ProducerEpoch: TypeAlias = Annotated[int, Meta(ge=-(2**15), lt=2**15)]
+NewProducerId: TypeAlias = Annotated[int, Meta(ge=0, lt=2**63)]
+Owner: TypeAlias = Annotated[bytes, Meta(max_length=64)]
+
+
+class _Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    transactional_id: TransactionalId
+
+
+class InitProducer(_Operation, frozen=True, tag="init"):
+    """T2: abort what is open, and raise the epoch or create the id. A new producer sends -1 as its id and epoch."""
+
+    new_producer_id: NewProducerId
+    timeout_ms: Int32
+    producer_id: Int64 = -1
+    producer_epoch: ProducerEpoch = -1
+    owner: Owner = b""
+    seen: RaftIndex | None = None
+
+
+class AddToTransaction(_Operation, frozen=True, tag="add"):
+    """T3, T5: open a transaction unless one is open, and add all of `partitions` or none. The list may be empty."""
+
+    producer_id: Int64
+    producer_epoch: ProducerEpoch
+    partitions: Annotated[list[PartitionName], Meta(max_length=MAX_PARTITIONS_PER_TRANSACTION)] = []
+    seen: RaftIndex | None = None
+
+
+class AddOffsets(_Operation, frozen=True, tag="offsets"):
+    """T6: add a Kafka client's offsets, each validated independently. Only version 2 may open a transaction."""
+
+    producer_id: Int64
+    producer_epoch: ProducerEpoch
+    group: GroupId
+    offsets: Annotated[list[KafkaOffset], Meta(max_length=MAX_COMMIT_ENTRIES)]
+    member: OptionalMemberId = b""
+    generation: Int32 = -1
+    instance: InstanceId | None = None
+    version_2: bool = False
+    seen: RaftIndex | None = None
+
+
+class EndTransaction(_Operation, frozen=True, tag="end"):
+    """T4, T6: commit or abort. Version 2 raises the epoch, and needs `new_producer_id` at `LAST_EPOCH`.
+
+    `offsets` are a native client's. If one is refused, the operation fails with that error and changes nothing. An
+    abort ignores them.
+    """
+
+    producer_id: Int64
+    producer_epoch: ProducerEpoch
+    commit: bool
+    version_2: bool = True
+    offsets: Annotated[list[Commit], Meta(max_length=MAX_GROUPS_PER_TRANSACTION)] = []
+    new_producer_id: NewProducerId | None = None
+    owner: Owner = b""
+    seen: RaftIndex | None = None
+
+
+class TimeOutTransaction(_Operation, frozen=True, tag="timeout"):
+    """T2: abort the transaction that was opened at Raft index `opened`, if it is still open, and raise the epoch."""
+
+    opened: RaftIndex
+
+
+class AbortTransaction(_Operation, frozen=True, tag="abort"):
+    """T2: abort the open transaction for an operator. The producer id and epoch must be current, unless they are -1."""
+
+    producer_id: Int64 = -1
+    producer_epoch: ProducerEpoch = -1
+
+
+class ReportMarker(_Operation, frozen=True, tag="report"):
+    """T4: the marker for the decision at Raft `index` is below the partition's high watermark."""
+
+    topic_id: TopicId
+    partition: PartitionNumber
+    index: RaftIndex
+
+
+class ExpireTransactionalId(_Operation, frozen=True, tag="expire"):
+    """Remove the id if it is idle and was last used before `before_ms`."""
+
+    before_ms: TimeMs
+
+
+TransactionOperation: TypeAlias = (
+    InitProducer
+    | AddToTransaction
+    | AddOffsets
+    | EndTransaction
+    | TimeOutTransaction
+    | AbortTransaction
+    | ReportMarker
+    | ExpireTransactionalId
+)
+
+
+class ChangeTransactions(msgspec.Struct, frozen=True, tag="change-transactions", forbid_unknown_fields=True):
+    """Apply operations in order. `time_ms` is the proposer's wall clock. Needs feature level 7.
+
+    The reply's `results` has one `OperationResult` for each operation.
+    """
+
+    operations: Annotated[list[TransactionOperation], Meta(max_length=MAX_TRANSACTION_OPERATIONS)]
+    time_ms: TimeMs = 0
+
+
+class OperationResult(msgspec.Struct, frozen=True):
+    """The result of one operation.
+
+    Attributes:
+        index: The Raft index of the command. It is also set on failure, for the connection's `seen` (T1).
+        producer_id: With `producer_epoch`, what the producer must send next. Both are -1 on failure.
+        codes: For `offsets`, an error code for each offset.
+        changed: Whether the operation had an effect. It is False for a repeated `end` and for a late `timeout`.
+    """
+
+    index: int
+    code: int = OK_CODE
+    message: str = ""
+    details: dict[str, Any] = {}
+    producer_id: int = -1
+    producer_epoch: int = -1
+    codes: tuple[int, ...] = ()
+    changed: bool = False
+
+    @property
+    def ok(self) -> bool:
+        """Whether the operation succeeded."""
+        return self.code == OK_CODE
+
+    def error(self) -> FlyqError | None:
+        """Return the typed error, or None on success."""
+        return None if self.ok else error_from_code(self.code, self.message, self.details)
