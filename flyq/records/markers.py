@@ -6,7 +6,8 @@ index of the decision, and its maximum timestamp the time at which it was writte
 
 from __future__ import annotations
 
-from flyq.records.header import CONTROL, HEADER_SIZE, MAGIC, TRANSACTIONAL, BatchHeader, seal
+from flyq.host.filesystem import Buffer
+from flyq.records.header import CONTROL, HEADER_SIZE, MAGIC, TRANSACTIONAL, BatchHeader, parse_header, seal
 
 COMMIT = 1 << 9
 """The attribute that distinguishes a commit marker from an abort marker."""
@@ -28,6 +29,13 @@ def is_marker(header: BatchHeader) -> bool:
 def is_transactional_data(header: BatchHeader) -> bool:
     """Return whether the batch holds records that the producer's next marker commits or aborts."""
     return header.attributes & (TRANSACTIONAL | CONTROL) == TRANSACTIONAL
+
+
+def without_transaction(batch: Buffer) -> bytearray:
+    """Copy a batch of a committed transaction as an ordinary batch, which needs no marker."""
+    header, plain = parse_header(batch), bytearray(batch)
+    seal(plain, header._replace(attributes=header.attributes & ~TRANSACTIONAL), header.codec)
+    return plain
 
 
 def commits(marker: BatchHeader) -> bool:

@@ -15,8 +15,9 @@ from collections.abc import Callable, Collection, Container, Iterator, Sequence
 import msgspec
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import CorruptBatch, StorageFull, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, NotReady, StorageFull, UnsupportedCodec
 from flyq.records.header import BatchHeader
+from flyq.records.markers import is_transactional_data
 from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
 from flyq.records.slices import Slice, open_slices
@@ -49,6 +50,7 @@ class PassSource(msgspec.Struct, frozen=True):
         evicted_producers: The ids of producers evicted from the producer table. Their batch headers are kept too.
         min_free_bytes: The disk space that must remain free.
         new_segment: Creates the segment object for a replacement with the given base offset.
+        is_aborted: `Log.is_aborted`. All of `segments` is below the last stable offset (T9).
     """
 
     fs: FileSystem
@@ -64,12 +66,13 @@ class PassSource(msgspec.Struct, frozen=True):
     segment_bytes: int
     min_free_bytes: int
     new_segment: Callable[[int], Segment]
+    is_aborted: Callable[[BatchHeader], bool]
 
 
 class PreparedSwap(msgspec.Struct, eq=False):
     """A new segment, written durably to files with the suffix `.swap`, that is ready to replace its `sources`.
 
-    `horizon` is the offset after the last expired tombstone that was removed, or 0 if there was none. `swapped` is None
+    `horizon` is the offset after the last expired tombstone or marker that was removed, or 0. `swapped` is None
     until the swap has been attempted, and then says whether the segment was installed.
     """
 
@@ -113,7 +116,7 @@ class CompactionPass:
         self.source = source
         self.report = PassReport()
         self.last_tombstone = -1
-        """The offset of the last tombstone that was kept."""
+        """The offset of the last tombstone or marker that was kept."""
         self.end_offset = max(source.compacted_to, source.segments[0].base_offset)
         """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
@@ -150,9 +153,18 @@ class CompactionPass:
                 self.report.keys = len(self._map)
                 self.end_offset = header.next_offset
 
+    def _is_discarded(self, header: BatchHeader) -> bool:
+        """Return whether the batch is transactional, and aborted or deleted. A deleted one's outcome is unknown."""
+        if not is_transactional_data(header):
+            return False
+        try:
+            return header.next_offset <= self.source.log_start or self.source.is_aborted(header)
+        except NotReady:  # retention or a truncation overtook the pass
+            raise CompactionAborted from None
+
     def _map_batch(self, header: BatchHeader, batch: memoryview) -> bool:
         """Add a batch's keys to the key map, or return False if they may not fit. An undecodable batch is skipped."""
-        if not header.record_count:
+        if not header.record_count or self._is_discarded(header):
             return True
         with contextlib.suppress(CorruptBatch, UnsupportedCodec), open_slices(batch, header) as slices:
             if len(slices) > 1 and not self._map.has_room(header.record_count):
@@ -188,6 +200,7 @@ class CompactionPass:
             source.protected_offsets,
             source.log_start,
             source.evicted_producers,
+            self._is_discarded,
         )
         writer = SwapWriter(
             source.fs, source.directory, remaining[0], source.new_segment(remaining[0].base_offset), self._on_write

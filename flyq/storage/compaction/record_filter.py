@@ -6,19 +6,21 @@
 - The last batches of each unexpired producer keep their batch headers even if no record remains, so that retries can
   still be deduplicated (P2).
 - Records without a key and batches that cannot be decoded are unchanged.
+- Aborted batches are emptied, and no batch stays transactional. A marker expires like a tombstone (T9).
 """
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Collection, Container, Sequence
+from collections.abc import Callable, Collection, Container, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
-from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader
+from flyq.records.header import BatchHeader, parse_header
+from flyq.records.markers import is_marker, is_transactional_data, without_transaction
 from flyq.records.reader import record_offsets
 from flyq.records.rewrite import emptied_batch
 from flyq.records.slice_filter import filter_slices
@@ -49,6 +51,7 @@ class CompactionFilter:
         log_start: Holes are not merged across this offset.
         evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too.
             Otherwise a replica that catches up would mistake a retry for a new batch.
+        is_aborted: Tells whether a transactional batch is aborted. All others are taken as committed.
     """
 
     def __init__(
@@ -59,17 +62,19 @@ class CompactionFilter:
         protected: Collection[int],
         log_start: int = 0,
         evicted: Container[int] = (),
+        is_aborted: Callable[[BatchHeader], bool] | None = None,
     ) -> None:
         self.records_before = self.records_after = 0
         self.tombstone_horizon = 0
-        """The offset after the last expired tombstone that was removed, or 0 if there was none."""
+        """The offset after the last expired tombstone or marker that was removed, or 0 if there was none."""
         self.last_tombstone = -1
-        """The offset of the last tombstone that was kept."""
+        """The offset of the last tombstone or marker that was kept."""
         self._key_map = key_map
         self._compact_below = below
         self._tombstones_expired_below = expired
         self._protected_offsets = protected
         self._evicted = evicted
+        self._is_aborted = is_aborted
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
         """The first offset, next offset and leader epoch of the pending hole, which later batches may still extend."""
@@ -82,15 +87,38 @@ class CompactionFilter:
             return self._emit(header, batch, unchanged=True)
         if header.is_hole:
             return self._extend_hole(header, bytes(batch))
+        if is_marker(header):
+            return self._filter_marker(header, batch)
+        if is_transactional_data(header):
+            return self._resolve(header, batch)
         if header.record_count == 0:
             if self._keeps_header(header):
                 return self._emit(header, batch, unchanged=True)
             return self._extend_hole(header)
         self.records_before += header.record_count
-        if header.attributes & (CONTROL | TRANSACTIONAL):
-            self.records_after += header.record_count
-            return self._emit(header, batch, unchanged=True)
         return self._filter_records(header, batch)
+
+    def _filter_marker(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
+        """Remove an expired marker. It expires only after a whole pass has resolved the batches before it.
+
+        The horizon rises, because a follower that has those batches but not the marker could never decide them.
+        """
+        if header.base_offset < self._tombstones_expired_below:
+            self.tombstone_horizon = max(self.tombstone_horizon, header.next_offset)
+            return self._extend_hole(header)
+        self.last_tombstone = max(self.last_tombstone, header.base_offset)
+        return self._emit(header, batch, unchanged=True)
+
+    def _resolve(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
+        """Filter a transactional batch as an ordinary one, without its records if it is aborted."""
+        if self._is_aborted is None:
+            raise ValueError(f"the outcome of the transactional batch at offset {header.base_offset} is unknown")
+        if self._is_aborted(header):
+            self.records_before += header.record_count
+            batch = memoryview(emptied_batch(header))
+        plain = without_transaction(batch)
+        written = self.feed(parse_header(plain), memoryview(plain))
+        return [out._replace(unchanged=False) if out.base_offset == header.base_offset else out for out in written]
 
     def _filter_records(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
         with ExitStack() as stack:

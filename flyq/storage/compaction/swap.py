@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flyq.host.filesystem import FileSystem, write_new
+from flyq.records.header import CONTROL
 from flyq.storage.producers.snapshot import snapshot_offsets, snapshot_path
 from flyq.storage.segment.index_format import OFFSETS, TIMES
-from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, scan
+from flyq.storage.segment.scan import ATTRIBUTES, BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, scan
 from flyq.storage.segment.segment import LOG_SUFFIX, SEGMENT_SUFFIXES, stem_of
 
 SWAP_SUFFIX = ".swap"
@@ -55,8 +56,8 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
 def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
     """Infer the end of the compacted range from the sealed segments, when the log's state file is lost.
 
-    Returns the offset after the last batch that has fewer records than offsets. The true end may be higher, because
-    compaction does not remove records from every batch.
+    Returns the offset after the last batch that has fewer records than offsets and is not a marker. The true end may be
+    higher, because compaction does not remove records from every batch.
 
     The rest of a corrupt segment is skipped; a later read of the log reports the corruption. Raises `OSError`.
     """
@@ -65,7 +66,7 @@ def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
         file = fs.open_read(stem_of(directory, base) + LOG_SUFFIX)
         try:
             for _, fields, _ in scan(file, 0, file.size(), base, verify=False):
-                if fields[RECORD_COUNT] <= fields[LAST_OFFSET_DELTA]:
+                if fields[RECORD_COUNT] <= fields[LAST_OFFSET_DELTA] and not fields[ATTRIBUTES] & CONTROL:
                     end = fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] + 1
         except Damage:
             continue

@@ -20,7 +20,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -39,7 +39,8 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.topic_config import FOREVER, TopicConfig
-from flyq.records.header import BatchHeader, stamp
+from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
+from flyq.records.transactions import AbortedRange, OpenTransaction
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
@@ -64,6 +65,7 @@ from flyq.storage.files.log_types import (
 )
 from flyq.storage.log.index_manager import IndexManager
 from flyq.storage.log.log_state import (
+    NO_TRANSACTIONS,
     NOTHING_PENDING,
     RESET,
     STATE_FILE,
@@ -80,6 +82,7 @@ from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
 from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset
 from flyq.storage.log.status import LogStatus
+from flyq.storage.log.transactions import LogTransactions, TransactionLoader
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
@@ -145,6 +148,11 @@ class Log:
         self.report = recovered.report
         self.producers = recovered.producers
         """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
+        self.has_transactions = recovered.transactions_from != NO_TRANSACTIONS
+        """False if the log has never had a transactional batch or a marker, so that no read needs filtering (T10)."""
+        self._transactions = recovered.transactions
+        self._transactions_from = recovered.transactions_from
+        self.producers.in_transaction = self._transactions.open
         self._fs = fs
         self._clock = clock
         self._cache = cache
@@ -277,10 +285,10 @@ class Log:
 
     def _save_producers(self) -> None:
         """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
-        if self._fs.exists(snapshot_path(self.directory, self._range.end)):
-            return
         try:
-            self._write_producers()
+            self._save_transactions()
+            if not self._fs.exists(snapshot_path(self.directory, self._range.end)):
+                self._write_producers()
         except OSError as error:
             if not is_full(error):
                 self._status.fail(error, "writing the producer snapshot")
@@ -373,6 +381,31 @@ class Log:
         """Whether the log was closed or deleted."""
         return self._status.closed
 
+    @property
+    def last_stable_offset(self) -> int:
+        """The high watermark, or the first offset of an open transaction if lower, but at least the log start (T7)."""
+        return max(min(self._high_watermark, self._transactions.first_open_offset), self._range.start)
+
+    @property
+    def open_transactions(self) -> Mapping[int, OpenTransaction]:
+        """The transactions without a marker by producer id, oldest first. Appends change the mapping."""
+        return self._transactions.open
+
+    def aborted_ranges(self, start: int, end: int) -> list[AbortedRange]:
+        """Return the aborted ranges that include an offset in [start, end). Does no I/O.
+
+        Compaction, retention and truncation drop ranges, so filter the result of an earlier read with `is_aborted`.
+        """
+        return self._transactions.aborted.overlapping(start, end)
+
+    def is_aborted(self, header: BatchHeader) -> bool:
+        """Return whether a batch that was read below the last stable offset is aborted. Does no I/O, in any thread.
+
+        Raises `NotReady` if the outcome is no longer known, because the batch was compacted or deleted, or its marker
+        truncated, after the read. A new read then gives the right result.
+        """
+        return self._transactions.is_aborted(header, self._range.end)
+
     def producer_rows(self, start_offset: int) -> Sequence[tuple[int, int, int, bytes]]:
         """Return the producer state before the batch at `start_offset`, for a follower's `reset_to` (F6).
 
@@ -449,6 +482,7 @@ class Log:
             high_watermark_epoch=self._high_watermark_epoch,
             active_base=self._segments.active.base_offset,
             active_since_ms=self._segments.active.first_append_ms,
+            transactions_from=self._transactions_from,
         )
 
     def _new_segment(self, base_offset: int) -> Segment:
@@ -527,6 +561,7 @@ class Log:
         old = self._segments.active
         self._sync_active(always=True)
         index = old.seal_index()
+        self._save_transactions()
         self._write_producers()
         new = self._new_segment(old.next_offset)
         new.create_file()
@@ -547,6 +582,18 @@ class Log:
         if first != self._snapshots_dropped_below:  # avoid listing the directory at every roll
             drop_snapshots(self._fs, self.directory, below=first)
             self._snapshots_dropped_below = first
+
+    def _save_transactions(self) -> None:
+        """Save the transactions of the active segment, which must be flushed (T8). Raises `OSError`.
+
+        This precedes every producer snapshot: recovery finds a log's first transaction only in the state file or among
+        the batches after the newest snapshot.
+        """
+        if self._transactions_from == NO_TRANSACTIONS:
+            return
+        if self._state.transactions_from == NO_TRANSACTIONS:
+            self._save_state(self._current_state())
+        self._transactions.save(self._fs, self._segments.active, self.leader_epochs)
 
     def _write_producers(self) -> None:
         """Snapshot the producers at the log end offset, which must be flushed (P2). Raises `OSError`."""
@@ -668,7 +715,7 @@ class Log:
         newest, offset = -1, base
         for batch_position, header in batches:
             active.index_batch(position + batch_position, offset, header.max_timestamp)
-            if header.producer_id >= 0:
+            if header.producer_id >= 0 and (not header.attributes & TRANSACTIONAL or self._fold(header, offset)):
                 self.producers.appended(
                     header.producer_id,
                     header.producer_epoch,
@@ -684,6 +731,13 @@ class Log:
         active.grow(size, end)
         self._range.end = end
         return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
+
+    def _fold(self, header: BatchHeader, offset: int) -> bool:
+        """Apply a transactional batch (T8), and return whether it has a sequence number, which a marker lacks."""
+        if self._transactions_from == NO_TRANSACTIONS:
+            self._transactions_from, self.has_transactions = self._segments.active.base_offset, True
+        self._transactions.apply(header._replace(base_offset=offset, leader_epoch=self.leader_epochs.epoch_at(offset)))
+        return not header.attributes & CONTROL
 
     def _reject_epoch(self, epoch: int) -> None:
         latest = self.leader_epochs.latest
@@ -791,9 +845,18 @@ class Log:
             self._status.raise_read_error(error)
         return True
 
-    def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
-        """See `LogReader.offset_for_timestamp`."""
-        return self._reader.offset_for_timestamp(timestamp_ms, up_to)
+    def offset_for_timestamp(
+        self, timestamp_ms: int, up_to: int | None = None, committed: bool = True
+    ) -> tuple[int, int] | None:
+        """See `LogReader.offset_for_timestamp`. Markers never match.
+
+        With `committed`, the search skips aborted batches, stops at the last stable offset if a transaction is open,
+        and raises like `is_aborted`.
+        """
+        if not committed:
+            return self._reader.offset_for_timestamp(timestamp_ms, up_to)
+        end = min(self._range.end if up_to is None else up_to, self._range.end, self._transactions.first_open_offset)
+        return self._reader.offset_for_timestamp(timestamp_ms, end, self.is_aborted if self.has_transactions else None)
 
     # -- Truncate and reset ---------------------------------------------------------------------------------------
 
@@ -823,9 +886,13 @@ class Log:
                     raise OffsetOutOfRange(
                         f"truncation to {truncated.next_offset} is below the high watermark {self._high_watermark} (I8)"
                     )
-                now_ms = self._now_ms()
-                producers = restore(self._fs, self.directory, (*kept, dropped[0]), truncated.next_offset, now_ms, [])
-                self._truncate(kept, dropped, truncated, producers)
+                remaining, end = (*kept, dropped[0]), truncated.next_offset
+                loader = TransactionLoader(
+                    self._fs, self.leader_epochs, min(self._transactions_from, end), min(self._range.start, end)
+                )
+                transactions = loader.load(remaining, end)
+                producers = restore(self._fs, self.directory, remaining, end, self._now_ms(), [], transactions.open)
+                self._truncate(kept, dropped, truncated, producers, transactions)
             except OSError as error:
                 self._status.fail(error, "truncating the log", fatal=True)
 
@@ -842,7 +909,12 @@ class Log:
         return truncated
 
     def _truncate(
-        self, kept: tuple[Segment, ...], dropped: tuple[Segment, ...], truncated: Segment, producers: ProducerTable
+        self,
+        kept: tuple[Segment, ...],
+        dropped: tuple[Segment, ...],
+        truncated: Segment,
+        producers: ProducerTable,
+        transactions: LogTransactions,
     ) -> None:
         offset = truncated.next_offset
         # The log start offset moves back only if it lies inside the first batch that is removed (L10).
@@ -860,11 +932,13 @@ class Log:
             compacted_to=min(self._state.compacted_to, offset),
             # Each mark is an (end offset, time) pair that records when a range was first compacted.
             marks=tuple(mark for mark in self._state.marks if mark[0] <= offset),
+            transactions_from=min(self._transactions_from, offset),
         )
         self._commit_truncation(state, offset, "truncating the log")
         self._range.start, self._range.end = start, offset
         self.producers = producers
         self._segments.replace((*kept, truncated))
+        self._transactions, self._transactions_from = transactions, state.transactions_from
         for segment in dropped:
             segment.retire()
         self._reader.clear_position_cache()
@@ -937,6 +1011,8 @@ class Log:
         self._high_watermark_epoch = state.high_watermark_epoch
         self._segments.replace((self._new_segment(offset),))
         self._reader.clear_position_cache()
+        self._transactions, self._transactions_from = LogTransactions(offset), NO_TRANSACTIONS
+        producers.in_transaction = self._transactions.open
         self.producers = producers
         finish_reset(self._fs, self.directory)
         with _ignore_disk_full():
@@ -1024,6 +1100,7 @@ class Log:
             )
         )
         self._range.start = offset
+        self._transactions.forget_below(offset)
         # Do not assign `watermark`: the event loop may have raised the high watermark past it during the save (I7).
         if offset > self._high_watermark:
             self._high_watermark = offset
@@ -1153,7 +1230,7 @@ class Log:
         self._status.check_usable()
         segments, state = self._segments.all, self._state
         found = compactable(
-            [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self._high_watermark
+            [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self.last_stable_offset
         )
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
         # Tombstones expire once they have been kept for delete.retention.ms.
@@ -1209,7 +1286,7 @@ class Log:
         """
         self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config
-        found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self._high_watermark)
+        found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self.last_stable_offset)
         if not 0 < count <= len(found):
             raise CompactionAborted(f"only {len(found)} of the {count} selected segments can be compacted")
         tombstones_expired_below = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
@@ -1240,6 +1317,7 @@ class Log:
             segment_limit(self.config),
             keep_free,
             self._new_segment,
+            self.is_aborted,
         )
 
     def _clear_pending_operation(self) -> None:
@@ -1375,12 +1453,17 @@ class Log:
                 now_ms,
                 has_tombstones=new_tombstones,
             )
+            state = msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
+            resolved = state.transactions_from != NO_TRANSACTIONS and state.transactions_from < state.compacted_to
+            if resolved:  # the pass left no transactional batch, so later passes may remove the markers (T9)
+                state = msgspec.structs.replace(state, transactions_from=state.compacted_to)
             try:
-                self._save_state(
-                    msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
-                )
+                self._save_state(state)
             except OSError as error:
                 self._status.fail(error, "saving the compaction progress")
+            if resolved:
+                self._transactions_from = state.transactions_from
+                self._transactions.forget_below(state.transactions_from)
 
     # -- Indexes --------------------------------------------------------------------------------------------------
 
@@ -1472,8 +1555,8 @@ class Log:
         def has_time() -> bool:
             return self._clock.monotonic() < deadline
 
-        compacted_to = self._state.compacted_to
-        return {s.base_offset: details_of(self._fs, s, compacted_to, has_time) for s in self._segments.all}
+        sparse_below = sys.maxsize if self.has_transactions else self._state.compacted_to
+        return {s.base_offset: details_of(self._fs, s, sparse_below, has_time) for s in self._segments.all}
 
     def checkpoint(self) -> None:
         """Write pending index entries, and durably save the state and its recovery point if they changed.

@@ -17,6 +17,7 @@ from flyq.storage.segment.epochs import EpochEntry
 STATE_FILE = "log.state"
 _KIND = b"FQLS"
 NOTHING_PENDING, TRUNCATE, RESET, SWAP = "", "truncate", "reset", "swap"
+NO_TRANSACTIONS = -1
 
 
 class LogState(msgspec.Struct, frozen=True):
@@ -37,6 +38,8 @@ class LogState(msgspec.Struct, frozen=True):
         compacted_to: Compaction has processed everything below this offset.
         marks: (end offset, wall time) pairs that record when each range was first compacted.
         swap_base: A pending swap replaces the segments from this offset to `pending_offset` with one compacted segment.
+        transactions_from: No batch below this offset needs a marker to decide it (T8). `NO_TRANSACTIONS`, which is not
+            stored, means that no transactional batch precedes the newest producer snapshot.
     """
 
     log_start_offset: int = 0
@@ -56,6 +59,7 @@ class LogState(msgspec.Struct, frozen=True):
     compacted_to: int = 0
     marks: tuple[tuple[int, int], ...] = ()
     swap_base: int = 0
+    transactions_from: int = NO_TRANSACTIONS
 
     def flushed_to(self, point: RecoveryPoint) -> int:
         """Return the offset below which an invalid batch is corruption rather than a torn tail (S4).
@@ -66,12 +70,19 @@ class LogState(msgspec.Struct, frozen=True):
 
 
 def encode_state(state: LogState) -> bytes:
-    return encode_checked(_KIND, msgspec.to_builtins(state))
+    return encode_checked(_KIND, _content(state))
+
+
+def _content(state: LogState) -> dict[str, object]:
+    content: dict[str, object] = msgspec.to_builtins(state)
+    if state.transactions_from == NO_TRANSACTIONS:
+        del content["transactions_from"]
+    return content
 
 
 def write_state(fs: FileSystem, directory: str, state: LogState) -> None:
     """Replace the file durably. Raises `OSError`."""
-    write_checked(fs, f"{directory}/{STATE_FILE}", _KIND, msgspec.to_builtins(state))
+    write_checked(fs, f"{directory}/{STATE_FILE}", _KIND, _content(state))
 
 
 def read_state(fs: FileSystem, directory: str) -> LogState:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NoReturn
 
 from flyq.host.filesystem import Buffer, File
@@ -11,6 +11,7 @@ from flyq.model.errors import (
     OffsetOutOfRange,
 )
 from flyq.model.limits import KIB, MIB
+from flyq.records.header import BatchHeader
 from flyq.storage.files.log_types import (
     ReadResult,
 )
@@ -228,16 +229,19 @@ class LogReader:
             except OSError as error:
                 self._status.raise_read_error(error)
 
-    def offset_for_timestamp(self, timestamp_ms: int, up_to: int | None = None) -> tuple[int, int] | None:
+    def offset_for_timestamp(
+        self, timestamp_ms: int, up_to: int | None = None, skips: Callable[[BatchHeader], bool] | None = None
+    ) -> tuple[int, int] | None:
         """Return the (offset, timestamp) of the first record below `up_to` at or after `timestamp_ms`, or None.
 
-        "First" is in offset order. Runs in a worker. Raises `CorruptLog`, `LogClosed`, `StorageFailed`.
+        "First" is in offset order, ignoring the batches for which `skips` is true. Runs in a worker. Raises
+        `CorruptLog`, `LogClosed`, `StorageFailed`.
         """
         for _ in range(READ_ATTEMPTS):
             self._status.check_usable()
             end = self._range.end if up_to is None else min(up_to, self._range.end)
             try:
-                return self._first_since(timestamp_ms, end)
+                return self._first_since(timestamp_ms, end, skips)
             except SegmentChanged:
                 continue
         raise CorruptLog(
@@ -245,14 +249,16 @@ class LogReader:
             {"offset": self._range.start},
         )
 
-    def _first_since(self, timestamp_ms: int, end: int) -> tuple[int, int] | None:
+    def _first_since(
+        self, timestamp_ms: int, end: int, skips: Callable[[BatchHeader], bool] | None
+    ) -> tuple[int, int] | None:
         for segment in self._segments.all:
             if segment.base_offset >= end:
                 break
             if segment.next_offset <= self._range.start or segment.max_timestamp < timestamp_ms:
                 continue
             try:
-                found = first_at_or_after(segment, timestamp_ms, self._range.start, end)
+                found = first_at_or_after(segment, timestamp_ms, self._range.start, end, skips)
             except (Damage, CorruptLog) as error:
                 if segment.retired:
                     raise SegmentChanged from None

@@ -20,6 +20,7 @@ from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_sw
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
 from flyq.storage.log.log_state import (
+    NO_TRANSACTIONS,
     NOTHING_PENDING,
     RESET,
     SWAP,
@@ -30,6 +31,7 @@ from flyq.storage.log.log_state import (
     write_state,
 )
 from flyq.storage.log.segments import drop_files, finish_reset, mark_deleted, segment_bases
+from flyq.storage.log.transactions import LogTransactions, TransactionLoader, any_transactional
 from flyq.storage.producers.snapshot import RESET_FILE, drop_snapshots, finish_reset_snapshot, restore, snapshot_offsets
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
@@ -39,7 +41,15 @@ from flyq.storage.segment.index_strategy import index_strategy_or_default
 from flyq.storage.segment.restore import restore_from_file
 from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
-from flyq.storage.segment.segment import DELETED_SUFFIX, LOG_SUFFIX, SEGMENT_SUFFIXES, Segment, corrupt, stem_of
+from flyq.storage.segment.segment import (
+    DELETED_SUFFIX,
+    LOG_SUFFIX,
+    SEGMENT_SUFFIXES,
+    TRANSACTIONS_SUFFIX,
+    Segment,
+    corrupt,
+    stem_of,
+)
 from flyq.storage.segment.torn_tail import intact_batch_follows, save_tail
 
 
@@ -51,6 +61,9 @@ class Recovered(msgspec.Struct):
     segments: tuple[Segment, ...]
     report: RecoveryReport
     producers: ProducerTable
+    transactions: LogTransactions
+    transactions_from: int = NO_TRANSACTIONS
+    """The current value of the field in `state`, which holds the saved one."""
 
 
 class Recovery:
@@ -110,10 +123,17 @@ class Recovery:
         segments = (*sealed, active)
         for segment in segments:
             segment.recover_last_append_ms(self._clock.wall_ms())
-        producers = self._restore_producers(segments, end)
-        state = self._recovered_state(state, active)
+        start = self._transactions_from(state, segments)
+        transactions = self._restore_transactions(segments, epochs, start, state)
+        producers = self._restore_producers(segments, end, transactions)
+        if start == NO_TRANSACTIONS and producers.replayed_transactions:
+            # The first transaction began after the last roll, which would have saved `transactions_from`.
+            start = active.base_offset
+            transactions = self._restore_transactions(segments, epochs, start, state)
+            producers = self._restore_producers(segments, end, transactions)
+        state = self._recovered_state(state, active, start)
         self._report.recovery_offset = recovery_offset
-        return Recovered(state, epochs, segments, self._report, producers)
+        return Recovered(state, epochs, segments, self._report, producers, transactions, start)
 
     # -- State and segment files ------------------------------------------------------------------------------
 
@@ -180,7 +200,7 @@ class Recovery:
         write_state(self._fs, self._directory, state)
         self._report.recovery_offset = state.recovery_offset
         self._report.removed.append(f"all records, to complete an interrupted reset to offset {state.pending_offset}")
-        return Recovered(state, epochs, (segment,), self._report, producers)
+        return Recovered(state, epochs, (segment,), self._report, producers, LogTransactions(state.pending_offset))
 
     # -- Segments ---------------------------------------------------------------------------------------------
 
@@ -286,9 +306,33 @@ class Recovery:
         finally:
             file.close()
 
+    # -- Transactions -----------------------------------------------------------------------------------------
+
+    def _transactions_from(self, state: LogState, segments: tuple[Segment, ...]) -> int:
+        """Return the offset from which the batches must be folded (T8), or `NO_TRANSACTIONS`."""
+        if not self._state_lost:
+            return min(state.transactions_from, segments[-1].next_offset)
+        # Without the state file, it is unknown which files compaction has made obsolete.
+        names = [name for name in self._file_names if name.endswith(TRANSACTIONS_SUFFIX)]
+        for name in names:
+            self._fs.unlink(f"{self._directory}/{name}")
+        if names:
+            self._fs.sync_dir(self._directory)
+        return segments[0].base_offset if names or any_transactional(segments) else NO_TRANSACTIONS
+
+    def _restore_transactions(
+        self, segments: tuple[Segment, ...], epochs: LeaderEpochCache, start: int, state: LogState
+    ) -> LogTransactions:
+        loader = TransactionLoader(self._fs, epochs, start, state.log_start_offset)
+        transactions = loader.load(segments, segments[-1].next_offset, repair=True)
+        self._report.rebuilt += loader.rebuilt
+        return transactions
+
     # -- Producers --------------------------------------------------------------------------------------------
 
-    def _restore_producers(self, segments: tuple[Segment, ...], end: int) -> ProducerTable:
+    def _restore_producers(
+        self, segments: tuple[Segment, ...], end: int, transactions: LogTransactions
+    ) -> ProducerTable:
         """Restore the producer state (P2).
 
         Snapshots beyond `end`, the log end offset, are removed durably. Otherwise they would appear valid once new
@@ -299,7 +343,9 @@ class Recovery:
             drop_snapshots(self._fs, self._directory, above=end)
             drop_snapshots(self._fs, self._directory, below=first)
             self._fs.sync_dir(self._directory)
-        return restore(self._fs, self._directory, segments, end, self._now_ms(), self._report.rebuilt)
+        return restore(
+            self._fs, self._directory, segments, end, self._now_ms(), self._report.rebuilt, transactions.open
+        )
 
     def _now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
@@ -315,10 +361,10 @@ class Recovery:
                 self._fs.unlink(f"{self._directory}/{name}")
                 self._report.removed.append(name)
 
-    def _recovered_state(self, state: LogState, active: Segment) -> LogState:
+    def _recovered_state(self, state: LogState, active: Segment, transactions_from: int) -> LogState:
         """Return the recovered state.
 
-        Also save it if the state file was lost, had a pending operation, or had a high watermark above the log end.
+        Also save it if the state file was lost, had a pending operation, or had an offset above the log end.
         """
         end, watermark, epoch = active.next_offset, state.high_watermark, state.high_watermark_epoch
         if (
@@ -336,9 +382,11 @@ class Recovery:
             pending=NOTHING_PENDING,
             pending_offset=0,
             swap_base=0,
+            transactions_from=transactions_from,
         )
         # Overwrite a saved high watermark above the log end offset, or it would later cover new, uncommitted records.
-        if state.pending or self._state_lost or state.high_watermark > end:
+        # `transactions_from` would likewise hide new transactions.
+        if state.pending or self._state_lost or max(state.high_watermark, state.transactions_from) > end:
             write_state(self._fs, self._directory, recovered)
             return recovered
         return msgspec.structs.replace(

@@ -17,7 +17,7 @@ from flyq.model.errors import (
     UnknownProducer,
 )
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS
-from flyq.records.header import BatchHeader
+from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.storage.producers.state import SEQUENCE_MASK, SEQUENCES, ProducerState, ProducerTable
 
 NEW = -1
@@ -57,7 +57,7 @@ def check_sequences(
             and (state.last_sequence + 1) & SEQUENCE_MASK == header.base_sequence
         ):
             return None
-        if state is None and isinstance(batches, ResumingBatches) and not _may_be_retrying(table, producer_id, now_ms):
+        if state is None and isinstance(batches, ResumingBatches) and not _may_be_retrying(table, header, now_ms):
             _check_producer_limit(table, 0, now_ms, may_evict)
             return None
         result = _check_batch(table, header, state, None, 0, now_ms, may_evict)
@@ -80,13 +80,22 @@ def check_sequences(
     return None if results.count(NEW) == len(results) else results
 
 
-def _may_be_retrying(table: ProducerTable, producer_id: int, now_ms: int) -> bool:
+def _fenced_by_eviction(table: ProducerTable, header: BatchHeader) -> bool:
+    """Return whether the batch's producer was evicted, so that the batch could be an undetected retry.
+
+    A transactional producer keeps its id for life, so it counts as unknown instead. It was evicted only after its
+    transaction had ended, and T3 refuses retries from an ended transaction.
+    """
+    return header.producer_id in table.evicted and not header.attributes & TRANSACTIONAL
+
+
+def _may_be_retrying(table: ProducerTable, header: BatchHeader, now_ms: int) -> bool:
     """Return whether the producer was evicted and may still be retrying a batch.
 
     An evicted producer's idle time is not stored. The longest idle producer is evicted first, so an evicted producer
     has been idle at least as long as any producer that is still in the table.
     """
-    return producer_id in table.evicted and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
+    return _fenced_by_eviction(table, header) and table.longest_idle_ms(now_ms) < MAX_IDEMPOTENT_DELIVERY_MS
 
 
 def _check_batch(
@@ -102,7 +111,7 @@ def _check_batch(
     first, epoch = header.base_sequence, header.producer_epoch
     if previous is None:
         if state is None:
-            if header.producer_id in table.evicted:
+            if _fenced_by_eviction(table, header):
                 raise FencedProducer(
                     f"producer {header.producer_id} was evicted after {table.limit:,} other producers wrote to the "
                     "partition; request a new producer id"

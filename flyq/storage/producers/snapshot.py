@@ -10,16 +10,25 @@ A *reset* discards a follower's log and restarts it empty at a given offset, wit
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import CorruptState
 from flyq.model.limits import MIB
+from flyq.records.header import CONTROL, TRANSACTIONAL
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.producers.state import ProducerTable
-from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, PRODUCER_EPOCH, PRODUCER_ID, SEQUENCE, Damage
+from flyq.storage.segment.scan import (
+    ATTRIBUTES,
+    BASE_OFFSET,
+    LAST_OFFSET_DELTA,
+    PRODUCER_EPOCH,
+    PRODUCER_ID,
+    SEQUENCE,
+    Damage,
+)
 from flyq.storage.segment.segment import Segment, corrupt
 
 SNAPSHOT_SUFFIX = ".psnap"
@@ -79,11 +88,18 @@ def decode_snapshot(data: bytes, path: str, offset: int) -> ProducerRows:
 
 
 def restore(
-    fs: FileSystem, directory: str, segments: Sequence[Segment], end: int, now_ms: int, notes: list[str]
+    fs: FileSystem,
+    directory: str,
+    segments: Sequence[Segment],
+    end: int,
+    now_ms: int,
+    notes: list[str],
+    in_transaction: Container[int] = (),
 ) -> ProducerTable:
     """Return the producer state at the batch boundary `end`, from the latest usable snapshot and the later batches.
 
-    Damaged snapshots are skipped and reported in `notes`. Raises `OSError`, or `CorruptLog` for a corrupt batch.
+    Damaged snapshots are skipped and reported in `notes`. `in_transaction` becomes the table's attribute.
+    Raises `OSError`, or `CorruptLog` for a corrupt batch.
     """
     first = segments[0].base_offset
     for offset in reversed(snapshot_offsets(fs.list_dir(directory))):
@@ -95,9 +111,11 @@ def restore(
         except (CorruptState, ValueError) as error:
             notes.append(f"producer snapshot {path}: {getattr(error, 'message', error)}")
             continue
+        table.in_transaction = in_transaction
         replay_batches(table, segments, offset, end, now_ms)
         return table
     table = ProducerTable()
+    table.in_transaction = in_transaction
     replay_batches(table, segments, first, end, now_ms)
     return table
 
@@ -113,7 +131,11 @@ def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int
                 base = fields[BASE_OFFSET]
                 if base >= end:
                     break
-                if fields[PRODUCER_ID] >= 0 and base >= start:
+                if fields[PRODUCER_ID] < 0 or base < start:
+                    continue
+                if fields[ATTRIBUTES] & TRANSACTIONAL:
+                    table.replayed_transactions = True
+                if not fields[ATTRIBUTES] & CONTROL:  # a marker has no sequence number (T8)
                     table.appended(
                         fields[PRODUCER_ID],
                         fields[PRODUCER_EPOCH],

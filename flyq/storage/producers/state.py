@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -67,6 +67,10 @@ class ProducerTable:
         self.limit = limit
         self.evicted = EvictedProducers()
         """The ids of the producers that were evicted because the table was full."""
+        self.in_transaction: Container[int] = ()
+        """The ids of the producers with an open transaction in the log. They neither expire nor are evicted (T8)."""
+        self.replayed_transactions = False
+        """Whether a transactional batch or a marker was among the batches from which the table was restored."""
         self._states: OrderedDict[int, ProducerState] = OrderedDict()
 
     def __len__(self) -> int:
@@ -78,7 +82,11 @@ class ProducerTable:
     def live(self, producer_id: int, now_ms: int) -> ProducerState | None:
         """Return a producer's state, or None if it is unknown or has expired. An expired producer is removed."""
         state = self._states.get(producer_id)
-        if state is not None and now_ms - state.seen_ms >= PRODUCER_EXPIRY_MS:
+        if (
+            state is not None
+            and now_ms - state.seen_ms >= PRODUCER_EXPIRY_MS
+            and producer_id not in self.in_transaction
+        ):
             del self._states[producer_id]
             return None
         return state
@@ -116,29 +124,36 @@ class ProducerTable:
 
     def _evict(self, now_ms: int) -> None:
         self.expire(now_ms)
+        newest = next(reversed(self._states))
         while len(self._states) > self.limit:
-            producer_id, state = next(iter(self._states.items()))
+            producer_id, state = next(self._evictable(), (newest, self._states[newest]))
+            if producer_id == newest:  # the metadata limits the number of open transactions
+                return
             # Add before deleting, so that a worker thread always finds the id in `_states` or in `evicted`.
             self.evicted.add(producer_id, state.seen_ms)
             del self._states[producer_id]
+
+    def _evictable(self) -> Iterator[tuple[int, ProducerState]]:
+        """Iterate over the producers without an open transaction, longest idle first."""
+        return (item for item in self._states.items() if item[0] not in self.in_transaction)
 
     def active(self, now_ms: int, wall_ms: int) -> list[tuple[int, int, int, int]]:
         """Return the id, epoch, last sequence and wall-clock time of the last append of each unexpired producer."""
         return [
             (producer_id, state.epoch, state.last_sequence, wall_ms - (now_ms - state.seen_ms))
             for producer_id, state in list(self._states.items())
-            if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS
+            if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS or producer_id in self.in_transaction
         ]
 
     def longest_idle_ms(self, now_ms: int) -> int:
         """Return the idle time of the producer that would be evicted next; 0 if there is none."""
-        return next((now_ms - state.seen_ms for state in self._states.values()), 0)
+        return next((now_ms - state.seen_ms for _, state in self._evictable()), 0)
 
     def expire(self, now_ms: int) -> int:
         """Remove the producers that have been idle for `PRODUCER_EXPIRY_MS`, and return their number."""
         self.evicted.expire(now_ms)
         expired = []
-        for producer_id, state in self._states.items():
+        for producer_id, state in self._evictable():
             if now_ms - state.seen_ms < PRODUCER_EXPIRY_MS:
                 break
             expired.append(producer_id)

@@ -33,10 +33,10 @@ class SegmentDetails(NamedTuple):
     is_mapped: bool = False
 
 
-def details_of(fs: FileSystem, segment: Segment, compacted_to: int, has_time: Callable[[], bool]) -> SegmentDetails:
+def details_of(fs: FileSystem, segment: Segment, sparse_below: int, has_time: Callable[[], bool]) -> SegmentDetails:
     """Read a segment's details. Runs in a worker thread.
 
-    A segment that starts below the offset `compacted_to` has been compacted, so its records are counted from the batch
+    A segment that starts below the offset `sparse_below` may have holes or markers, so its records are counted from the
     headers. If `has_time` returns False during that scan, the count is -1. In other segments every offset is a record.
     If the segment is deleted concurrently, the times that could not be read are -1.
     """
@@ -47,9 +47,9 @@ def details_of(fs: FileSystem, segment: Segment, compacted_to: int, has_time: Ca
     with contextlib.suppress(OSError):
         times = fs.file_times(segment.path)
         created, modified = times.created_ms, times.modified_ms
-        compacted = segment.base_offset < compacted_to
-        found, first = _scan_headers(segment.file(), size, count_all=compacted, has_time=has_time)
-        records = found if compacted else records
+        sparse = segment.base_offset < sparse_below
+        found, first = _scan_headers(segment.file(), size, count_all=sparse, has_time=has_time)
+        records = found if sparse else records
     return SegmentDetails(records, first, created, modified, is_open, is_mapped)
 
 

@@ -15,7 +15,7 @@ Fields: TypeAlias = tuple[int, int, int, int, int, int, int, int, int, int, int,
 """An unpacked batch header. The constants below are indexes into it. `EPOCH` is the leader epoch, and `F_MAGIC` is
 the field that holds the batch format's magic number."""
 BASE_OFFSET, LENGTH, EPOCH, F_MAGIC, CRC, LAST_OFFSET_DELTA, MAX_TIMESTAMP = 0, 1, 2, 3, 4, 6, 8
-PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, RECORD_COUNT = 9, 10, 11, 12
+ATTRIBUTES, PRODUCER_ID, PRODUCER_EPOCH, SEQUENCE, RECORD_COUNT = 5, 9, 10, 11, 12
 
 SCAN_CHUNK = MIB
 _unpack = HEADER.unpack_from

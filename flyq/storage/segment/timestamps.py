@@ -2,33 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.header import BatchHeader
 from flyq.records.slices import offsets_and_timestamps, open_slices
-from flyq.storage.segment.scan import BASE_OFFSET, MAX_TIMESTAMP, Fields
+from flyq.storage.segment.scan import BASE_OFFSET, MAX_TIMESTAMP
 from flyq.storage.segment.segment import Segment
 
 
-def first_at_or_after(segment: Segment, timestamp_ms: int, start: int, end: int) -> tuple[int, int] | None:
+def first_at_or_after(
+    segment: Segment, timestamp_ms: int, start: int, end: int, skips: Callable[[BatchHeader], bool] | None = None
+) -> tuple[int, int] | None:
     """Return the (offset, timestamp) of the first record in offsets [start, end) at or after `timestamp_ms`.
 
-    Usually decodes only one batch. Raises `Damage`, `CorruptLog`, `OSError`.
+    Ignores the batches for which `skips` is true. Usually decodes only one batch. Raises `Damage`, `CorruptLog`,
+    `OSError`.
     """
     for _, fields, batch in segment.scan(segment.locate_time(timestamp_ms)):
         if fields[BASE_OFFSET] >= end:
             return None
         if fields[MAX_TIMESTAMP] < timestamp_ms:
             continue
-        found = _first_in_batch(batch, fields, timestamp_ms, start, end)
+        header = BatchHeader(*fields)
+        if header.next_offset <= start or (skips is not None and skips(header)):
+            continue
+        found = _first_in_batch(batch, header, timestamp_ms, start, end)
         if found is not None:
             return found
     return None
 
 
 def _first_in_batch(
-    batch: memoryview, fields: Fields, timestamp_ms: int, start: int, end: int
+    batch: memoryview, header: BatchHeader, timestamp_ms: int, start: int, end: int
 ) -> tuple[int, int] | None:
-    header = BatchHeader(*fields)
     if not header.record_count:
         return None
     try:

@@ -1,0 +1,186 @@
+"""The transaction state of a log (T7, T8), and the `<base offset>.txn` files that save a scan at startup.
+
+A file holds the aborts of a prefix of its segment and the transactions open at the end of that prefix. It is written
+after that prefix is flushed. Whatever no valid file covers is folded again from the batches, so losing a file costs
+only time. `LogState.transactions_from` tells which segments need that: none, if the log never had a transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from flyq.host.filesystem import FileSystem, write_durably
+from flyq.model.errors import CorruptState, NotReady
+from flyq.model.limits import MIB
+from flyq.records.header import TRANSACTIONAL, BatchHeader
+from flyq.records.markers import is_transactional_data
+from flyq.records.transactions import OpenTransaction, TransactionFold
+from flyq.storage.files.checked_file import decode_checked, encode_checked
+from flyq.storage.files.failures import is_full
+from flyq.storage.log.log_state import NO_TRANSACTIONS
+from flyq.storage.segment.epochs import LeaderEpochCache
+from flyq.storage.segment.scan import ATTRIBUTES, BASE_OFFSET, Damage, scan
+from flyq.storage.segment.segment import TRANSACTIONS_SUFFIX, Segment, corrupt
+
+_KIND = b"FQTX"
+_MAX_READ_BYTES = 1024 * MIB
+"""Enough for the largest segment, even if it holds nothing but the smallest aborted transactions."""
+
+
+class SavedTransactions(msgspec.Struct, forbid_unknown_fields=True):
+    """The contents of a `.txn` file.
+
+    Attributes:
+        base_offset: The base offset of the segment.
+        end_offset: The end of the prefix that the file covers.
+        leader_epoch: The leader epoch of the last offset in the prefix. A log that was truncated and written again has
+            another one there.
+        open: (producer id, first offset, producer epoch, leader epoch) of each transaction open at `end_offset`.
+        aborted: The packed ranges whose marker is in the prefix.
+    """
+
+    base_offset: int
+    end_offset: int
+    leader_epoch: int
+    open: list[tuple[int, int, int, int]]
+    aborted: bytes
+
+
+def encode_transactions(saved: SavedTransactions) -> bytes:
+    """Return the contents of a `.txn` file."""
+    return encode_checked(_KIND, msgspec.to_builtins(saved, builtin_types=(bytes,)))
+
+
+def decode_transactions(data: bytes, path: str) -> SavedTransactions:
+    """Parse the contents of a `.txn` file. Raises `CorruptState`."""
+    try:
+        return msgspec.convert(decode_checked(data, _KIND, path), SavedTransactions, builtin_types=(bytes,))
+    except msgspec.ValidationError as error:
+        raise CorruptState(f"{path} is invalid: {error}") from None
+
+
+class LogTransactions(TransactionFold):
+    """The fold over a log's batches. The thread that appends changes it; `forget_below` may run in any thread."""
+
+    def __init__(self, known_from: int = 0) -> None:
+        super().__init__()
+        self.known_from = known_from
+        """Aborts below this offset are forgotten, because their batches were deleted or compacted."""
+
+    def is_aborted(self, header: BatchHeader, log_end: int) -> bool:
+        """See `Log.is_aborted`."""
+        if not is_transactional_data(header):
+            return False
+        # The checks are in the reverse order of the changes that other threads make, so an abort cannot be missed.
+        current = self.open.get(header.producer_id)
+        undecided = current is not None and current.first_offset <= header.base_offset
+        if not undecided and self.aborted.covers(header.producer_id, header.base_offset):
+            return True
+        if undecided or not self.known_from <= header.last_offset < log_end:
+            raise NotReady(f"the log changed while the transaction at offset {header.base_offset} was read; retry")
+        return False
+
+    def forget_below(self, offset: int) -> None:
+        """Drop the aborts that end below `offset`. One that only starts below it still hides its other batches."""
+        if offset > self.known_from:
+            self.known_from = offset
+            self.aborted.forget_below(offset)
+
+    def save(self, fs: FileSystem, segment: Segment, epochs: LeaderEpochCache) -> None:
+        """Write the file of a flushed segment, at whose end the fold must be. A full disk is ignored.
+
+        Raises `OSError`.
+        """
+        base, end = segment.base_offset, segment.next_offset
+        if base == end:
+            return
+        rows = [(producer_id, *transaction) for producer_id, transaction in self.open.items()]
+        saved = SavedTransactions(base, end, epochs.epoch_at(end - 1), rows, self.aborted.packed(base, end))
+        try:
+            write_durably(fs, segment.stem + TRANSACTIONS_SUFFIX, encode_transactions(saved))
+        except OSError as error:
+            if not is_full(error):
+                raise
+
+
+class TransactionLoader:
+    """Restores the transaction state of a log from its files and batches.
+
+    `transactions_from` is the field of `LogState`. Methods raise `OSError`, or `CorruptLog` if a batch that must be
+    read is damaged: skipping it could lose a marker.
+    """
+
+    def __init__(self, fs: FileSystem, epochs: LeaderEpochCache, transactions_from: int, log_start: int) -> None:
+        self._fs = fs
+        self._epochs = epochs
+        self._from = transactions_from
+        self._log_start = log_start
+        self._state = LogTransactions()
+        self.rebuilt: list[str] = []
+        """Describes the files that `load` repaired."""
+
+    def load(self, segments: Sequence[Segment], end: int, *, repair: bool = False) -> LogTransactions:
+        """Return the state at the batch boundary `end`. Call this once.
+
+        With `repair`, `end` must be the log end offset. Invalid files are then durably removed, because new batches
+        could make them look valid, and the files of sealed segments are completed.
+        """
+        for segment in segments if self._from != NO_TRANSACTIONS else ():
+            stop = min(segment.next_offset, end)
+            start, problem = self._load_file(segment, stop) if stop >= self._from else (stop, "")
+            if repair and (problem or stop < self._from) and self._fs.exists(segment.stem + TRANSACTIONS_SUFFIX):
+                self._fs.unlink(segment.stem + TRANSACTIONS_SUFFIX)
+                self._fs.sync_dir(segment.stem.rpartition("/")[0])
+            start = max(start, self._from)
+            if start < stop:
+                self._replay(segment, start, stop)
+                if repair and segment.sealed:
+                    self._state.save(self._fs, segment, self._epochs)
+                    self.rebuilt.append(f"transactions of segment {segment.base_offset}: {problem or 'no whole file'}")
+        self._state.forget_below(max(self._from, self._log_start))
+        return self._state
+
+    def _load_file(self, segment: Segment, stop: int) -> tuple[int, str]:
+        """Apply a segment's file. Return the offset from which batches must be replayed, and why it is invalid."""
+        base, path = segment.base_offset, segment.stem + TRANSACTIONS_SUFFIX
+        try:
+            saved = decode_transactions(self._fs.read_bytes(path, limit=_MAX_READ_BYTES), path)
+            end = saved.end_offset
+            if saved.base_offset != base or not base < end <= stop:
+                return base, f"{path} covers the offsets {saved.base_offset} to {end}"
+            # Compaction may have removed the markers of the transactions that were open below `_from` (T9).
+            if end <= self._from:
+                return base, ""
+            if end > self._log_start and saved.leader_epoch != self._epochs.epoch_at(end - 1):
+                return base, f"{path} was written for batches that have been replaced"
+            self._state.aborted.extend(saved.aborted)
+        except FileNotFoundError:
+            return base, ""
+        except (CorruptState, ValueError) as error:
+            return base, str(getattr(error, "message", error))
+        self._state.resume((row[0], OpenTransaction(*row[1:])) for row in saved.open)
+        return end, ""
+
+    def _replay(self, segment: Segment, start: int, stop: int) -> None:
+        try:
+            for _, fields, _ in segment.scan(segment.locate(start)):
+                if fields[BASE_OFFSET] >= stop:
+                    break
+                if fields[ATTRIBUTES] & TRANSACTIONAL and fields[BASE_OFFSET] >= start:
+                    self._state.apply(BatchHeader(*fields))
+        except Damage as damage:
+            raise corrupt(segment, damage.offset, str(damage)) from None
+
+
+def any_transactional(segments: Iterable[Segment]) -> bool:
+    """Return whether the intact prefix of any segment has a transactional batch or a marker. Raises `OSError`."""
+    for segment in segments:
+        try:
+            batches = scan(segment.file(), 0, segment.size, segment.base_offset, verify=False)
+            if any(fields[ATTRIBUTES] & TRANSACTIONAL for _, fields, _ in batches):
+                return True
+        except Damage:
+            continue  # a read reports it
+    return False
