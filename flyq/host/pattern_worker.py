@@ -69,6 +69,27 @@ class PatternProcess:
             helper.end()
 
 
+def match_all(pattern: str, names: Sequence[str], seconds: float) -> list[int]:
+    """Return the indexes of the names that match a pattern in Kafka's syntax. Blocks, and uses a process of its own.
+
+    Raises `ValueError` if the pattern is invalid or too slow, and `OSError` or `EOFError` if the process fails.
+    """
+    process, done = PatternProcess(), 0
+    matched: list[int] = []
+    try:
+        while True:
+            progress = process.match(pattern, None, names[done : done + MAX_NAMES])
+            seconds -= progress.seconds
+            if progress.error or progress.too_slow or seconds < 0:
+                raise ValueError(progress.error or "the pattern takes too long to match")
+            matched += [done + index for index in progress.matched]
+            done += progress.done
+            if done == len(names):
+                return matched
+    finally:
+        process.end()
+
+
 def _respond(request: bytes) -> bytes:
     return json.dumps(_match(*json.loads(request))).encode()
 

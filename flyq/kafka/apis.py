@@ -21,6 +21,8 @@ from flyq.kafka.handlers import (
     replicas,
     sasl,
     topics,
+    transaction_admin,
+    transactions,
     users,
 )
 from flyq.kafka.session import Call
@@ -31,13 +33,15 @@ from flyq.kafka.tables.handshake import (
     FinalizedFeature,
     SupportedFeature,
 )
-from flyq.model.feature_levels import HIGHEST_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL, TRANSACTIONS_LEVEL
 
 _API_FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_admin.APIS,
     group_offsets.APIS,
     groups.APIS,
     produce.APIS,
+    transactions.APIS,
+    transaction_admin.APIS,
     fetch.APIS,
     list_offsets.APIS,
     metadata.APIS,
@@ -59,12 +63,19 @@ def supported_versions(error: Code) -> ApiVersionsResponse:
 
 
 def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-    """List the API versions and the features. `group.version` 1 tells Kafka clients that KIP-848 is enabled."""
-    response, level = supported_versions(Code.NONE), call.broker.image.feature_level
-    features = (("flyq.feature.level", HIGHEST_LEVEL, level), ("group.version", 1, 1))
+    """List the API versions and the features. `group.version` 1 enables KIP-848, `transaction.version` 2 KIP-890."""
+    response, image = supported_versions(Code.NONE), call.broker.image
+    level = image.feature_level
+    # Clients choose their transaction protocol before their first InitProducerId, which raises the feature level.
+    has_transactions = all(broker.level >= TRANSACTIONS_LEVEL for broker in image.brokers.values())
+    features = (
+        ("flyq.feature.level", HIGHEST_LEVEL, level),
+        ("group.version", 1, 1),
+        ("transaction.version", 2, 2 if has_transactions else 0),
+    )
     response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]
-    response.finalized_features = [FinalizedFeature(name, active, active) for name, _, active in features]
-    # The feature level can serve as the epoch, because it rises whenever a finalized feature changes.
+    response.finalized_features = [FinalizedFeature(name, active, active) for name, _, active in features if active]
+    # The feature level can serve as the epoch, because it rises before a changed feature is first used.
     response.finalized_features_epoch = level
     return response
 

@@ -1,8 +1,9 @@
-"""Keeps an idempotent producer's batch from overtaking an earlier one that was refused (P6). No I/O.
+"""Keeps an idempotent producer's batch from overtaking an earlier one (P6). No I/O.
 
-A partition that has no state for a Kafka producer accepts any sequence number. If it refused the first batch and then
-accepted the second, the first could never be written. So only the client's oldest unacknowledged batch may set the
-starting sequence of such a producer.
+A partition that has no state for a Kafka producer may accept any sequence number. If it accepted the second batch
+without the first, the first could never be written, and librdkafka would report it as delivered. So only the client's
+oldest unacknowledged batch may set the starting sequence of such a producer. That batch may have gone to another
+leader, so a batch is known to be the oldest only if it starts a retry after this leader's refusal.
 """
 
 from __future__ import annotations
@@ -17,27 +18,35 @@ class BatchOrder:
     A stream is one producer's batches to one partition, identified by a hash of partition, producer id and epoch.
     """
 
-    __slots__ = ("_newest_sequence",)
+    __slots__ = ("_newest_sequence", "refused_in_epoch")
 
     def __init__(self) -> None:
         self._newest_sequence: dict[int, int] = {}
-
-    def has_unacknowledged(self, stream: int) -> bool:
-        """Return whether this connection has received a batch of `stream` that it has not acknowledged."""
-        return stream in self._newest_sequence
+        self.refused_in_epoch: dict[int, int] = {}
+        """For streams whose producer the partition did not know, the leader epoch of the latest refusal."""
 
     def received(self, stream: int, sequence: int) -> bool:
-        """Record a batch, and return whether it is the oldest one that the client has yet to deliver.
+        """Record a batch, and return whether no earlier batch on this connection is unacknowledged.
 
         Clients retry in order, so a batch whose sequence is no higher than the previous batch's starts a retry. This
         rule also unblocks a client that gave up on a refused batch or delivered it to another leader.
         """
         previous = self._newest_sequence.pop(stream, None)
+        if len(self._newest_sequence) >= MAX_STREAMS:
+            # Drop every other stream. If the oldest were dropped, a client that cycles through more streams than fit
+            # would never have a retry recognized.
+            for dropped in list(self._newest_sequence)[::2]:
+                del self._newest_sequence[dropped]
+                self.refused_in_epoch.pop(dropped, None)
         self._newest_sequence[stream] = sequence
-        if len(self._newest_sequence) > MAX_STREAMS:
-            del self._newest_sequence[next(iter(self._newest_sequence))]
         return previous is None or (previous - sequence) % _SEQUENCE_MODULUS < _SEQUENCE_MODULUS // 2
 
+    def refused_as_unknown(self, stream: int, leader_epoch: int) -> None:
+        if stream in self._newest_sequence:
+            self.refused_in_epoch[stream] = leader_epoch
+
     def acknowledged(self, stream: int, sequence: int) -> None:
+        if self.refused_in_epoch:
+            self.refused_in_epoch.pop(stream, None)
         if self._newest_sequence.get(stream) == sequence:
             del self._newest_sequence[stream]

@@ -10,8 +10,6 @@ from typing import TypeAlias
 from flyq.model import errors as e
 from flyq.model.messages.core import Result
 
-NO_TRANSACTIONS = "FlyQ does not support transactions; remove transactional.id"
-
 
 class Code(IntEnum):
     """Kafka's error codes. 46 (duplicate sequence) is left out on purpose: clients report it as a successful write."""
@@ -57,7 +55,12 @@ class Code(IntEnum):
     POLICY_VIOLATION = 44
     OUT_OF_ORDER_SEQUENCE_NUMBER = 45
     INVALID_PRODUCER_EPOCH = 47
+    INVALID_TXN_STATE = 48
+    INVALID_PRODUCER_ID_MAPPING = 49
+    INVALID_TRANSACTION_TIMEOUT = 50
+    CONCURRENT_TRANSACTIONS = 51
     TRANSACTIONAL_ID_AUTHORIZATION_FAILED = 53
+    OPERATION_NOT_ATTEMPTED = 55
     KAFKA_STORAGE_ERROR = 56
     LOG_DIR_NOT_FOUND = 57
     SASL_AUTHENTICATION_FAILED = 58
@@ -77,16 +80,20 @@ class Code(IntEnum):
     NO_REASSIGNMENT_IN_PROGRESS = 85
     GROUP_SUBSCRIBED_TO_TOPIC = 86
     INVALID_RECORD = 87
+    UNSTABLE_OFFSET_COMMIT = 88
+    PRODUCER_FENCED = 90
     RESOURCE_NOT_FOUND = 91
     DUPLICATE_RESOURCE = 92
     UNACCEPTABLE_CREDENTIAL = 93
     UNKNOWN_TOPIC_ID = 100
+    TRANSACTIONAL_ID_NOT_FOUND = 105
     FENCED_MEMBER_EPOCH = 110
     UNRELEASED_INSTANCE_ID = 111
     UNSUPPORTED_ASSIGNOR = 112
     STALE_MEMBER_EPOCH = 113
     MISMATCHED_ENDPOINT_TYPE = 114
     UNSUPPORTED_ENDPOINT_TYPE = 115
+    TRANSACTION_ABORTABLE = 120
     INVALID_REGULAR_EXPRESSION = 128
 
 
@@ -146,6 +153,11 @@ _CODES: Overrides = {
     e.GroupFull: Code.GROUP_MAX_SIZE_REACHED,
     e.UnknownGroup: Code.GROUP_ID_NOT_FOUND,
     e.UnknownUser: Code.RESOURCE_NOT_FOUND,
+    e.InvalidTransactionState: Code.INVALID_TXN_STATE,
+    e.TransactionAborted: Code.INVALID_TXN_STATE,
+    e.UnknownTransactionalId: Code.INVALID_PRODUCER_ID_MAPPING,
+    e.InvalidTransactionTimeout: Code.INVALID_TRANSACTION_TIMEOUT,
+    e.TransactionLimitReached: Code.POLICY_VIOLATION,
 }
 _CLASSES = e.error_table()
 

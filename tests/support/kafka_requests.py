@@ -14,10 +14,14 @@ NOW = int(time.time() * 1000)
 
 
 def batch(
-    *values: bytes, key: bytes | None = b"k", producer: tuple[int, int, int] = (-1, -1, -1), timestamp: int = NOW
+    *values: bytes,
+    key: bytes | None = b"k",
+    producer: tuple[int, int, int] = (-1, -1, -1),
+    timestamp: int = NOW,
+    transactional: bool = False,
 ) -> bytes:
     """`producer` is the id, epoch and base sequence."""
-    builder = DefaultRecordBatchBuilder(2, 0, False, *producer, 1 << 30)
+    builder = DefaultRecordBatchBuilder(2, 0, transactional, *producer, 1 << 30)
     for offset, value in enumerate(values):
         builder.append(offset, timestamp, key, value, [])
     return bytes(builder.build())

@@ -9,7 +9,8 @@ from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
-from flyq.model.errors import FlyqError, GroupFull, NotAuthorized
+from flyq.kafka.tables.transactions import TxnCommitTopic
+from flyq.model.errors import FlyqError, GroupFull, NotAuthorized, UnstableOffset
 from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages.kafka_group import (
     DeleteOffsetsRequest,
@@ -23,11 +24,12 @@ _PARTITION_ERRORS = {
     **GROUP_ERRORS,
     NotAuthorized: Code.TOPIC_AUTHORIZATION_FAILED,
     GroupFull: Code.INVALID_COMMIT_OFFSET_SIZE,
+    UnstableOffset: Code.UNSTABLE_OFFSET_COMMIT,
 }
 
 
-async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetCommitResponse:
-    offsets = [
+def named_offsets(topics: Iterable[t.CommitTopic | TxnCommitTopic]) -> list[NamedOffset]:
+    return [
         NamedOffset(
             topic=topic.name,
             partition=p.partition_index,
@@ -35,9 +37,13 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
             leader_epoch=max(-1, p.committed_leader_epoch),
             metadata=(p.committed_metadata or "").encode(),
         )
-        for topic in request.topics
+        for topic in topics
         for p in topic.partitions
     ]
+
+
+async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetCommitResponse:
+    offsets = named_offsets(request.topics)
     try:
         message = KafkaCommitRequest(
             group_id(request.group_id),
@@ -49,11 +55,11 @@ async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetC
         )
         committed = await call.run(message, NamedOffsetsResponse)
     except FlyqError as error:
-        return t.OffsetCommitResponse(topics=_results(offsets, kafka_code(error, GROUP_ERRORS)))
-    return t.OffsetCommitResponse(topics=_results(committed.partitions))
+        return t.OffsetCommitResponse(topics=commit_results(offsets, kafka_code(error, GROUP_ERRORS)))
+    return t.OffsetCommitResponse(topics=commit_results(committed.partitions))
 
 
-def _results(offsets: Iterable[NamedOffset], group_error_code: int = 0) -> list[t.TopicResult]:
+def commit_results(offsets: Iterable[NamedOffset], group_error_code: int = 0) -> list[t.TopicResult]:
     results = ((o.topic, t.PartitionResult(o.partition, group_error_code or _code(o))) for o in offsets)
     return [t.TopicResult(*item) for item in by_topic(results).items()]
 
@@ -67,17 +73,21 @@ async def offset_fetch(call: Call, request: t.OffsetFetchRequest) -> t.OffsetFet
         # Each group is read once, so that a request cannot inflate the response by repeating a group id.
         queries = {query.group_id: query for query in request.groups}
         return t.OffsetFetchResponse(
-            groups=[await _fetch(call, query) async for query in with_loop_yields(queries.values())]
+            groups=[
+                await _fetch(call, query, request.require_stable) async for query in with_loop_yields(queries.values())
+            ]
         )
-    found = await _fetch(call, t.GroupQuery(request.group_id, topics=request.topics))
+    found = await _fetch(call, t.GroupQuery(request.group_id, topics=request.topics), request.require_stable)
     return t.OffsetFetchResponse(topics=found.topics, error_code=found.error_code)
 
 
-async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
+async def _fetch(call: Call, query: t.GroupQuery, require_stable: bool) -> t.GroupOffsets:
     wanted = dict.fromkeys((topic.name, p) for topic in query.topics or () for p in topic.partition_indexes)
     offsets, code = [NamedOffset(topic=name, partition=partition) for name, partition in wanted], Code.NONE
     try:
-        message = KafkaOffsetsRequest(group_id(query.group_id), None if query.topics is None else offsets)
+        message = KafkaOffsetsRequest(
+            group_id(query.group_id), None if query.topics is None else offsets, require_stable
+        )
         offsets = (await call.run(message, NamedOffsetsResponse)).partitions
     except FlyqError as error:
         code = kafka_code(error, GROUP_ERRORS)
@@ -96,7 +106,7 @@ async def _fetch(call: Call, query: t.GroupQuery) -> t.GroupOffsets:
 async def offset_delete(call: Call, request: t.OffsetDeleteRequest) -> t.OffsetDeleteResponse:
     offsets = [NamedOffset(topic=x.name, partition=p.partition_index) for x in request.topics for p in x.partitions]
     deleted = await call.run(DeleteOffsetsRequest(group_id(request.group_id), offsets), NamedOffsetsResponse)
-    return t.OffsetDeleteResponse(topics=_results(deleted.partitions))
+    return t.OffsetDeleteResponse(topics=commit_results(deleted.partitions))
 
 
 # The first arguments are the API key, the name, the supported versions and the first flexible version.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import uuid4
 
 from flyq.kafka.api import api
-from flyq.kafka.errors import NO_TRANSACTIONS, Code, kafka_code
+from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import (
     GROUP_ERRORS,
     by_topic,
@@ -15,6 +15,7 @@ from flyq.kafka.handlers.group_common import (
     text,
     with_loop_yields,
 )
+from flyq.kafka.handlers.transaction_common import transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
 from flyq.model.errors import (
@@ -33,6 +34,7 @@ from flyq.model.messages import kafka_group as k
 from flyq.model.messages.core import Result
 from flyq.model.messages.group import JOIN, GroupHeartbeatResponse
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
+from flyq.model.messages.transaction import FindTransactionCoordinatorRequest
 from flyq.model.security import ResourceKind
 
 _GROUP_KEY, _TRANSACTION_KEY = 0, 1
@@ -40,6 +42,7 @@ _FIND_ERRORS = {
     kind: Code.COORDINATOR_NOT_AVAILABLE if code is Code.NOT_COORDINATOR else code
     for kind, code in GROUP_ERRORS.items()
 }
+_FIND_TRANSACTION_ERRORS = {**_FIND_ERRORS, NotAuthorized: Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED}
 _JOIN_ERRORS = {
     **GROUP_ERRORS,
     BrokerBusy: Code.COORDINATOR_LOAD_IN_PROGRESS,
@@ -61,17 +64,19 @@ async def find_coordinator(call: Call, request: t.FindCoordinatorRequest) -> t.F
 
 
 async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
-    if key_type == _TRANSACTION_KEY:
-        return t.Coordinator(key, error_code=Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, error_message=NO_TRANSACTIONS)
     try:
-        if key_type != _GROUP_KEY:
+        if key_type == _GROUP_KEY:
+            found = await call.run(FindCoordinatorRequest(group_id(key)), FindCoordinatorResponse)
+        elif key_type == _TRANSACTION_KEY:
+            found = await call.run(FindTransactionCoordinatorRequest(transactional_id(key)), FindCoordinatorResponse)
+        else:
             raise InvalidRequest(f"coordinator key type {key_type} is not supported")
-        found = await call.run(FindCoordinatorRequest(group_id(key)), FindCoordinatorResponse)
         node = call.nodes().get(found.coordinator)
         if node is None:
             raise NotAvailable(found.message or f"the coordinator, broker {found.coordinator}, has no Kafka listener")
     except FlyqError as error:
-        return t.Coordinator(key, error_code=kafka_code(error, _FIND_ERRORS), error_message=error.message)
+        codes = _FIND_TRANSACTION_ERRORS if key_type == _TRANSACTION_KEY else _FIND_ERRORS
+        return t.Coordinator(key, error_code=kafka_code(error, codes), error_message=error.message)
     return t.Coordinator(key, found.coordinator, node.host, node.port)
 
 

@@ -1,4 +1,4 @@
-"""Produce and InitProducerId. The Produce handler submits batches without awaiting, which preserves their order."""
+"""Produce. The handler submits batches without awaiting, which preserves their order."""
 
 from __future__ import annotations
 
@@ -8,21 +8,23 @@ from functools import partial
 
 import msgspec
 
-from flyq.kafka.api import Api, Body, Result, api, when_replied
-from flyq.kafka.errors import NO_TRANSACTIONS, Code, Overrides, kafka_code
+from flyq.kafka.api import Api, Body, Result, when_replied
+from flyq.kafka.errors import Code, Overrides, kafka_code
+from flyq.kafka.handlers.transaction_common import transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
 from flyq.model import errors as e
+from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
 from flyq.model.messages import core as m
-from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse
 from flyq.model.request import Reply
-from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, check_batch
+from flyq.model.security import ResourceKind
+from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, TRANSACTIONAL, check_batch
 
 _OPTIONS = struct.Struct(">hi")
-_BATCH = struct.Struct(">qi31xqhi")
-"""Base offset, length, producer id, producer epoch and base sequence."""
+_BATCH = struct.Struct(">qi9xh20xqhi")
+"""Base offset, length, attributes, producer id, producer epoch and base sequence."""
 _RESULT = struct.Struct(">ihqq")
 """Partition, error code, base offset and log append time."""
 _LOCAL_TIMEOUT_MS = 30_000
@@ -31,7 +33,12 @@ _MAX_RECORD_ERROR_MESSAGES = 10
 """How many of a partition's record errors carry the message. For the rest, clients use the partition's message."""
 _RETRY = Code.NOT_ENOUGH_REPLICAS
 """The code for temporary failures, because every Kafka client retries it and knows that nothing was written."""
-_ERRORS: Overrides = {e.BrokerBusy: _RETRY, e.NotAvailable: _RETRY, e.CorruptLog: Code.KAFKA_STORAGE_ERROR}
+_ERRORS: Overrides = {
+    **dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.TransactionNotReady), _RETRY),
+    e.CorruptLog: Code.KAFKA_STORAGE_ERROR,
+}
+_TRANSACTIONS_V2 = 12
+"""From this version on, a transactional producer follows KIP-890: the leader adds the partition to the transaction."""
 
 
 class _Write(msgspec.Struct, gc=False):
@@ -39,14 +46,18 @@ class _Write(msgspec.Struct, gc=False):
 
     `stream` identifies an idempotent producer's batches to this partition, and is None for other producers.
     `is_oldest_unacked` is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
+    `is_retry` is true if it also follows a refusal in the current leader epoch, so no earlier batch is elsewhere.
     `may_resume` lets the batch start at any sequence number if the partition does not know its producer (P6).
     """
 
+    topic_id: int | None
     partition: int
     batch: memoryview
     stream: int | None = None
     sequence: int = -1
+    is_transactional: bool = False
     is_oldest_unacked: bool = False
+    is_retry: bool = False
     may_resume: bool = False
     code: int = 0
     message: str | None = None
@@ -62,7 +73,7 @@ _Topics = list[tuple[bytes, list[_Write]]]
 def produce(call: Call, reader: Reader) -> Result:
     if call.version < 3:
         raise e.UnsupportedVersion("Produce before version 3 is not supported; configure the client for Kafka 0.11+")
-    transactional = bool(reader.string())
+    transaction = reader.string()
     acks, timeout_ms = reader.unpack(_OPTIONS)
     topics: _Topics = []
     writes, wanted = [], []
@@ -75,10 +86,13 @@ def produce(call: Call, reader: Reader) -> Result:
         partitions: list[_Write] = []
         topics.append((bytes(reader.data[start : reader.position]), partitions))
         for _ in range(count):
-            write = _read_partition(call, reader, name)
+            write = _read_partition(call, reader, topic_id)
             partitions.append(write)
-            if transactional:
-                write.code, write.message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS
+            if write.is_transactional and not transaction:
+                write.code, write.message = (
+                    Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                    "the transactional id is missing",
+                )
             elif not -1 <= acks <= 1:
                 write.code = Code.INVALID_REQUIRED_ACKS
             elif topic_id is None or (write.code and call.missing_topic_error(name) == Code.TOPIC_AUTHORIZATION_FAILED):
@@ -94,29 +108,43 @@ def produce(call: Call, reader: Reader) -> Result:
         wanted, effective_acks, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA
     )
     try:
+        if transaction and any(write.is_transactional for write in writes):
+            request.transactional_id = transactional_id(transaction)
+            request.add_partitions = call.version >= _TRANSACTIONS_V2
         result = call.execute(request, writes[0].batch if len(writes) == 1 else _gather(reader.data, writes))
     except e.FlyqError as error:
         result = Reply(m.ProduceResponse([m.ProduceResult(**m.error_fields(error))] * len(writes)))
     return when_replied(result, partial(_respond, call, acks, topics, writes))
 
 
-def _read_partition(call: Call, reader: Reader, topic: str) -> _Write:
+def _read_partition(call: Call, reader: Reader, topic_id: int | None) -> _Write:
     (partition,), size = reader.unpack(INT32), reader.length()
-    write = _Write(partition, reader.take(max(size, 0)))
+    write = _Write(topic_id, partition, reader.take(max(size, 0)))
     reader.tags()
     if size >= HEADER_SIZE:
-        base_offset, length, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
+        base_offset, length, attributes, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
         if producer_id >= 0:
-            write.stream = hash((topic, partition, producer_id, epoch))
+            write.stream = stream = hash((topic_id, partition, producer_id, epoch))
+            write.is_transactional = attributes & TRANSACTIONAL != 0
             order = call.session.batch_order
-            # An earlier batch may have gone to the previous leader. Only a retry is certain to be the oldest batch.
-            is_retry = order.has_unacknowledged(write.stream)
-            write.is_oldest_unacked = order.received(write.stream, write.sequence)
-            write.may_resume = write.is_oldest_unacked and (is_retry or write.sequence == 0)
+            write.is_oldest_unacked = order.received(stream, write.sequence)
+            write.may_resume = write.is_oldest_unacked and write.sequence == 0
+            if write.is_oldest_unacked and stream in order.refused_in_epoch:
+                write.is_retry = order.refused_in_epoch[stream] == _leader_epoch(call, write)
+                # With KIP-890, every transaction starts at sequence 0, so a higher one means that a batch is missing.
+                starts_at_zero = write.is_transactional and call.version >= _TRANSACTIONS_V2
+                write.may_resume |= write.is_retry and not starts_at_zero
         if length + PREFIX_SIZE == size and not base_offset:
             return write
     write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
     return write
+
+
+def _leader_epoch(call: Call, write: _Write) -> int:
+    state = (
+        None if write.topic_id is None else call.broker.image.partition(PartitionId(write.topic_id, write.partition))
+    )
+    return -1 if state is None else state.leader_epoch
 
 
 def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
@@ -137,7 +165,7 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
     call.payload_released = reply.payload_released
     for write, result in zip(writes, reply.message.partitions, strict=True):
         if result.error:
-            write.code, write.message = _error_code(write, result), result.message
+            write.code, write.message = _error_code(call, write, result), result.message
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
                 write.invalid_records = _invalid_records(result)
             elif write.code == Code.TOPIC_AUTHORIZATION_FAILED:
@@ -191,14 +219,19 @@ def _result_suffix(version: int, message: str | None, invalid_records: Sequence[
     return b"".join(parts) + text
 
 
-_SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(12)]
+_SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(13)]
 
 
-def _error_code(write: _Write, result: m.ProduceResult) -> Code:
+def _error_code(call: Call, write: _Write, result: m.ProduceResult) -> Code:
     details = result.details or {}
-    was_evicted = result.error == e.FencedProducer.code and not details
-    if (result.error == e.UnknownProducer.code or was_evicted) and not write.may_resume:
+    is_unknown = result.error == e.UnknownProducer.code or "evicted" in details
+    if is_unknown and write.stream is not None and not (write.may_resume or write.is_retry):
+        call.session.batch_order.refused_as_unknown(write.stream, _leader_epoch(call, write))
         return _RETRY  # the client then retries in order, starting with its oldest batch
+    if result.error == e.NotAuthorized.code and details.get("kind") == ResourceKind.TRANSACTIONAL_ID:
+        return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    if result.error == e.InvalidTransactionState.code and call.version >= 11:
+        return Code.TRANSACTION_ABORTABLE
     if result.error == e.OutOfOrderSequence.code and not write.is_oldest_unacked:
         return _RETRY  # an earlier batch is unacknowledged, and the client must deliver that one first
     if result.error == e.FencedProducer.code and "principal" in details:
@@ -214,26 +247,5 @@ def _error_code(write: _Write, result: m.ProduceResult) -> Code:
     return kafka_code(result.error, _ERRORS)
 
 
-async def init_producer_id(call: Call, request: t.InitProducerIdRequest) -> t.InitProducerIdResponse:
-    """Issue a new producer id. As in Kafka without transactions, the client's current id is ignored."""
-    if request.transactional_id == "" or (request.producer_id == -1) != (request.producer_epoch == -1):
-        return t.InitProducerIdResponse(0, Code.INVALID_REQUEST)
-    if request.transactional_id is not None:
-        return t.InitProducerIdResponse(0, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-    try:
-        issued = await call.run(InitProducerIdRequest(), InitProducerIdResponse)
-    except e.FlyqError as error:
-        if error.retriable or isinstance(error, e.OutcomeUnknown | e.QuotaExceeded):
-            return t.InitProducerIdResponse(0, Code.COORDINATOR_LOAD_IN_PROGRESS)
-        raise
-    return t.InitProducerIdResponse(0, 0, issued.producer_id, issued.producer_epoch)
-
-
-APIS = (
-    # Versions 0 to 2 are advertised because old librdkafka does not compress without them.
-    Api(0, "Produce", (0, 11), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),
-    api(
-        22, "InitProducerId", (0, 5), 2, t.InitProducerIdRequest, t.InitProducerIdResponse, init_producer_id,
-        errors={e.NotAuthorized: Code.CLUSTER_AUTHORIZATION_FAILED},
-    ),
-)  # fmt: skip
+# Versions 0 to 2 are advertised because old librdkafka does not compress without them.
+APIS = (Api(0, "Produce", (0, 12), 9, t.ProduceRequest, t.ProduceResponse, produce, pipelined=True),)

@@ -114,7 +114,8 @@ def _check_batch(
             if _fenced_by_eviction(table, header):
                 raise FencedProducer(
                     f"producer {header.producer_id} was evicted after {table.limit:,} other producers wrote to the "
-                    "partition; request a new producer id"
+                    "partition; request a new producer id",
+                    {"evicted": True},
                 )
             if first != 0:
                 raise UnknownProducer(

@@ -33,6 +33,8 @@ from flyq.kafka.tables import (
     reassignments,
     replicas,
     topics,
+    transaction_admin,
+    transactions,
     users,
 )
 from flyq.model.security import Acl, Operation, ResourceKind
@@ -44,7 +46,7 @@ from tests.support.kafka_requests import batch, fetch_request, produce_request
 from tests.support.kafka_samples import served_versions
 
 NAME, ABSENT, PASSWORD = "payroll", "no-such", "a long password"
-CODES = {"topic": 29, "group": 30, "cluster": 31, "user": 31}
+CODES = {"topic": 29, "group": 30, "cluster": 31, "user": 31, "transactional_id": 53}
 HANDSHAKE = {"ApiVersions", "SaslHandshake", "SaslAuthenticate"}
 API = {api.request: api for api in APIS.values()}
 
@@ -104,6 +106,24 @@ def group_rows(name: str) -> list[Row]:
     ]
 
 
+def transaction_rows(name: str) -> list[Row]:
+    t, a, needs = transactions, transaction_admin, "write transactional_id"
+    commit = t.TxnCommitTopic(name, [t.TxnCommitPartition(0, 1)])
+    records = batch(b"v", producer=(7, 0, 0), transactional=True)
+    marker = a.Marker(7, 0, topics=[group_offsets.TopicQuery(name, [0])])
+    return [
+        Row(groups.FindCoordinatorRequest(name, 1, [name]), "describe transactional_id"),
+        Row(produce.InitProducerIdRequest(name, 60_000), needs),
+        Row(t.AddPartitionsToTxnRequest(name, 7, 0, [t.AddedTopic(name, [0])]), f"{needs}, write topic"),
+        Row(produce_request(records, name, transactional_id=name), f"{needs}, write topic"),
+        Row(t.AddOffsetsToTxnRequest(name, 7, 0, name), f"{needs}, read group"),
+        Row(t.TxnOffsetCommitRequest(name, name, 7, 0, topics=[commit]), f"{needs}, read group, read topic"),
+        Row(t.EndTxnRequest(name, 7, 0), needs),
+        Row(a.DescribeTransactionsRequest([name]), "describe transactional_id"),
+        Row(a.WriteTxnMarkersRequest([marker]), "alter cluster"),
+    ]
+
+
 def admin_rows(name: str) -> list[Row]:
     move = reassignments.ReassignableTopic(name, [reassignments.ReassignablePartition()])
     records = topics.DeleteRecordsTopic(name, [topics.DeleteRecordsPartition()])
@@ -139,7 +159,7 @@ def admin_rows(name: str) -> list[Row]:
 
 
 def rows(name: str = NAME) -> list[Row]:
-    return data_rows(name) + group_rows(name) + admin_rows(name)
+    return data_rows(name) + group_rows(name) + transaction_rows(name) + admin_rows(name)
 
 
 LISTINGS = [
@@ -147,6 +167,7 @@ LISTINGS = [
     Row(cluster.DescribeTopicPartitionsRequest(), "describe topic"),
     Row(cluster.DescribeLogDirsRequest(), "describe cluster, describe topic"),
     Row(group_admin.ListGroupsRequest(), "describe group"),
+    Row(transaction_admin.ListTransactionsRequest(), "describe transactional_id"),
     Row(users.DescribeCredentialsRequest(), "describe user"),
 ]
 FOR_EVERY_USER = cluster.DescribeClusterRequest()
@@ -166,11 +187,11 @@ def insufficient(rule: Acl) -> list[Acl]:
 
 
 def denials(response: Message) -> set[int]:
-    return set(map(int, re.findall(r"\berror_code=(29|30|31)\b", repr(response))))
+    return set(map(int, re.findall(r"error_code=(29|30|31|53)\b", repr(response))))
 
 
 class Secured(NamedTuple):
-    """A topic, a group and a user are called `NAME`. `raw` is authenticated as ann, who has no ACLs."""
+    """A topic, group, transactional id and user are called `NAME`. `raw` is logged in as ann, who has no ACLs."""
 
     address: str
     admin: Any
@@ -201,6 +222,9 @@ async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         async with flyq.connect(broker.address) as client:
             await client.admin.create_topics({NAME: {"num_partitions": 1}})
             await client.admin.reset_group_offsets(NAME, {flyq.TopicPartition(NAME, 0): 0})
+            async with raw_client(broker.kafka_address) as raw:
+                while (await raw.call(produce.InitProducerIdRequest(NAME, 60_000))).error_code == 14:
+                    pass
             for user in ("admin", "ann", NAME):
                 await client.admin.create_user(user, PASSWORD)
             await client.admin.alter_acls([Acl("User:admin", Operation.ALL, ResourceKind.ALL, "*")])
@@ -218,7 +242,9 @@ def test_every_api_has_a_row_here_and_in_the_guide() -> None:
     table = guide.partition("### Permissions")[2].partition("\n#")[0]
     for row in rows() + LISTINGS:
         [line] = re.findall(rf"(?m)^\|[^|\n]*\b{API[type(row.request)].title}\b.*", table)
-        assert all(f"`{rule.operation}`" in line and rule.resource_kind in line for rule in rules(row.needs)), line
+        assert all(
+            f"`{rule.operation}`" in line and rule.resource_kind.replace("_", " ") in line for rule in rules(row.needs)
+        ), line
 
 
 async def test_nothing_is_served_before_authentication(secured: Secured) -> None:

@@ -12,7 +12,6 @@ from subprocess import PIPE
 import aiokafka
 import confluent_kafka
 import kafka
-import pytest
 
 import flyq
 from flyq.testing import FlyqBroker
@@ -83,15 +82,6 @@ async def test_kafka_python_reads_both_formats() -> None:
         assert (
             await asyncio.to_thread(python_read, broker.kafka_bootstrap_servers, 2) == [(b"k", bytes(500), HEADERS)] * 2
         )
-
-
-async def test_a_transactional_producer_fails_without_retrying() -> None:
-    def begin(address: str) -> None:
-        confluent_kafka.Producer({"bootstrap.servers": address, "transactional.id": "x"}).init_transactions(TIMEOUT)
-
-    async with FlyqBroker() as broker:
-        with pytest.raises(confluent_kafka.KafkaException, match="TRANSACTIONAL_ID_AUTHORIZATION_FAILED"):
-            await asyncio.to_thread(begin, broker.kafka_bootstrap_servers)
 
 
 PYTHON_PRODUCER = """

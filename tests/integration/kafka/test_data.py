@@ -18,10 +18,11 @@ from flyq.kafka.tables import list_offsets as o
 from flyq.kafka.tables import produce as p
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
-from flyq.model.errors import NotAvailable, NotEnoughReplicas
+from flyq.model.errors import NotAvailable, NotEnoughReplicas, NotLeader
 from flyq.records.header import HEADER_SIZE, parse_header, seal
 from flyq.replica.partition import Partition
 from flyq.storage.log.reader import LogReader
+from flyq.storage.producers.state import ProducerTable
 from tests.support.kafka import RawClient, kafka_broker, raw_client, request_bytes, sized
 from tests.support.kafka_requests import NOW, batch, fetch_request, produce_request, produced
 
@@ -55,20 +56,20 @@ async def write(raw: RawClient, *batches: bytes, **options: Any) -> list[tuple[i
 
 async def test_every_version_of_produce_and_fetch(raw: RawClient) -> None:
     large = bytes(range(256)) * 400
-    for version in range(3, 12):
+    for version in range(3, 13):
         partitions = [p.ProducePartition(n, batch(value)) for n, value in ((0, b"a"), (9, b"b"), (1, large))]
         request = p.ProduceRequest(topic_data=[p.ProduceTopic("no", partitions[:1]), p.ProduceTopic("t", partitions)])
         topics = (await raw.call(request, version)).responses
         found = [(t.name, r.index, r.error_code, r.base_offset) for t in topics for r in t.partition_responses]
         assert found == [("no", 0, 3, -1), ("t", 0, 0, version - 3), ("t", 9, 3, -1), ("t", 1, 0, version - 3)]
     uuid = (await raw.call(MetadataRequest([MetadataRequestTopic(name="t")]))).topics[0].topic_id
-    wanted = [f.FetchPartition(n, fetch_offset=offset) for n, offset in ((1, 7), (-1, 0), (0, 8), (0, 9), (0, -5))]
+    wanted = [f.FetchPartition(n, fetch_offset=offset) for n, offset in ((1, 8), (-1, 0), (0, 9), (0, 10), (0, -5))]
     topics = [f.FetchTopic("no", b"x" * 16, wanted[:1]), f.FetchTopic("t", uuid, wanted)]
     for version in range(4, 17):
         missing, topic = (await raw.call(f.FetchRequest(topics=topics), version)).responses
         assert missing.partitions[0].error_code == (3 if version < 13 else 100)
         found = [(r.error_code, r.high_watermark, values(r.records)) for r in topic.partitions]
-        assert found == [(0, 9, [large] * 2), (3, -1, []), (0, 9, [b"a"]), (0, 9, []), (1, -1, [])]
+        assert found == [(0, 10, [large] * 2), (3, -1, []), (0, 10, [b"a"]), (0, 10, []), (1, -1, [])]
 
 
 async def test_fetch_skips_unknown_tags(raw: RawClient) -> None:
@@ -121,6 +122,45 @@ async def test_a_batch_does_not_overtake_one_sent_to_the_previous_leader(raw: Ra
     assert await write(raw, *batches) == [(0, 0), (0, 1), (0, 2)]
 
 
+async def test_a_refusal_in_an_earlier_leader_epoch_does_not_make_a_batch_a_retry(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """While another broker led the partition, the client may have sent its first batch there."""
+    first, second = (batch(b"a", producer=(7, 0, sequence)) for sequence in (5, 6))
+    assert await write(raw, first, second) == [(19, -1)] * 2
+    monkeypatch.setattr("flyq.kafka.handlers.produce._leader_epoch", lambda *_: 3)
+    assert await write(raw, second) == [(19, -1)]
+    assert await write(raw, first, second) == [(0, 0), (0, 1)]
+
+
+async def test_a_batch_that_was_refused_by_a_follower_is_not_a_retry(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse_once(*_: object) -> None:
+        monkeypatch.undo()
+        raise NotLeader
+
+    await write(raw, batch(b"raises the feature level"))
+    monkeypatch.setattr(Partition, "produce", refuse_once)
+    first, second = (batch(b"a", producer=(7, 0, sequence)) for sequence in range(2))
+    assert await write(raw, second) == [(6, -1)]
+    assert await write(raw, second) == [(19, -1)]
+    assert await write(raw, first, second) == [(0, 1), (0, 2)]
+
+
+@pytest.mark.parametrize("may_be_retrying", [True, False])
+async def test_an_evicted_producer_gets_its_result_on_the_retry(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch, may_be_retrying: bool
+) -> None:
+    monkeypatch.setattr(ProducerTable, "limit", property(lambda _: 1, lambda *_: None), raising=False)
+    if not may_be_retrying:
+        monkeypatch.setattr("flyq.storage.producers.sequence_check.MAX_IDEMPOTENT_DELIVERY_MS", 0)
+    assert await write(raw, *(batch(b"a", producer=(number, 0, 0)) for number in (7, 8))) == [(0, 0), (0, 1)]
+    batches = [batch(b"a", producer=(7, 0, sequence)) for sequence in (1, 2)]
+    assert await write(raw, *batches) == [(19, -1)] * 2
+    assert await write(raw, *batches) == ([(47, -1), (19, -1)] if may_be_retrying else [(0, 2), (0, 3)])
+
+
 @pytest.mark.parametrize("topic", ["t", "compact"], ids=["at once", "after a worker"])
 @pytest.mark.parametrize("retried_from", [0, 1], ids=["retried", "abandoned"])
 async def test_a_batch_does_not_overtake_a_refused_one(
@@ -155,8 +195,7 @@ async def test_invalid_batches_are_refused_in_order(raw: RawClient) -> None:
     results = await write(raw, *cases, topic="compact")
     assert results == [(0, 0), *((code, -1) for code in (2, 87, 87, 87, 87, 10)), (0, 1)]
     assert await write(raw, good, acks=2) == [(21, -1)]
-    assert await write(raw, good, transactional_id="x") == [(53, -1)]
-    assert (await raw.call(p.InitProducerIdRequest("x"))).error_code == 53
+    assert await write(raw, batch(b"a", producer=(7, 0, 0), transactional=True)) == [(53, -1)]
 
 
 async def test_a_failed_write_without_acks_closes_the_connection(raw: RawClient) -> None:

@@ -81,7 +81,6 @@ async def test_config_resources(raw):
 
 async def test_producers_directories_and_a_quorum_of_one(raw):
     number, before = (await raw.call(InitProducerIdRequest(), 5)).producer_id, time.time()
-    assert (await raw.call(InitProducerIdRequest("transactional"), 5)).error_code == 53
     assert produced(await raw.call(produce_request(batch(b"a", b"b", producer=(number, 0, 0))))) == (0, 0)
     [found] = (await producers(raw)).active_producers
     assert found == r.ActiveProducer(number, 0, 1, found.last_timestamp, -1, -1)

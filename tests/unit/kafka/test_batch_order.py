@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.kafka.batch_order import BatchOrder
+from flyq.kafka.batch_order import MAX_STREAMS, BatchOrder
 from flyq.model.errors import FencedProducer, UnknownProducer
 from flyq.model.limits import MAX_IDEMPOTENT_DELIVERY_MS, PRODUCER_EXPIRY_MS
 from flyq.records.header import parse_header
@@ -22,6 +22,19 @@ def test_only_the_oldest_unacknowledged_batch_resumes_even_across_a_wrap() -> No
     assert not order.received(1, 2)
     order.acknowledged(1, 2)
     assert order.received(1, 3)
+
+
+def test_a_producer_with_more_streams_than_fit_gets_every_retry_recognized() -> None:
+    order, waiting = BatchOrder(), set(range(2 * MAX_STREAMS))
+    for _ in range(40):
+        for stream in sorted(waiting):
+            if order.received(stream, 5) and stream in order.refused_in_epoch:
+                order.acknowledged(stream, 5)
+                waiting.remove(stream)
+            else:
+                order.refused_as_unknown(stream, 1)
+            assert len(order.refused_in_epoch) <= MAX_STREAMS
+    assert not waiting and not order.refused_in_epoch
 
 
 def test_an_evicted_producer_resumes_once_it_cannot_be_retrying() -> None:
