@@ -36,5 +36,5 @@ BROKER_CONFIG_LEVEL = 6
 TRANSACTIONS_LEVEL = 7
 """Transactional ids in the metadata, and transactional batches and markers in logs."""
 
-HIGHEST_LEVEL = 6
+HIGHEST_LEVEL = 7
 """The highest level that this version supports."""

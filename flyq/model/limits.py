@@ -241,6 +241,8 @@ MAX_PARTITIONS_PER_TRANSACTION = 10_000
 """Partitions that one transaction writes to. Its offsets are limited to `MAX_COMMIT_ENTRIES`."""
 MAX_TRANSACTION_OPERATIONS = 1_000
 """Operations in one metadata command."""
+MAX_TRANSACTION_OFFSET_BYTES = 8 * MIB
+"""Estimated memory of one transaction's offsets, and of all that one command commits, so that they fit in a batch."""
 MAX_TRANSACTION_STATE_BYTES = 32 * MIB
 """Estimated memory of all open transactions and missing markers. At the limit, transactions can end but not grow."""
 

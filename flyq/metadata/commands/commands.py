@@ -15,6 +15,7 @@ from flyq.metadata.commands.field_types import MAX_ID as MAX_ID
 from flyq.metadata.commands.field_types import Epoch, PartitionName, PartitionNumber, TimeMs, TopicId
 from flyq.metadata.commands.group_commands import GroupCommand
 from flyq.metadata.commands.security_commands import SecurityCommand
+from flyq.metadata.commands.transaction_commands import ChangeTransactions
 from flyq.model import cbor
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import (
@@ -324,6 +325,7 @@ Command: TypeAlias = (
     | SetFeatureLevel
     | GroupCommand
     | SecurityCommand
+    | ChangeTransactions
 )
 
 

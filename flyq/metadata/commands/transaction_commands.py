@@ -18,6 +18,7 @@ from msgspec import Meta
 
 from flyq.metadata.commands.field_types import PartitionName, PartitionNumber, TimeMs, TopicId
 from flyq.metadata.commands.group_commands import Commit, GroupId, InstanceId, KafkaOffset, RaftIndex
+from flyq.metadata.image.transaction_image import LAST_EPOCH as LAST_EPOCH
 from flyq.model.errors import OK_CODE, FlyqError, error_from_code
 from flyq.model.limits import (
     MAX_COMMIT_ENTRIES,
@@ -29,11 +30,8 @@ from flyq.model.messages.core import TransactionalId
 from flyq.model.messages.group import OptionalMemberId
 from flyq.model.messages.kafka_group import Int32, Int64
 
-LAST_EPOCH = 32_766
-"""The highest epoch that a transactional producer gets. The one above it only fences, which needs no new id (T2)."""
-
 ProducerEpoch: TypeAlias = Annotated[int, Meta(ge=-(2**15), lt=2**15)]
-NewProducerId: TypeAlias = Annotated[int, Meta(ge=0, lt=2**63)]
+NewProducerId: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Owner: TypeAlias = Annotated[bytes, Meta(max_length=64)]
 
 
@@ -134,14 +132,14 @@ TransactionOperation: TypeAlias = (
 class ChangeTransactions(msgspec.Struct, frozen=True, tag="change-transactions", forbid_unknown_fields=True):
     """Apply operations in order. `time_ms` is the proposer's wall clock. Needs feature level 7.
 
-    The reply's `results` has one `OperationResult` for each operation.
+    Read the reply with `operation_results`.
     """
 
     operations: Annotated[list[TransactionOperation], Meta(max_length=MAX_TRANSACTION_OPERATIONS)]
     time_ms: TimeMs = 0
 
 
-class OperationResult(msgspec.Struct, frozen=True):
+class OperationResult(msgspec.Struct, frozen=True, array_like=True):
     """The result of one operation.
 
     Attributes:
@@ -168,3 +166,8 @@ class OperationResult(msgspec.Struct, frozen=True):
     def error(self) -> FlyqError | None:
         """Return the typed error, or None on success."""
         return None if self.ok else error_from_code(self.code, self.message, self.details)
+
+
+def operation_results(payload: dict[str, Any]) -> list[OperationResult]:
+    """Return the result of each operation, from the payload of the reply to a `ChangeTransactions`."""
+    return msgspec.convert(payload["results"], list[OperationResult])

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from flyq.metadata.commands import commands, group_commands, security_commands
+from flyq.metadata.commands import commands, group_commands, security_commands, transaction_commands
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.reply import error_reply
 from flyq.metadata.controller import (
@@ -26,8 +26,10 @@ from flyq.metadata.controller import (
     roster,
     security,
     topics,
+    transactions,
 )
 from flyq.metadata.controller.decision import Decision
+from flyq.metadata.controller.transaction_topics import follow_topics
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 
@@ -78,6 +80,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         security_commands.DeleteToken: security.delete_token,
         security_commands.AlterAcls: security.alter_acls,
         security_commands.AlterQuota: security.alter_quota,
+        transaction_commands.ChangeTransactions: transactions.change_transactions,
     }
 )
 
@@ -85,6 +88,9 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
 def handle(image: MetadataImage, index: int, command: Command) -> Decision:
     """Return the records and reply for `command`, committed at Raft `index`. A rejected command has no records."""
     try:
-        return _HANDLERS[type(command)](image, index, command)
+        records, reply = _HANDLERS[type(command)](image, index, command)
     except FlyqError as error:
         return (), error_reply(error)
+    if len(image.transactions.active):
+        records += follow_topics(image, index, records)
+    return records, reply

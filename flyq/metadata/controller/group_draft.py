@@ -33,6 +33,8 @@ class PartitionDraft:
         self.index = index
         self.size_delta = 0
         """The change in the estimated size of the partition's groups, in bytes."""
+        self.reserved = partition.reserved
+        """The bytes that are held for the pending offsets of transactions (T6)."""
         self.written: list[WrittenOffset] = []
         self._before = partition
         self._groups: dict[bytes, GroupDraft] = {}
@@ -49,9 +51,14 @@ class PartitionDraft:
             draft = self._groups[group_id] = GroupDraft(group_id, self._before.groups.get(group_id), self)
         return draft
 
+    def has_capacity(self, extra_bytes: int) -> bool:
+        """Whether the partition's group state can grow by `extra_bytes` bytes."""
+        used = self._before.size + self.size_delta + self.reserved
+        return extra_bytes <= 0 or used + extra_bytes <= MAX_OFFSETS_PARTITION_BYTES
+
     def check_capacity(self, extra_bytes: int) -> None:
         """Raise `GroupFull` if `extra_bytes` bytes would take the partition's group state over its limit."""
-        if extra_bytes > 0 and self._before.size + self.size_delta + extra_bytes > MAX_OFFSETS_PARTITION_BYTES:
+        if extra_bytes > 0 and not self.has_capacity(extra_bytes):
             raise GroupFull(
                 f"the group state in __consumer_offsets partition {self._before.number} has reached the limit of "
                 f"{MAX_OFFSETS_PARTITION_BYTES} bytes; delete unused groups"
@@ -73,7 +80,7 @@ class PartitionDraft:
                 groups.append((group_id, after))
                 if after is None or draft.before is None or after.configs is not draft.before.configs:
                     size += _cost(group_id, after) - _cost(group_id, draft.before)
-        if not groups and not self.written and not tombstones_below:
+        if not groups and not self.written and not tombstones_below and self.reserved == self._before.reserved:
             return ()
         partition = self._before
         return (
@@ -85,6 +92,7 @@ class PartitionDraft:
                 partition.leader_epoch,
                 tuple(self.written),
                 tombstones_below,
+                self.reserved,
             ),
         )
 
@@ -218,11 +226,15 @@ class GroupDraft:
         """
         return sorted(self._base.offsets)
 
-    def write(self, key: PartitionKey, entry: OffsetEntry) -> None:
-        """Store a committed offset. Its `log_offset` must be `PartitionDraft.next_offset`. Raises `GroupFull`."""
+    def write(self, key: PartitionKey, entry: OffsetEntry, *, checked: bool = False) -> None:
+        """Store a committed offset. Its `log_offset` must be `PartitionDraft.next_offset`.
+
+        Raises `GroupFull`, unless the caller has `checked` or reserved the room.
+        """
         before = self.entry(key)
         extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)
-        self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
+        if not checked:
+            self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
         self._partition.written.append(WrittenOffset(self.group_id, *key, entry, entry.time_ms))

@@ -88,11 +88,7 @@ def _commit(
     current_index = current.index if current is not None else 0
     if current is not None and current.member == commit.member and current.seq >= commit.seq:
         return OK_CODE, current_index  # a retry of a commit that was applied, or that the same member has superseded
-    code = check_partition_exists(image, key) or (
-        _check_member_commit(group, commit, key)
-        if requested.previous is None
-        else _check_nonmember_commit(image, group, commit, requested.previous, current)
-    )
+    code = check_commit(image, group, commit, requested)
     if code != OK_CODE:
         return code, current_index
     entry = OffsetEntry(
@@ -110,6 +106,16 @@ def _commit(
     except GroupFull:
         return GroupFull.code, current_index
     return OK_CODE, draft.index
+
+
+def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, requested: CommittedOffset) -> int:
+    """Return the error code with which O1 rejects one offset of a commit, or `OK_CODE`."""
+    key = (requested.topic_id, requested.partition)
+    return check_partition_exists(image, key) or (
+        _check_member_commit(group, commit, key)
+        if requested.previous is None
+        else _check_nonmember_commit(image, group, commit, requested.previous, group.entry(key))
+    )
 
 
 def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:
@@ -163,7 +169,7 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
     No commit in flight can overwrite the reset: former members are rejected, and non-members use compare-and-set.
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    group = _require_empty_group(draft, command.group)
+    group = _require_empty_group(image, draft, command.group)
     for reset in command.offsets:
         _reset(image, draft, group, reset, command.time_ms)
     return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
@@ -223,12 +229,17 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
     return tuple(records), Reply({"changed": changed})
 
 
-def _require_empty_group(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
+def _require_empty_group(image: MetadataImage, draft: PartitionDraft, group_id: bytes) -> GroupDraft:
     group = draft.group(group_id)
     if group.member_count:
         raise GroupHasMembers(
             f"group {group_text(group_id):.300} has {group.member_count} members; stop them first",
             {"members": group.member_count},
+        )
+    if image.transactions.pending_partitions(group_id):
+        raise GroupHasMembers(
+            f"an open transaction holds offsets of group {group_text(group_id):.300}; wait for it to end, or abort it",
+            {"members": 0},
         )
     return group
 
@@ -236,7 +247,7 @@ def _require_empty_group(draft: PartitionDraft, group_id: bytes) -> GroupDraft:
 def delete_group(image: MetadataImage, index: int, command: DeleteGroup) -> Decision:
     """Delete an empty group, and write a tombstone for each of its offsets."""
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
-    group = _require_empty_group(draft, command.group)
+    group = _require_empty_group(image, draft, command.group)
     if group.before is None:
         raise UnknownGroup(f"group {group_text(command.group):.300} does not exist")
     group.remove_if_unused()
@@ -252,7 +263,8 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
     """Delete the listed offsets and unused groups if they are still expired, and drop old tombstones.
 
     Each offset is checked again, because a commit or a join may have happened since the coordinator listed it. An
-    offset's age counts from its commit or from when its group became empty, whichever is later.
+    offset's age counts from its commit or from when its group became empty, whichever is later. A group with pending
+    offsets does not expire (T6).
     """
     groups = groups_of(image)
     if command.partition >= len(groups.partitions):
@@ -263,7 +275,7 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
     draft = coordinator_draft(partition, command.leader_epoch, index)
     expired = 0
     for group_id, *topic_partition in command.entries:
-        if groups.partition_of(group_id) is not partition:
+        if groups.partition_of(group_id) is not partition or image.transactions.pending_partitions(group_id):
             continue
         group, key = draft.group(group_id), (topic_partition[0], topic_partition[1])
         entry = group.entry(key)
@@ -273,7 +285,8 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
         group.remove_if_unused()
         expired += 1
     for group_id in command.groups:
-        if (state := partition.groups.get(group_id)) is not None and state.emptied_ms < command.before_ms:
+        state = None if image.transactions.pending_partitions(group_id) else partition.groups.get(group_id)
+        if state is not None and state.emptied_ms < command.before_ms:
             draft.group(group_id).remove_if_unused()
     _expire_deleted_topics(partition, draft, command)
     below = min(command.tombstones_below, partition.next_offset)

@@ -12,6 +12,7 @@ from flyq.metadata.commands.group_commands import (
     SetClassicGroup,
 )
 from flyq.metadata.commands.reply import Reply
+from flyq.metadata.commands.transaction_commands import AddOffsets
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import check_kafka_level, coordinator_draft, groups_of
@@ -97,29 +98,44 @@ def _commit(
     current = group.entry(key)
     if current is not None and _is_superseded(seq, current):
         return OK_CODE, current.index
+    try:
+        return OK_CODE, store_kafka_offset(draft, group, requested, commit.time_ms, seq, draft.index)
+    except GroupFull:
+        return GroupFull.code, 0
+
+
+def store_kafka_offset(
+    draft: PartitionDraft,
+    group: GroupDraft,
+    requested: KafkaOffset,
+    time_ms: int,
+    seq: int,
+    index: int,
+    *,
+    checked: bool = False,
+) -> int:
+    """Store an offset and return `index`, or delete it and return 0. See `GroupDraft.write` for `checked`."""
+    key = (requested.topic_id, requested.partition)
     earliest = requested.offset == KAFKA_EARLIEST_OFFSET
     if requested.offset < 0 and not earliest:
-        group.delete_offset(key, commit.time_ms)
-        return OK_CODE, 0
+        group.delete_offset(key, time_ms)
+        return 0
     # An entry normally stores the committer's member id. For Kafka clients it stores a reserved id instead:
     # `KAFKA_EARLIEST_MEMBER` if the client committed the special offset -2 (earliest), otherwise `KAFKA_MEMBER`.
     entry = OffsetEntry(
         0 if earliest else requested.offset,
         requested.leader_epoch,
         requested.metadata,
-        commit.time_ms,
+        time_ms,
         KAFKA_EARLIEST_MEMBER if earliest else KAFKA_MEMBER,
         seq,
-        draft.index,
+        index,
         draft.next_offset,
     )
-    try:
-        group.write(key, entry)
-    except GroupFull:
-        return GroupFull.code, 0
+    group.write(key, entry, checked=checked)
     if group.before is None:  # the group did not exist before this command
         group.classic = Generation()  # Kafka lists a group that never had members as classic
-    return OK_CODE, draft.index
+    return index
 
 
 def _is_superseded(seq: int, current: OffsetEntry) -> bool:
@@ -132,7 +148,22 @@ def _check_coordinator(image: MetadataImage, commit: KafkaCommit) -> int:
     return OK_CODE if commit.leader_epoch == current else NotCoordinator.code
 
 
-def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> int:
+def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: PartitionKey) -> int:
+    """Return the error code that rejects an offset in a transaction, or `OK_CODE` (T6).
+
+    As in Kafka, the producer need not name a member, a rebalance is no obstacle, and a stale member epoch counts as an
+    illegal generation. A partition that a native client owns stays protected (O1).
+    """
+    if operation.generation < 0 and not operation.member and operation.instance is None:
+        owner = group.member(group.owner(key) or b"")
+        return UnknownMember.code if owner is not None and owner.kafka is None else OK_CODE
+    if group.before is None and operation.generation >= 0:
+        return IllegalGeneration.code
+    code = _check_member(group, operation, key)
+    return {RebalanceInProgress.code: OK_CODE, StaleMemberEpoch.code: IllegalGeneration.code}.get(code, code)
+
+
+def _check_member(group: GroupDraft, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
     if commit.generation < 0 and not group.member_count:
         return OK_CODE
     member = group.member(commit.member)
@@ -151,7 +182,7 @@ def _check_member(group: GroupDraft, commit: KafkaCommit, key: PartitionKey) -> 
     return RebalanceInProgress.code if group.classic.phase == "syncing" else OK_CODE
 
 
-def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit, key: PartitionKey) -> int:
+def _check_epoch(group: GroupDraft, member: MemberState, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
     """Check the epoch of a KIP-848 member's commit, and return an error code or `OK_CODE`.
 
     As in Kafka, a member in its current epoch may commit offsets for partitions that it does not own. However, if a

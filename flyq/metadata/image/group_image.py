@@ -18,7 +18,7 @@ from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation, Subscr
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
-
+_OFFSET_COST = 320
 DELETED_TOPIC_COST = 320
 """The estimated memory use, in bytes, of one entry in `GroupState.deleted_topics`.
 
@@ -159,7 +159,8 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
     """A partition of `__consumer_offsets`.
 
     `epochs` holds (leader epoch, first log offset) in increasing order. `size` is the estimated memory use of the
-    groups in bytes, the sum of their `total_group_cost`.
+    groups in bytes, the sum of their `total_group_cost`. `reserved` is the room that is held for the pending offsets of
+    transactions (T6).
     """
 
     number: int
@@ -170,6 +171,7 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
     groups: PersistentMap[bytes, GroupState] = PersistentMap()
     tombstones: Tombstones = NO_TOMBSTONES
     size: int = 0
+    reserved: int = 0
 
 
 class GroupsImage(msgspec.Struct, frozen=True):
@@ -194,7 +196,12 @@ class GroupsImage(msgspec.Struct, frozen=True):
 
 def entry_cost(entry: OffsetEntry) -> int:
     """Estimate the memory use of a committed offset in bytes."""
-    return 320 + len(entry.metadata)
+    return _OFFSET_COST + len(entry.metadata)
+
+
+def offset_cost(metadata: bytes) -> int:
+    """Return the `entry_cost` of an offset with this metadata."""
+    return _OFFSET_COST + len(metadata)
 
 
 def member_cost(member: MemberState) -> int:

@@ -11,6 +11,7 @@ import msgspec
 
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, Roster, TopicState
+from flyq.metadata.image.transaction_image import TransactionState
 from flyq.model.security import SecurityView
 
 
@@ -48,7 +49,8 @@ class GroupsChanged(msgspec.Struct, frozen=True):
     """Groups of one offsets partition changed. `groups` holds their new states, with None for a deleted group.
 
     `written` is appended to the offsets log as one batch, at `base_offset` and in `leader_epoch`. Tombstones at log
-    offsets below `tombstones_below` have expired. `size` is the new estimated memory use of all the partition's groups.
+    offsets below `tombstones_below` have expired. `size` is the new estimated memory use of all the partition's groups,
+    and `reserved` the new room for pending offsets (T6).
     """
 
     partition: int
@@ -58,6 +60,7 @@ class GroupsChanged(msgspec.Struct, frozen=True):
     leader_epoch: int
     written: tuple[WrittenOffset, ...] = ()
     tombstones_below: int = 0
+    reserved: int = 0
 
 
 GroupRecord: TypeAlias = GroupsCreated | CoordinatorsChanged | GroupsChanged
@@ -154,6 +157,13 @@ class SecurityChanged(msgspec.Struct, frozen=True):
     view: SecurityView
 
 
+class TransactionsChanged(msgspec.Struct, frozen=True):
+    """The new states of transactional ids, with None for a removed id. See `TransactionsImage` for `oldest`."""
+
+    states: dict[bytes, TransactionState | None]
+    oldest: tuple[tuple[int, bytes], ...] = ()
+
+
 TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | PartitionsChanged
 """Records that refer to an existing topic."""
 Record: TypeAlias = (
@@ -169,4 +179,5 @@ Record: TypeAlias = (
     | FeatureLevelSet
     | SecurityChanged
     | GroupRecord
+    | TransactionsChanged
 )

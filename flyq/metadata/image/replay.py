@@ -32,6 +32,7 @@ from flyq.metadata.image.records import (
     SecurityChanged,
     TopicCreated,
     TopicDeleted,
+    TransactionsChanged,
 )
 from flyq.metadata.image.tombstones import Tombstone
 from flyq.model.limits import MAX_OFFSETS_EPOCHS
@@ -43,6 +44,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_topic(index, _changed_topic(image.topics_by_id[record.topic_id], record))
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
         return image.with_groups(index, _replay_groups(image.groups, record))
+    if isinstance(record, TransactionsChanged):
+        return image.with_transactions(index, image.transactions.changed(record.states, record.oldest))
     if isinstance(record, TopicCreated):
         return image.with_topic(index, record.topic)
     if isinstance(record, TopicDeleted):
@@ -142,6 +145,7 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
         partition.groups.changed(dict(record.groups)),
         tombstones,
         record.size,
+        record.reserved,
     )
 
 

@@ -10,6 +10,7 @@ import msgspec
 
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.persistent_map import PersistentMap
+from flyq.model.errors import FencedProducer, FlyqError, UnknownTransactionalId
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 
 Cause: TypeAlias = Literal["commit", "abort", "init", "bump", "timeout", "operator", "recovery"]
@@ -17,7 +18,23 @@ Cause: TypeAlias = Literal["commit", "abort", "init", "bump", "timeout", "operat
 GroupPartition: TypeAlias = tuple[bytes, int, int]
 """(group, topic id, partition)."""
 
+LAST_EPOCH = 32_766
+"""The highest epoch that a transactional producer gets. The one above it only fences, which needs no new id (T2)."""
+
 EMPTY: Mapping[Any, Any] = MappingProxyType({})
+NO_PARTITIONS: frozenset[PartitionKey] = frozenset()
+
+_FENCED_BECAUSE = MappingProxyType(
+    {
+        "init": "another producer has started with the same transactional id",
+        "bump": "it has been given a new epoch",
+        "commit": "its transaction was committed",
+        "abort": "its transaction was aborted",
+        "timeout": "its transaction exceeded the transaction timeout and was aborted",
+        "operator": "an operator aborted its transaction",
+        "recovery": "a partition of its transaction may have lost records, so the transaction was aborted",
+    }
+)
 
 
 class TransactionDecision(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -79,7 +96,7 @@ class TransactionState(msgspec.Struct, frozen=True):
     offsets_stamp: int = 0
     opened: int = 0
     started_ms: int = 0
-    partitions: frozenset[PartitionKey] = frozenset()
+    partitions: frozenset[PartitionKey] = NO_PARTITIONS
     offsets: Mapping[GroupPartition, PendingOffset] = EMPTY
     unmarked: Mapping[PartitionKey, TransactionDecision] = EMPTY
 
@@ -110,18 +127,41 @@ class TransactionState(msgspec.Struct, frozen=True):
         ids = {self.producer_id, *(decision.producer_id for decision in self.unmarked.values())}
         return ids if self.ended is None else ids | {self.ended.producer_id}
 
+    def ending_of(self, producer_id: int, epoch: int) -> Cause | None:
+        """Return the cause of the last ending, if it was that of this producer id and epoch."""
+        ended = self.ended
+        return ended.cause if ended and (ended.producer_id, ended.producer_epoch) == (producer_id, epoch) else None
+
+
+def producer_error(state: TransactionState, producer_id: int, epoch: int) -> FlyqError | None:
+    """T2: return the error for a producer that does not have the current id and epoch. It names the cause if known."""
+    if producer_id == state.producer_id and epoch == state.producer_epoch <= LAST_EPOCH:
+        return None
+    if producer_id not in state.producer_ids:
+        return UnknownTransactionalId(f"producer id {producer_id} does not belong to the transactional id")
+    cause = state.ending_of(producer_id, epoch)
+    reason = _FENCED_BECAUSE[cause] if cause else "another producer may be using the same transactional id"
+    return FencedProducer(
+        f"producer {producer_id} is fenced in epoch {epoch}: {reason}", {"cause": cause} if cause else {}
+    )
+
+
+def pending_cost(group: bytes, metadata: bytes) -> int:
+    """Estimate the memory use of a pending offset in bytes."""
+    return 400 + len(group) + len(metadata)
+
 
 def transaction_cost(state: TransactionState | None) -> int:
     """Estimate the memory use of an id's open transaction and missing markers. A decision never increases it."""
     if state is None or not state.is_active:
         return 0
-    offsets = sum(400 + len(key[0]) + len(pending.metadata) for key, pending in state.offsets.items())
+    offsets = sum(pending_cost(key[0], pending.metadata) for key, pending in state.offsets.items())
     return 1_000 + 250 * (len(state.partitions) + len(state.unmarked)) + offsets
 
 
 def _number(producer_id: int) -> int:
     """Return the producer id without the tag that binds it to a principal."""
-    return producer_id % 2**PRODUCER_NUMBER_BITS
+    return producer_id % (1 << PRODUCER_NUMBER_BITS)
 
 
 class TransactionsImage:

@@ -18,9 +18,11 @@ from typing import TypeAlias
 import msgspec
 
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.transaction_image import NO_TRANSACTIONS, TransactionsImage
 from flyq.metadata.snapshot.group_snapshot import group_fields
 from flyq.metadata.snapshot.security_snapshot import security_fields
 from flyq.metadata.snapshot.snapshot import broker_config_fields, broker_fields, topic_fields
+from flyq.metadata.snapshot.transaction_snapshot import transaction_fields
 
 _Part: TypeAlias = tuple[tuple[str, object], object, Callable[[], object]]
 """One hashed part of the image: its cache key, its immutable value, and a function that returns the fields to hash."""
@@ -29,27 +31,42 @@ _encode = msgspec.json.Encoder(order="deterministic").encode
 
 
 class ImageChecksum:
-    """Remembers the parts of the last image, and hashes only the topics and groups that have changed since."""
+    """Remembers the parts of the last image, and hashes only those that have changed since."""
 
     def __init__(self) -> None:
         self._hashes: dict[tuple[str, object], tuple[object, int]] = {}
         self._last: tuple[MetadataImage, int] | None = None
+        self._transactions = NO_TRANSACTIONS, 0
 
     def compute(self, image: MetadataImage) -> Generator[None, None, int]:
         """Return a 62-bit checksum. Yields after each part, so that the caller can pause."""
         if self._last is not None and self._last[0] is image:
             return self._last[1]
-        hashes, total = {}, 0
+        hashes, total = {}, (yield from self._sum_transactions(image.transactions))
         for key, value, fields in _parts(image):
             cached = self._hashes.get(key)
             if cached is None or cached[0] is not value:
-                digest = hashlib.blake2b(_encode([key[0], fields()]), digest_size=8).digest()
-                cached = value, int.from_bytes(digest)
+                cached = value, _hash(key[0], fields())
             hashes[key] = cached
             total = (total + cached[1]) % 2**62
             yield
         self._hashes, self._last = hashes, (image, total)
         return total
+
+    def _sum_transactions(self, transactions: TransactionsImage) -> Generator[None, None, int]:
+        """Update the sum over all transactional ids. There are many, so the unchanged ones are not even visited."""
+        before, total = self._transactions
+        for name in transactions.changed_ids(before):
+            for sign, state in ((-1, before.get(name)), (1, transactions.get(name))):
+                if state is not None:
+                    total += sign * _hash("transaction", transaction_fields(state))
+            yield
+        self._transactions = transactions, total
+        return total
+
+
+def _hash(kind: str, fields: object) -> int:
+    return int.from_bytes(hashlib.blake2b(_encode([kind, fields]), digest_size=8).digest())
 
 
 def _parts(image: MetadataImage) -> Iterator[_Part]:

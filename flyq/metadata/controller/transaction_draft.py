@@ -1,0 +1,133 @@
+"""The pending transaction changes of one command, layered over the immutable metadata image."""
+
+from __future__ import annotations
+
+import heapq
+
+from msgspec.structs import replace
+
+from flyq.metadata.controller.group_draft import PartitionDraft
+from flyq.metadata.controller.group_membership import groups_of
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record, TransactionsChanged
+from flyq.metadata.image.transaction_image import (
+    EMPTY,
+    NO_PARTITIONS,
+    Cause,
+    Ending,
+    TransactionDecision,
+    TransactionState,
+    transaction_cost,
+)
+from flyq.model.errors import TransactionLimitReached, TransactionNotReady
+from flyq.model.limits import MAX_TRANSACTION_OPERATIONS, MAX_TRANSACTION_STATE_BYTES, MAX_TRANSACTIONAL_IDS
+
+EVICTION_CANDIDATES = 2 * MAX_TRANSACTION_OPERATIONS
+"""One scan of all ids finds this many to evict. An operation changes at most two ids, so one command needs no more."""
+
+
+class TransactionsDraft:
+    """The changes that the command at Raft `index` makes to transactional ids and to the groups' offsets.
+
+    A draft has no rollback, so an operation must finish its checks before it changes anything.
+    """
+
+    def __init__(self, image: MetadataImage, index: int, time_ms: int = 0) -> None:
+        self.image, self.index, self.time_ms = image, index, time_ms
+        self.committed_bytes = 0
+        """The estimated size of the offsets that this command has committed."""
+        self._before = image.transactions
+        self._changes: dict[bytes, TransactionState | None] = {}
+        self._count, self._size, self._oldest = len(self._before.ids), self._before.size, self._before.oldest
+        self._scanned = False
+        self._taken_producer_ids: set[int] = set()
+        self._offsets_partitions: dict[int, PartitionDraft] = {}
+
+    def get(self, name: bytes) -> TransactionState | None:
+        """Return the state of a transactional id, if it exists."""
+        return self._changes[name] if name in self._changes else self._before.get(name)
+
+    def put(self, state: TransactionState) -> TransactionState:
+        """Store an id's state, and return it as stored."""
+        before = self.get(state.transactional_id)
+        self._count += before is None
+        self._size += transaction_cost(state) - transaction_cost(before)
+        state = replace(state, index=self.index, updated_ms=max(state.updated_ms, self.time_ms))
+        self._changes[state.transactional_id] = state
+        return state
+
+    def remove(self, name: bytes) -> None:
+        """Remove an id, which must exist and be idle."""
+        self._count -= 1
+        self._changes[name] = None
+
+    def check_capacity(self, state: TransactionState) -> None:
+        """Raise `TransactionLimitReached` if storing `state` would take all transactions over their limit."""
+        extra_bytes = transaction_cost(state) - transaction_cost(self.get(state.transactional_id))
+        if extra_bytes > 0 and self._size + extra_bytes > MAX_TRANSACTION_STATE_BYTES:
+            raise TransactionLimitReached(
+                f"unfinished transactions have reached the limit of {MAX_TRANSACTION_STATE_BYTES} bytes of metadata; "
+                "end open transactions, and check for partitions without a leader"
+            )
+
+    def make_room_for_id(self) -> None:
+        """At the limit, evict the idle id that was changed longest ago. Raises `TransactionLimitReached` if none is."""
+        while self._count >= MAX_TRANSACTIONAL_IDS:
+            if not self._oldest and not self._scanned:
+                # An id that becomes idle later has a higher index than all of these, so they stay the oldest.
+                idle = ((state.index, name) for name, state in self._before.ids.items() if not state.is_active)
+                self._oldest, self._scanned = tuple(reversed(heapq.nsmallest(EVICTION_CANDIDATES, idle))), True
+            if not self._oldest:
+                raise TransactionLimitReached(
+                    f"the cluster has {MAX_TRANSACTIONAL_IDS} transactional ids, the limit, and all of them are in use"
+                )
+            (index, name), self._oldest = self._oldest[-1], self._oldest[:-1]
+            if (state := self.get(name)) is not None and state.index == index:
+                self.remove(name)
+
+    def check_new_producer_id(self, producer_id: int | None) -> int:
+        """Return the proposer's new producer id. Raises `TransactionNotReady` if it is missing or already in use."""
+        if producer_id is None or producer_id in self._taken_producer_ids or self._before.uses_number(producer_id):
+            raise TransactionNotReady("the transactional id needs a new producer id; retry", {"new_producer_id": True})
+        self._taken_producer_ids.add(producer_id)
+        return producer_id
+
+    def offsets_partition(self, group: bytes) -> PartitionDraft:
+        """Return the draft of the `__consumer_offsets` partition that holds the group."""
+        partition = groups_of(self.image).partition_of(group)
+        if partition.number not in self._offsets_partitions:
+            self._offsets_partitions[partition.number] = PartitionDraft(partition, self.index)
+        return self._offsets_partitions[partition.number]
+
+    def decide(self, state: TransactionState, cause: Cause) -> TransactionState:
+        """Return `state` with its open transaction, if any, decided (T4), and release the room for its offsets.
+
+        A partition that still lacks an earlier marker keeps that decision: it has taken no writes since (T5).
+        """
+        for (group, _, _), pending in state.offsets.items():
+            self.offsets_partition(group).reserved -= pending.reserved
+        decision = TransactionDecision(self.index, cause == "commit", state.producer_id, state.producer_epoch)
+        return replace(
+            state,
+            ended=Ending(cause, state.producer_id, state.producer_epoch),
+            # T1: offsets that were sent for an aborted transaction must not join the next one.
+            offsets_stamp=state.offsets_stamp if cause == "commit" else self.index,
+            opened=0,
+            started_ms=0,
+            partitions=NO_PARTITIONS,
+            offsets=EMPTY,
+            unmarked={**dict.fromkeys(state.partitions, decision), **state.unmarked} or EMPTY,
+        )
+
+    def fence(self, state: TransactionState, cause: Cause) -> TransactionState:
+        """T2: abort the open transaction and raise the epoch, in one step."""
+        return self.put(replace(self.decide(state, cause), producer_epoch=state.producer_epoch + 1))
+
+    def records(self) -> tuple[Record, ...]:
+        """Return the metadata records of all changes."""
+        if not self._changes:
+            return ()
+        groups = [
+            record for _, draft in sorted(self._offsets_partitions.items()) for record in draft.record(self.image)
+        ]
+        return (TransactionsChanged(self._changes, self._oldest), *groups)

@@ -1,0 +1,245 @@
+"""The handler for the operations on transactional ids (T1, T2, T4, T5)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Any
+
+from msgspec.structs import astuple, replace
+
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.commands.transaction_commands import (
+    AbortTransaction,
+    AddOffsets,
+    AddToTransaction,
+    ChangeTransactions,
+    EndTransaction,
+    ExpireTransactionalId,
+    InitProducer,
+    OperationResult,
+    ReportMarker,
+    TimeOutTransaction,
+)
+from flyq.metadata.controller import transaction_offsets
+from flyq.metadata.controller.decision import Decision
+from flyq.metadata.controller.group_offsets import check_partition_exists
+from flyq.metadata.controller.transaction_draft import TransactionsDraft
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.transaction_image import EMPTY, LAST_EPOCH, Cause, TransactionState, producer_error
+from flyq.model.errors import (
+    OK_CODE,
+    FencedProducer,
+    FlyqError,
+    InternalTopic,
+    InvalidRequest,
+    InvalidTransactionState,
+    InvalidTransactionTimeout,
+    TransactionLimitReached,
+    TransactionNotReady,
+    UnknownTransactionalId,
+    error_from_code,
+)
+from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION
+
+_RESUMABLE: tuple[Cause, ...] = ("commit", "abort", "bump", "timeout", "recovery")
+"""After these, no other producer has the new epoch, so the producer of the previous epoch may continue in it (T2)."""
+
+
+def change_transactions(image: MetadataImage, index: int, command: ChangeTransactions) -> Decision:
+    """Apply the operations in order. One that fails changes nothing, and does not affect the others."""
+    if image.feature_level < TRANSACTIONS_LEVEL:
+        raise InvalidRequest(f"transactions need feature level {TRANSACTIONS_LEVEL}; upgrade all brokers first")
+    draft = TransactionsDraft(image, index, command.time_ms)
+    results = []
+    for operation in command.operations:
+        try:
+            result = _OPERATIONS[type(operation)](draft, operation)
+        except FlyqError as error:
+            result = OperationResult(index, error.code, error.message, error.details)
+        results.append(astuple(result))
+    return draft.records(), Reply({"results": results})
+
+
+def _result(
+    draft: TransactionsDraft, state: TransactionState, changed: bool = True, codes: tuple[int, ...] = ()
+) -> OperationResult:
+    return OperationResult(draft.index, OK_CODE, "", {}, state.producer_id, state.producer_epoch, codes, changed)
+
+
+def _check_seen(stamp: int, seen: int | None) -> None:
+    if seen is not None and stamp > seen:
+        raise TransactionNotReady("the transactional id has changed since this connection last used it; retry")
+
+
+def _stamp(draft: TransactionsDraft, stamp: int, seen: int | None) -> int:
+    return stamp if seen is None else draft.index
+
+
+def _existing(draft: TransactionsDraft, name: bytes) -> TransactionState:
+    state = draft.get(name)
+    if state is None:
+        raise UnknownTransactionalId("the transactional id does not exist or has expired")
+    return state
+
+
+def _check_producer(state: TransactionState, producer_id: int, epoch: int) -> None:
+    if (error := producer_error(state, producer_id, epoch)) is not None:
+        raise error
+
+
+def _in_epoch(
+    draft: TransactionsDraft, state: TransactionState, epoch: int, operation: InitProducer | EndTransaction
+) -> dict[str, Any]:
+    """Return the fields that move the id to `epoch`, or to a new producer id if it overflows or changes owner (T2)."""
+    if epoch <= LAST_EPOCH and (isinstance(operation, EndTransaction) or operation.owner == state.owner):
+        return {"producer_epoch": epoch}
+    producer_id = draft.check_new_producer_id(operation.new_producer_id)
+    return {"producer_id": producer_id, "producer_epoch": 0, "owner": operation.owner}
+
+
+def _init(draft: TransactionsDraft, operation: InitProducer) -> OperationResult:
+    if operation.timeout_ms <= 0:
+        raise InvalidTransactionTimeout(f"the transaction timeout must be positive, not {operation.timeout_ms} ms")
+    state = draft.get(operation.transactional_id)
+    if state is None:
+        producer_id = draft.check_new_producer_id(operation.new_producer_id)
+        draft.make_room_for_id()
+        state = TransactionState(operation.transactional_id, producer_id, 0, operation.timeout_ms, operation.owner)
+        return _result(draft, draft.put(replace(state, init_stamp=draft.index)))
+    _check_seen(state.init_stamp, operation.seen)
+    is_new = operation.producer_id < 0
+    cause = state.ending_of(operation.producer_id, operation.producer_epoch)
+    if not is_new and (error := producer_error(state, operation.producer_id, operation.producer_epoch)) is not None:
+        if cause not in _RESUMABLE:
+            raise error if isinstance(error, FencedProducer) else FencedProducer(error.message)
+        if operation.owner == state.owner:  # The epoch has already been raised for this producer.
+            state = replace(state, **_in_epoch(draft, state, state.producer_epoch, operation))
+            state = replace(state, timeout_ms=operation.timeout_ms, init_stamp=draft.index)
+            return _result(draft, draft.put(state), changed=False)
+    fields = _in_epoch(draft, state, state.producer_epoch + 1, operation)
+    state = draft.decide(state, "init" if is_new else "bump")
+    return _result(draft, draft.put(replace(state, **fields, timeout_ms=operation.timeout_ms, init_stamp=draft.index)))
+
+
+def _opened(draft: TransactionsDraft, state: TransactionState) -> TransactionState:
+    return state if state.opened else replace(state, opened=draft.index, started_ms=draft.time_ms)
+
+
+def _add(draft: TransactionsDraft, operation: AddToTransaction) -> OperationResult:
+    before = _existing(draft, operation.transactional_id)
+    _check_producer(before, operation.producer_id, operation.producer_epoch)
+    _check_seen(before.control_stamp, operation.seen)
+    groups = draft.image.groups
+    for key in operation.partitions:
+        if code := check_partition_exists(draft.image, key):
+            details = {"topic_id": key[0], "partition": key[1]}
+            raise error_from_code(code, f"partition {key[0]}/{key[1]} does not exist", details)
+        if groups is not None and key[0] == groups.topic_id:
+            raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be written to")
+    partitions = before.partitions.union(operation.partitions)
+    if len(partitions) > MAX_PARTITIONS_PER_TRANSACTION:
+        raise TransactionLimitReached(f"a transaction can write to at most {MAX_PARTITIONS_PER_TRANSACTION} partitions")
+    stamp = _stamp(draft, before.control_stamp, operation.seen)
+    state = replace(_opened(draft, before), partitions=partitions, control_stamp=stamp)
+    draft.check_capacity(state)
+    changed = not before.opened or len(partitions) > len(before.partitions)
+    return _result(draft, draft.put(state), changed)
+
+
+def _offsets(draft: TransactionsDraft, operation: AddOffsets) -> OperationResult:
+    state = _existing(draft, operation.transactional_id)
+    _check_producer(state, operation.producer_id, operation.producer_epoch)
+    _check_seen(state.offsets_stamp, operation.seen)
+    if not state.opened and not operation.version_2:
+        raise InvalidTransactionState("no transaction is open; add the group to the transaction first")
+    state, codes = transaction_offsets.add_offsets(draft, _opened(draft, state), operation)
+    state = replace(state, offsets_stamp=_stamp(draft, state.offsets_stamp, operation.seen))
+    return _result(draft, draft.put(state), codes=codes)
+
+
+def _end(draft: TransactionsDraft, operation: EndTransaction) -> OperationResult:
+    state = _existing(draft, operation.transactional_id)
+    is_repeated = _is_repeated(state, operation)
+    if not is_repeated:
+        _check_producer(state, operation.producer_id, operation.producer_epoch)
+    _check_seen(state.control_stamp, operation.seen)
+    stamp = _stamp(draft, state.control_stamp, operation.seen)
+    if is_repeated:
+        fields = _in_epoch(draft, state, state.producer_epoch, operation)
+        return _result(draft, draft.put(replace(state, **fields, control_stamp=stamp)), changed=False)
+    if not state.opened and (not operation.version_2 or (operation.commit and not operation.offsets)):
+        raise InvalidTransactionState(f"there is no open transaction to {'commit' if operation.commit else 'abort'}")
+    fields = _in_epoch(draft, state, state.producer_epoch + operation.version_2, operation)
+    if operation.commit and (state.offsets or operation.offsets):
+        transaction_offsets.commit_offsets(draft, state, operation.offsets)
+    state = draft.decide(state, "commit" if operation.commit else "abort")
+    return _result(draft, draft.put(replace(state, **fields, control_stamp=stamp)))
+
+
+def _is_repeated(state: TransactionState, operation: EndTransaction) -> bool:
+    """T1: whether the transaction has already ended as requested. Raises `InvalidTransactionState` for the opposite."""
+    cause = state.ending_of(operation.producer_id, operation.producer_epoch)
+    is_current = (operation.producer_id, operation.producer_epoch) == (state.producer_id, state.producer_epoch)
+    if is_current and (state.opened or operation.version_2):
+        return False  # In the original protocol, this epoch's last ending is that of an earlier transaction.
+    if cause in ("timeout", "recovery"):
+        return operation.version_2 and not operation.commit  # Only version 2 tells the producer its new epoch.
+    if cause not in ("commit", "abort"):
+        return False
+    if operation.commit != (cause == "commit"):
+        outcome = "committed" if cause == "commit" else "aborted"
+        raise InvalidTransactionState(f"the transaction has already been {outcome}", {"cause": cause})
+    return True
+
+
+def _time_out(draft: TransactionsDraft, operation: TimeOutTransaction) -> OperationResult:
+    state = draft.get(operation.transactional_id)
+    if state is None or not state.opened or state.opened != operation.opened:
+        return OperationResult(draft.index)
+    return _result(draft, draft.fence(state, "timeout"))
+
+
+def _abort(draft: TransactionsDraft, operation: AbortTransaction) -> OperationResult:
+    state = _existing(draft, operation.transactional_id)
+    if not state.opened:
+        raise InvalidTransactionState("the transactional id has no open transaction")
+    _check_producer(
+        state,
+        state.producer_id if operation.producer_id < 0 else operation.producer_id,
+        state.producer_epoch if operation.producer_epoch < 0 else operation.producer_epoch,
+    )
+    return _result(draft, draft.fence(state, "operator"))
+
+
+def _report(draft: TransactionsDraft, operation: ReportMarker) -> OperationResult:
+    state, key = draft.get(operation.transactional_id), (operation.topic_id, operation.partition)
+    if state is None or (decision := state.unmarked.get(key)) is None or decision.index != operation.index:
+        return OperationResult(draft.index)
+    unmarked = dict(state.unmarked)
+    del unmarked[key]
+    return _result(draft, draft.put(replace(state, unmarked=unmarked or EMPTY)))
+
+
+def _expire(draft: TransactionsDraft, operation: ExpireTransactionalId) -> OperationResult:
+    state = draft.get(operation.transactional_id)
+    if state is None or state.is_active or state.updated_ms >= operation.before_ms:
+        return OperationResult(draft.index)
+    draft.remove(operation.transactional_id)
+    return OperationResult(draft.index, changed=True)
+
+
+_OPERATIONS: Mapping[type, Callable[[TransactionsDraft, Any], OperationResult]] = MappingProxyType(
+    {
+        InitProducer: _init,
+        AddToTransaction: _add,
+        AddOffsets: _offsets,
+        EndTransaction: _end,
+        TimeOutTransaction: _time_out,
+        AbortTransaction: _abort,
+        ReportMarker: _report,
+        ExpireTransactionalId: _expire,
+    }
+)
