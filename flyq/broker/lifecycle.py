@@ -28,7 +28,7 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
-from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
+from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.admin.serving_wait import ServingWait
@@ -187,6 +187,7 @@ class BrokerCore:
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
             propose=control_plane.propose,
+            on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
             compaction=settings.compaction,
             indexing=settings.indexing,
             scrubbing=settings.scrubbing,

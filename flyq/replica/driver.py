@@ -22,7 +22,7 @@ from flyq.net.eager_future import EagerFuture
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.outputs import Now, Step, Sync, WriteOutcome
+from flyq.replica.core.outputs import Now, Step, SweptTransaction, Sync, WriteOutcome
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.metrics import FlushWatch, IsrChanges
@@ -87,7 +87,8 @@ class ReplicationDriver:
     """Feeds inputs to the replication engine and executes its outputs.
 
     `propose` submits a metadata command without waiting. `on_advanced` is called with each partition whose high
-    watermark rose, and `on_change` after each completed step.
+    watermark or last stable offset rose, `on_change` after each completed step, and `on_event` with the text and topic
+    of an event for operators.
     """
 
     def __init__(
@@ -98,6 +99,7 @@ class ReplicationDriver:
         propose: Callable[[Command], None],
         on_advanced: Callable[[PartitionId], None],
         on_change: Callable[[], None],
+        on_event: Callable[[str, str], None] = lambda text, topic: None,
     ) -> None:
         self._context = context
         self._clock = context.clock
@@ -106,6 +108,7 @@ class ReplicationDriver:
         self._propose = propose
         self._on_advanced = on_advanced
         self._on_change = on_change
+        self._on_event = on_event
         self._loop = asyncio.get_running_loop()
         self.shared = shared
         self.engine = ReplicationEngine(shared, self.now())
@@ -216,6 +219,18 @@ class ReplicationDriver:
             self.runner.start(partition, step)
         for partition in outputs.advanced:
             self._on_advanced(partition)
+        for swept in outputs.swept:
+            self._announce(swept)
+
+    def _announce(self, swept: SweptTransaction) -> None:
+        state = self.shared.image.topic_by_id(swept.partition.topic_id)
+        if state is not None:
+            text = (
+                f"aborting the transaction of producer {swept.producer_id} at offset {swept.first_offset:,} of "
+                f"{state.name}-{swept.partition.partition}: {swept.reason}"
+            )
+            _log.warning("%s", text, extra={"fields": {"event": "transaction_swept"}})
+            self._on_event(text, state.name)
 
     def _send(self, peer: int, frame: PeerFrame) -> None:
         """Send a frame. An oversized frame is dropped instead of raising, so that other partitions are unaffected."""

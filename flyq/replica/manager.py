@@ -58,7 +58,8 @@ class PartitionManager:
     """Owns the partitions of one broker.
 
     Call `open`, `start`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
-    `propose` submits metadata commands without waiting. A single broker needs neither.
+    `propose` submits metadata commands without waiting. A single broker needs neither. `on_event` gets the
+    text and topic of each event for operators.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class PartitionManager:
         indexing: IndexerSettings = INDEXER_DEFAULTS,
         scrubbing: ScrubSettings = SCRUB_DEFAULTS,
         limits: Limits | None = None,
+        on_event: Callable[[str, str], None] = lambda text, topic: None,
     ) -> None:
         self.directory = PartitionDirectory(broker_id, MetadataImage(cluster_id))
         # These aliases avoid the cost of a wrapper method: every produce and fetch request looks up a partition.
@@ -116,7 +118,7 @@ class PartitionManager:
         self._housekeeping_seconds = housekeeping_seconds
         self._topic_defaults = topic_defaults
         self._peers = peers
-        self._limits = limits
+        self._limits, self._on_event = limits, on_event
         self._propose = propose or (lambda _: None)
 
     def _make_flusher(
@@ -199,7 +201,13 @@ class PartitionManager:
         shared.admit = self.context.admit
         shared.lease = lease or EndlessLease(shared.incarnation)
         self.driver = ReplicationDriver(
-            self.context, shared, self._peers, self._propose, self._on_watermark_advanced, self.directory.notify
+            self.context,
+            shared,
+            self._peers,
+            self._propose,
+            self._on_watermark_advanced,
+            self.directory.notify,
+            self._on_event,
         )
         assigned = self._assigned_partitions(image)
         await self._reconcile(image, assigned, deleted)

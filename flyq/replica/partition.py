@@ -100,7 +100,7 @@ class Partition:
     @property
     def last_stable_offset(self) -> int:
         """The offset below which records are replicated and every transaction has ended (T7)."""
-        return self.replica.store.log.high_watermark
+        return self.replica.store.log.last_stable_offset
 
     @property
     def log_start_offset(self) -> int:
@@ -253,9 +253,7 @@ class Partition:
         (C3), `CorruptLog` or `LogClosed`.
         """
         self._check_epoch(leader_epoch)
-        watermark = self.replica.leader.check_fetch(offset, -1, last_epoch)
-        if committed:
-            watermark = self.last_stable_offset
+        watermark = self.replica.leader.check_fetch(offset, -1, last_epoch, committed)
         if offset >= watermark:
             return ReadResult(b"", offset, offset)
         try:
@@ -290,9 +288,7 @@ class Partition:
     ) -> list[Buffer]:
         """Read the whole batches just before offset `before`, oldest first. Raises the same errors as `read`."""
         self._check_epoch(leader_epoch)
-        watermark = self.replica.leader.check_fetch(before, -1, -1)
-        if committed:
-            watermark = self.last_stable_offset
+        watermark = self.replica.leader.check_fetch(before, -1, -1, committed)
         return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark)
 
     def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
@@ -314,7 +310,7 @@ class Partition:
 
     def on_watermark_advanced(self) -> None:
         """Wake the readers whose offsets are readable now that the high watermark or the LSO has advanced."""
-        self._readers.advanced(self.last_stable_offset)
+        self._readers.advanced(self.replica.store.log.last_stable_offset)
         if self._uncommitted_readers is not None:
             self._uncommitted_readers.advanced(self.high_watermark)
 
@@ -332,14 +328,13 @@ class Partition:
         self._check_open()
         self.check_restored()
         end = self._readable_end(committed)
-        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, end)
+        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, end, committed)
 
     def latest_offset(self, committed: bool = True) -> int:
         """Return the readable end for ListOffsets. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
         self._check_open()
         self.check_restored()
-        watermark = self.replica.leader.latest_offset(-1, self._driver.now())
-        return self.last_stable_offset if committed else watermark
+        return self.replica.leader.latest_offset(-1, self._driver.now(), committed)
 
     # -- log maintenance ----------------------------------------------------------------------------------
 

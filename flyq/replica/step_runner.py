@@ -7,6 +7,7 @@ empty one), a flush that was requested earlier does not apply to the new log.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -16,7 +17,17 @@ from typing import Any, NamedTuple
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.outputs import MarkDamaged, MoveStart, Reset, Roll, SetAside, Step, Sync, Truncate
+from flyq.replica.core.outputs import (
+    MarkDamaged,
+    MoveStart,
+    ReleaseReserve,
+    Reset,
+    Roll,
+    SetAside,
+    Step,
+    Sync,
+    Truncate,
+)
 from flyq.replica.steps import perform
 from flyq.storage.log.log import Log
 
@@ -112,6 +123,9 @@ class StepRunner:
         logs, wall_ms = self._context.logs, self._context.clock.wall_ms()
         result = perform(log, logs, step, wall_ms)
         disk_reserve = self._context.disk_reserve
+        if isinstance(step, ReleaseReserve) and disk_reserve is not None:
+            with contextlib.suppress(OSError):  # if the disk has failed, the append will report it
+                disk_reserve.make_room()
         if (
             isinstance(result, StorageFull)
             and isinstance(step, _SPACE_FREEING_STEPS)

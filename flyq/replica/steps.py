@@ -18,6 +18,7 @@ from flyq.replica.core.outputs import (
     MoveStart,
     Prepare,
     ReadAhead,
+    ReleaseReserve,
     Reset,
     Roll,
     SetAside,
@@ -149,6 +150,7 @@ _HANDLERS: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
     ReadAhead: _read_ahead,
     MarkUnflushed: lambda log, markers, step, wall_ms: markers.mark_unflushed([log.identity.partition_id]),
     MarkDamaged: lambda log, markers, step, wall_ms: markers.mark_damaged([log.identity.partition_id]),
+    ReleaseReserve: lambda log, markers, step, wall_ms: None,  # `StepRunner` owns the reserve
     Roll: _roll,
     Prepare: lambda log, markers, step, wall_ms: log.prepare_append(step.size, wall_ms),
     BeginEpoch: lambda log, markers, step, wall_ms: log.begin_epoch(step.epoch, step.start),

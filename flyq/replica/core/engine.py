@@ -16,15 +16,17 @@ from typing import Any
 import msgspec
 
 from flyq.metadata.commands.commands import AlterIsr, Command, DropReplica, Resign
+from flyq.metadata.commands.transaction_commands import ChangeTransactions
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.errors import FlyqError, NotLeader
 from flyq.model.ids import PartitionId
+from flyq.model.limits import MAX_TRANSACTION_OPERATIONS
 from flyq.model.topic_config import TopicConfig
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
 from flyq.replica.core.messages import PartitionPush, PeerFrame, copy_if_empty
-from flyq.replica.core.outputs import Now, Outbox, Step, WriteOutcome
+from flyq.replica.core.outputs import Now, Outbox, Step, SweptTransaction, WriteOutcome
 from flyq.replica.core.produce import Batches
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
@@ -42,7 +44,7 @@ class Outputs(msgspec.Struct, frozen=True):
     """The work that the driver must carry out.
 
     `frames` are (peer, frame) pairs. `outcomes` are the results of write requests. `advanced` lists the partitions
-    whose high watermark has advanced.
+    whose high watermark or last stable offset has advanced, and `swept` the transactions that T11 aborts.
     """
 
     frames: list[tuple[int, PeerFrame]]
@@ -51,6 +53,7 @@ class Outputs(msgspec.Struct, frozen=True):
     outcomes: list[WriteOutcome]
     advanced: list[PartitionId]
     fatal: FlyqError | None
+    swept: list[SweptTransaction] = []
 
 
 _NO_OUTPUTS = Outputs([], [], [], [], [], None)
@@ -76,6 +79,7 @@ class ReplicationEngine:
 
     def apply(self, image: MetadataImage, delta: Delta, now: Now) -> None:
         """Apply new metadata. `delta` has the changes to this broker's partitions and to the brokers."""
+        transactions_before = self.shared.image.transactions
         self.shared.set_image(image)
         rates_changed = self.shared.new_replica_tracker.update(image, self.shared.me)
         if delta.brokers:
@@ -103,6 +107,12 @@ class ReplicationEngine:
                 if partition not in updated:
                     replica.refresh(now)
             self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
+        # After the role changes, so that a deposed leader writes no marker.
+        for key in sorted(image.transactions.affected_partitions(transactions_before)):
+            replica = self.replicas.get(PartitionId(*key))
+            if replica is not None and isinstance(replica.role, Leader) and image.partition(replica.id) is not None:
+                self._due_at[replica.id] = _IMMEDIATELY
+                replica.transactions_changed(now)
 
     def _update_links(self, now: Now) -> None:
         for broker in self._links.keys() & self.shared.image.roster.removed:
@@ -258,18 +268,23 @@ class ReplicationEngine:
                 frames += [(peer, frame) for frame in link.frames(pushes, acks, now.seconds)]
         if frames or now.seconds >= self._heartbeats_at:
             self._heartbeats_at = min((link.heartbeat_at for link in self._links.values()), default=FOREVER)
-        outputs = Outputs(frames, out.steps, self._commands(out), out.outcomes, out.advanced, out.fatal)
+        outputs = Outputs(frames, out.steps, self._commands(out, now), out.outcomes, out.advanced, out.fatal, out.swept)
         out.reset()
         return outputs
 
-    def _commands(self, out: Outbox) -> list[Command]:
+    def _commands(self, out: Outbox, now: Now) -> list[Command]:
         """Batch the partitions' proposals into metadata commands."""
         me, incarnation, size = self.shared.me, self.shared.incarnation, MAX_PARTITIONS_PER_COMMAND
         alter, resign, drop = out.isr_proposals, out.resigns, out.replicas_to_drop
-        if not (alter or resign or drop):
+        reports, limit = out.marker_reports, MAX_TRANSACTION_OPERATIONS
+        if not (alter or resign or drop or reports):
             return []
         return [
             *(AlterIsr(me, alter[start : start + size]) for start in range(0, len(alter), size)),
             *(Resign(me, resign[start : start + size]) for start in range(0, len(resign), size)),
             *(DropReplica(me, incarnation, drop[start : start + size]) for start in range(0, len(drop), size)),
+            *(
+                ChangeTransactions(list(reports[start : start + limit]), max(now.wall_ms, 0))
+                for start in range(0, len(reports), limit)
+            ),
         ]

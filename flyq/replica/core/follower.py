@@ -35,6 +35,7 @@ from flyq.model.errors import (
 )
 from flyq.records.builder import clip_hole
 from flyq.records.header import BatchHeader, parse_header
+from flyq.records.markers import is_marker
 from flyq.replica.core.messages import (
     DIVERGED,
     FENCED,
@@ -258,7 +259,8 @@ class Follower:
         if first_new < len(batches):
             begin = max(log_end, log_start)
             data, new_batches = clip_to_offset(memoryview(push.data), batches[first_new:], begin)
-            if not self._shared.admit(len(data)):
+            # Markers may use the disk reserve, so that they do not push a follower out of the ISR (T4).
+            if not self._shared.admit(len(data)) and not all(is_marker(header) for _, header in new_batches):
                 return self._drop_records(push)
             try:
                 if not self._append(data, new_batches, now):

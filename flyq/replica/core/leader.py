@@ -1,4 +1,4 @@
-"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3).
+"""The leader state machine for one partition and leader epoch (L1, L2, L5 to L10, C1 to C3, T4, T7).
 
 Invariants: the high watermark never exceeds what every quorum member has acknowledged in this epoch (L5), and only the
 leader advances it. `epoch_start` is the leader epoch start offset: the log end offset when the epoch began.
@@ -41,7 +41,17 @@ from flyq.replica.core.isr import (
     without_impaired,
 )
 from flyq.replica.core.messages import NONE, PartitionAck
-from flyq.replica.core.outputs import FlushAll, MoveStart, Now, ReadAhead, Step, WriteOutcome
+from flyq.replica.core.outputs import (
+    BeginEpoch,
+    FlushAll,
+    MoveStart,
+    Now,
+    Prepare,
+    ReadAhead,
+    ReleaseReserve,
+    Step,
+    WriteOutcome,
+)
 from flyq.replica.core.produce import ACKS_ALL, ACKS_LEADER, Batches, ProduceQueue
 from flyq.replica.core.push import Pusher
 from flyq.replica.core.state import ReplicationState
@@ -67,6 +77,7 @@ class Leader:
         self.isr_proposer = IsrProposer()
         self.pusher = Pusher(shared, store, state, self.epoch_start, now)
         self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher.appended)
+        self.markers = self.produce_queue.markers
         self._shared = shared
         self._store = store
         self._members = quorum(state.isr, None)
@@ -85,6 +96,8 @@ class Leader:
 
     def _serve(self, now: Now) -> None:
         self.serving = True
+        self.markers.begin(self.state, now)
+        self.produce_queue.drain(now)
         self._store.flush_if_due(now)
         self.reevaluate(now)
         self._schedule_push()
@@ -101,6 +114,13 @@ class Leader:
         if self.serving:
             self.reevaluate(now)
             self._schedule_push()
+
+    def transactions_changed(self, now: Now) -> None:
+        """Write the markers of new decisions in the image (T4)."""
+        if self.serving:
+            self.markers.update(now)
+            if self.markers.unwritten and self.produce_queue.drain(now):
+                self._appended(now)
 
     def end(self) -> None:
         """End the role and fail its pending requests (L1)."""
@@ -188,6 +208,8 @@ class Leader:
             log.raise_high_watermark(target, self.leader_epoch)
             self._store.out.advanced.append(self._store.id)
         self.produce_queue.complete_up_to(self._acks_leader_offset(position), self._acks_all_offset())
+        if self.markers.uncommitted:
+            self.markers.committed_up_to(self._acks_all_offset(), now)
         if self._pending_deletes:
             self._complete_deletes()
         if pusher.followers:
@@ -324,6 +346,8 @@ class Leader:
             self._serve(now)
         if not self.serving:
             return
+        if isinstance(step, ReleaseReserve) and now.seconds < self.markers.retry_at:
+            self.resign(now)  # the reserve did not help an earlier attempt, so another replica may do better
         self._maybe_move_log_start()
         if self.produce_queue.drain(now):
             self._schedule_push()
@@ -340,6 +364,8 @@ class Leader:
             for _, request in deletes:
                 self._store.out.outcomes.append(WriteOutcome(request, error=error))
             return
+        if self.markers.unwritten and isinstance(step, BeginEpoch | Prepare):
+            self.produce_queue.markers_found_disk_full(error, now)
         self.produce_queue.reject_first(error)
         self.produce_queue.disk_full_at = now.seconds
         self.resign(now)
@@ -354,6 +380,7 @@ class Leader:
         if not self.serving:
             return
         self.pusher.tick(now)
+        self.markers.resend_reports(now)
         if self.produce_queue.drain(now):
             self._schedule_push()
         self.reevaluate(now)
@@ -362,7 +389,7 @@ class Leader:
         """Return when `tick` must next be called."""
         if not self.serving:
             return FOREVER
-        return min(self.pusher.next_due(), self.isr_proposer.next_due())
+        return min(self.pusher.next_due(), self.isr_proposer.next_due(), self.markers.next_due())
 
     def resign(self, now: Now) -> None:
         """Ask the controller to elect another leader if possible. Asks at most once a second (M4, L2, L8)."""
@@ -418,8 +445,8 @@ class Leader:
 
     # -- reads --------------------------------------------------------------------------------------------------
 
-    def check_fetch(self, offset: int, leader_epoch: int, last_epoch: int) -> int:
-        """Validate a fetch and return the offset below which it may read (C1).
+    def check_fetch(self, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
+        """Validate a fetch and return the offset below which it may read (C1), which is the LSO if `committed` (T7).
 
         If the result is not above `offset`, the response is empty and the client retries (C2). `leader_epoch` is the
         current epoch as the client knows it, and `last_epoch` is the epoch of the last record that it read. Either is
@@ -438,20 +465,26 @@ class Leader:
                 f"{self._store.epoch_of(offset - 1)}, but the consumer saw {last_epoch}",
                 {"start": log.log_start_offset, "end": log.high_watermark},
             )
+        if log.has_transactions and committed:
+            return log.last_stable_offset
         return log.high_watermark
 
-    def latest_offset(self, leader_epoch: int, now: Now) -> int:
-        """Return the high watermark, for ListOffsets(latest).
+    def latest_offset(self, leader_epoch: int, now: Now, committed: bool = True) -> int:
+        """Return the LSO if `committed`, and otherwise the high watermark, for ListOffsets(latest).
 
-        Raises `NotAvailable` while the high watermark is below the leader epoch start offset (C2), `LeaseExpired` (L9),
-        or the errors of `check_epoch`.
+        Raises `NotAvailable` while the result may be lower than the previous leader's (C2), `LeaseExpired` (L9), or the
+        errors of `check_epoch`.
         """
         self.check_epoch(leader_epoch)
         if not self._shared.lease.held(now.seconds):
             raise LeaseExpired
         if self._store.log.high_watermark < self.epoch_start:
             raise NotAvailable
-        return self._store.log.high_watermark
+        if not committed:
+            return self._store.log.high_watermark
+        if self.markers.inherited:
+            raise NotAvailable  # the previous leader may have had these markers, and so a higher LSO
+        return self._store.log.last_stable_offset
 
     def check_epoch(self, leader_epoch: int) -> None:
         """Check a client's leader epoch, which is -1 if unknown (C1). Raises `FencedLeaderEpoch` or `NotReady`."""

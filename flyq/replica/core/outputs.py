@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from flyq.metadata.commands.commands import IsrProposal, PartitionAtEpoch
+from flyq.metadata.commands.transaction_commands import ReportMarker
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
@@ -152,6 +153,19 @@ class MarkDamaged(Step, frozen=True):
     """Durably record that this replica is damaged (S5)."""
 
 
+class ReleaseReserve(Step, frozen=True):
+    """Release the broker's disk reserve, because a transaction marker found the disk full (S7, T4)."""
+
+
+class SweptTransaction(msgspec.Struct, frozen=True):
+    """A transaction that a new leader aborts without a decision in the metadata (T11)."""
+
+    partition: PartitionId
+    producer_id: int
+    first_offset: int
+    reason: str
+
+
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
     """The outcome of a produce or DeleteRecords request: offsets [base_offset, next_offset), or an error.
 
@@ -196,8 +210,10 @@ class Outbox:
         """Partitions that this broker leads and for which it asks the controller to elect another leader."""
         self.replicas_to_drop: list[PartitionAtEpoch] = []
         """Damaged replicas that the controller must remove from the ISR and ELR (S5)."""
+        self.marker_reports: list[ReportMarker] = []
+        self.swept: list[SweptTransaction] = []
         self.advanced: list[PartitionId] = []
-        """Partitions whose high watermark advanced. Fetches may be waiting for them."""
+        """Partitions whose high watermark or last stable offset advanced. Fetches may be waiting for them."""
         self.fatal: FlyqError | None = None
         """The error with which the broker must stop (I8, S3)."""
 
@@ -211,6 +227,8 @@ class Outbox:
             or self.isr_proposals
             or self.resigns
             or self.replicas_to_drop
+            or self.marker_reports
+            or self.swept
             or self.advanced
             or self.fatal
         )

@@ -1,8 +1,8 @@
-"""Admit, append and acknowledge produce requests on the leader (L2, L6, P3).
+"""Admit, append and acknowledge produce requests on the leader (L2, L6, P3, T3).
 
 Requests are appended whole and in order. They wait in a bounded queue while a step (a disk operation in a worker)
 modifies the log, or while too much data is unflushed. Each request completes exactly once. A request with acks=0
-completes as soon as its buffer is no longer needed.
+completes as soon as its buffer is no longer needed. Transaction markers go ahead of all queued requests (T4).
 
 Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """
@@ -25,12 +25,15 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
-from flyq.records.header import BatchHeader
+from flyq.records.header import TRANSACTIONAL, BatchHeader
+from flyq.replica.core.admission import check_admitted, check_duplicate
 from flyq.replica.core.duplicates import find_duplicates
+from flyq.replica.core.markers import DISK_RETRY_SECONDS, Markers
 from flyq.replica.core.messages import NONE
-from flyq.replica.core.outputs import BeginEpoch, Now, Prepare, WriteOutcome
+from flyq.replica.core.outputs import BeginEpoch, Now, Prepare, ReleaseReserve, WriteOutcome
 from flyq.replica.core.state import ReplicationState
-from flyq.replica.core.store import Store
+from flyq.replica.core.store import FOREVER, Store
+from flyq.storage.producers.sequence_check import NEW
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 Batches = Sequence[tuple[int, BatchHeader]]
@@ -62,6 +65,7 @@ class ProduceQueue:
         self._store = store
         self._leader_epoch = leader_epoch
         self._on_append = on_append
+        self.markers = Markers(shared, store)
         self._queue: deque[_QueuedRequest] = deque()
         self._queued_bytes = 0
         # The two heaps hold (end offset, `_tie_breaker`, outcome) for requests with acks=1 and acks=all, respectively.
@@ -95,12 +99,14 @@ class ProduceQueue:
         return self.drain(now)
 
     def drain(self, now: Now) -> bool:
-        """Append queued requests in order until one must wait, and return whether anything was appended."""
+        """Append markers, then queued requests, in order until one must wait. Return whether anything was appended."""
         appended = False
-        store = self._store
-        while self._queue and store.busy is None:
-            queued = self._queue[0]
-            size = len(queued.data)
+        store, markers = self._store, self.markers
+        while (self._queue or markers.unwritten) and store.busy is None:
+            queued = None if markers.unwritten else self._queue[0]
+            if queued is None and now.seconds < markers.retry_at:
+                break
+            size = markers.next_size if queued is None else len(queued.data)
             if store.log.leader_epochs.latest != self._leader_epoch:
                 store.exclusive(BeginEpoch(self._leader_epoch, store.log.log_end_offset))
             elif not store.log.ready_to_append(size, now.wall_ms):
@@ -109,11 +115,45 @@ class ProduceQueue:
                 store.flush.request_immediate_flush()
                 store.flush_if_due(now)
                 break
+            elif queued is None:
+                appended |= self._append_markers(now)
             else:
                 self._queue.popleft()
                 self._queued_bytes -= size
                 appended |= self._append(queued, now)
         return appended
+
+    def _append_markers(self, now: Now) -> bool:
+        """Append the next markers, and return whether they were written.
+
+        Markers do not need a large enough ISR, a lease or spare disk space: readers wait for them, and their decision
+        is already final (T4).
+        """
+        data, batches = self.markers.encode_next(now)
+        try:
+            result = self._store.log.append(data, batches, self._leader_epoch, now.wall_ms)
+        except StorageFull as error:
+            self.markers_found_disk_full(error, now)
+            return False
+        except FlyqError as error:
+            self.markers.retry_at = now.seconds + DISK_RETRY_SECONDS
+            if isinstance(error, StorageFailed):
+                self._store.fail(error)
+            return False
+        self._store.appended(result, now)
+        self._on_append(data, result.base_offset, result.next_offset)
+        self.markers.appended(len(batches), result.next_offset)
+        return True
+
+    def markers_found_disk_full(self, error: FlyqError, now: Now) -> None:
+        """Fail the requests that wait behind the markers, and release the disk reserve for the next attempt (S7)."""
+        is_first_attempt = self.markers.retry_at == -FOREVER
+        self.markers.retry_at = now.seconds + (0.0 if is_first_attempt else DISK_RETRY_SECONDS)
+        self.disk_full_at = now.seconds
+        while self._queue:
+            self.reject_first(error)
+        if self._store.busy is None:
+            self._store.exclusive(ReleaseReserve())
 
     def _append(self, queued: _QueuedRequest, now: Now) -> bool:
         """Append a request atomically (L2), and return whether anything was written.
@@ -122,7 +162,11 @@ class ProduceQueue:
         """
         log = self._store.log
         try:
-            log_offsets = log.check_sequences(queued.batches, self._shared.may_evict_producers)
+            # If one batch of a request is transactional, all are, with the same producer (`records.validation`).
+            if queued.batches[0][1].attributes & TRANSACTIONAL or log.has_transactions:
+                log_offsets = self._check_transactional(queued.batches)
+            else:
+                log_offsets = log.check_sequences(queued.batches, self._shared.may_evict_producers)
             duplicates = None if log_offsets is None else find_duplicates(queued.batches, log_offsets)
             if duplicates is not None and not duplicates.has_new:
                 self._await_acks(queued, duplicates.end, *duplicates.response_offsets(NONE), duplicates=True)
@@ -161,6 +205,21 @@ class ProduceQueue:
                 duplicates=True,
             )
         return True
+
+    def _check_transactional(self, batches: Batches) -> list[int] | None:
+        """Like `Log.check_sequences`, but also check the batches against their producers' transactions (T3)."""
+        log = self._store.log
+        for _, header in batches:
+            check_admitted(self._shared.image.transactions, log, self._store.id, header)
+        try:
+            log_offsets = log.check_sequences(batches, self._shared.may_evict_producers)
+        except DuplicateSequence as error:
+            check_duplicate(log, batches[0][1], int(error.details["below"]) - 1)
+            raise
+        for (_, header), offset in zip(batches, log_offsets or (), strict=False):
+            if offset != NEW:
+                check_duplicate(log, header, offset)
+        return log_offsets
 
     def _reject(self, queued: _QueuedRequest, error: FlyqError) -> None:
         self._store.out.outcomes.append(WriteOutcome(queued.request, error=error))

@@ -107,6 +107,11 @@ class Replica:
         if isinstance(self.role, Leader):
             self._call_role(lambda role: role.update(self.state, self.min_insync, now), now)
 
+    def transactions_changed(self, now: Now) -> None:
+        """See `Leader.transactions_changed`."""
+        if isinstance(self.role, Leader):
+            self._call_role(lambda role: role.transactions_changed(now), now)
+
     def _end_role(self) -> None:
         if self.role is not None:
             self.role.end()

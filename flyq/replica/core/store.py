@@ -9,13 +9,14 @@ leader computes the high watermark (L5).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
+from flyq.records.transactions import OpenTransaction
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import (
     ApplyConfig,
@@ -53,6 +54,12 @@ class ReplicaLog(Protocol):
     def flushed_offset(self) -> int: ...
     @property
     def high_watermark(self) -> int: ...
+    @property
+    def last_stable_offset(self) -> int: ...
+    @property
+    def has_transactions(self) -> bool: ...
+    @property
+    def open_transactions(self) -> Mapping[int, OpenTransaction]: ...
     @property
     def high_watermark_epoch(self) -> int: ...
     @property

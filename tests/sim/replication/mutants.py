@@ -338,8 +338,8 @@ def c1_reads_beyond_the_watermark() -> Patches:
     """C1: a fetch returns uncommitted records."""
     check = Leader.check_fetch
 
-    def beyond(self: Leader, offset: int, leader_epoch: int, last_epoch: int) -> int:
-        check(self, offset, leader_epoch, last_epoch)
+    def beyond(self: Leader, offset: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> int:
+        check(self, offset, leader_epoch, last_epoch, committed)
         return self._store.log.log_end_offset
 
     yield Leader, "check_fetch", beyond

@@ -1,0 +1,105 @@
+"""Decide whether a producer's batches may be written, given the state of its transaction (T3, T5).
+
+The produce service uses `early_write` to hold a request until the metadata admits it. The leader then calls
+`check_admitted` immediately before the append, because the request may have waited in workers and queues since.
+"""
+
+from __future__ import annotations
+
+import enum
+
+from flyq.metadata.image.transaction_image import TransactionsImage, TransactionState
+from flyq.model.errors import (
+    FencedProducer,
+    FlyqError,
+    InvalidTransactionState,
+    TransactionNotReady,
+    UnknownTransactionalId,
+)
+from flyq.model.ids import PartitionId
+from flyq.records.header import TRANSACTIONAL, BatchHeader
+from flyq.replica.core.store import ReplicaLog
+
+_FENCING_CAUSES = {
+    "timeout": "its transaction timed out",
+    "operator": "an operator aborted its transaction",
+    "recovery": "an unclean recovery of a partition aborted its transaction",
+}
+
+
+class Verdict(enum.Enum):
+    """What an image says about a transactional write."""
+
+    ADMIT = enum.auto()
+    WAIT = enum.auto()
+    """The transaction includes the partition, but the previous one's marker is not reported yet (T5)."""
+    CONFIRM = enum.auto()
+    """The image may be outdated. Propose `add` or a barrier; if the verdict then stays, `refusal` is final."""
+
+
+def early_write(
+    transactions: TransactionsImage, transactional_id: bytes, partition: PartitionId, producer_id: int, epoch: int
+) -> Verdict:
+    """Return what to do with a write. The producer id must belong to `transactional_id`, which was authorized."""
+    state = transactions.get(transactional_id)
+    if state is None or (state.producer_id, state.producer_epoch) != (producer_id, epoch):
+        return Verdict.CONFIRM
+    if partition not in state.partitions:
+        return Verdict.CONFIRM
+    return Verdict.WAIT if partition in state.unmarked else Verdict.ADMIT
+
+
+def refusal(state: TransactionState | None, partition: str, producer_id: int, epoch: int) -> FlyqError:
+    """Return the error for a write that current metadata does not admit. `state` is that of the request's id."""
+    if state is None:
+        return UnknownTransactionalId("the transactional id does not exist or has expired; initialize the producer")
+    if producer_id not in state.producer_ids:
+        return UnknownTransactionalId(f"producer id {producer_id} does not belong to the transactional id")
+    if (state.producer_id, state.producer_epoch) == (producer_id, epoch):
+        if not state.opened:
+            return InvalidTransactionState(f"producer {producer_id} has no open transaction")
+        return InvalidTransactionState(f"partition {partition} was not added to the transaction")
+    details: dict[str, object] = {"epoch": state.producer_epoch}
+    reason = f"the transactional id is at epoch {state.producer_epoch} of producer {state.producer_id}"
+    ended = state.ended
+    if ended and ended.cause in _FENCING_CAUSES and (ended.producer_id, ended.producer_epoch) == (producer_id, epoch):
+        details["cause"], reason = ended.cause, _FENCING_CAUSES[ended.cause]
+    return FencedProducer(f"epoch {epoch} of producer {producer_id} is fenced: {reason}", details)
+
+
+def check_admitted(
+    transactions: TransactionsImage, log: ReplicaLog, partition: PartitionId, header: BatchHeader
+) -> None:
+    """Check a batch immediately before its append. Raises `TransactionNotReady` or `InvalidTransactionState`.
+
+    A transactional batch gets a retriable error, because the image may be outdated. That includes a duplicate whose
+    transaction has ended: it must not be acknowledged, since it may have been aborted.
+    """
+    producer_id = header.producer_id
+    if header.attributes & TRANSACTIONAL:
+        if not transactions.admits(partition, producer_id, header.producer_epoch):
+            raise TransactionNotReady(
+                f"the transaction of producer {producer_id} changed while its write to partition {partition} was "
+                "waiting; nothing was written"
+            )
+    elif producer_id in log.open_transactions:
+        # The batch would survive an abort, or move the producer to an epoch that fences the transaction.
+        raise InvalidTransactionState(
+            f"producer {producer_id} has an open transaction in partition {partition}; its batches must be "
+            "transactional"
+        )
+
+
+def check_duplicate(log: ReplicaLog, header: BatchHeader, offset: int) -> None:
+    """Check an admitted batch whose original is at or below `offset`. Raises `InvalidTransactionState`.
+
+    A producer that keeps its epoch can repeat a sequence number of an earlier transaction. Acknowledging that batch
+    would tell it that the records are part of the open transaction.
+    """
+    if not header.attributes & TRANSACTIONAL or offset < log.log_start_offset:
+        return  # a replica may not know where a transaction began below the log start
+    found = log.open_transactions.get(header.producer_id)
+    if found is None or offset < found.first_offset:
+        raise InvalidTransactionState(
+            f"sequence {header.base_sequence} of producer {header.producer_id} belongs to a transaction that has ended"
+        )

@@ -1,0 +1,180 @@
+"""Decide which transaction markers a leader writes, and report them to the metadata (T4, T11).
+
+A decision is the outcome of a transaction, which the metadata keeps for each partition until its leader reports the
+marker. `ProduceQueue` appends the markers, ahead of all queued requests.
+
+Invariant: each decision gets one marker in this leader epoch, even if the log has no open transaction for it. That
+marker displaces any unreplicated batch that a former leader holds, which could otherwise join the next transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from flyq.metadata.commands.transaction_commands import ReportMarker
+from flyq.metadata.image.image import PartitionState
+from flyq.metadata.image.transaction_image import EMPTY, TransactionDecision
+from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.records.header import HEADER_SIZE, BatchHeader, parse_header
+from flyq.records.markers import marker_batch
+from flyq.records.transactions import OpenTransaction
+from flyq.replica.core.outputs import Now, SweptTransaction
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.store import FOREVER, Store
+
+MAX_MARKERS_PER_APPEND = 256
+REPORT_RETRY_SECONDS = 1.0
+DISK_RETRY_SECONDS = 1.0
+_NO_DECISION = 0
+"""The index in a marker that no metadata command has decided (T11)."""
+
+
+class _Marker(NamedTuple):
+    """A marker to append. `transactional_id` is None if there is nothing to report (T11)."""
+
+    transactional_id: bytes | None
+    decision: TransactionDecision
+
+
+class Markers:
+    """The markers of one partition in one leader epoch, from their decision until the metadata shows their report.
+
+    Attributes:
+        unwritten: The markers that are not in the log yet, in order.
+        uncommitted: (end offset, marker) for those that are in the log and are not reported yet, in order.
+        inherited: How many of `unwritten` date from before this leader epoch.
+        retry_at: When to append again after the disk was full.
+    """
+
+    def __init__(self, shared: ReplicationState, store: Store) -> None:
+        self.unwritten: list[_Marker] = []
+        self.uncommitted: list[tuple[int, _Marker]] = []
+        self.inherited = 0
+        self.retry_at = -FOREVER
+        self._shared = shared
+        self._store = store
+        self._decisions: Mapping[bytes, TransactionDecision] = EMPTY
+        self._reports: dict[bytes, ReportMarker] = {}
+        self._resend_at = FOREVER
+
+    # -- what to write ------------------------------------------------------------------------------------------
+
+    def begin(self, state: PartitionState, now: Now) -> None:
+        """Queue the markers that must precede the first write of the leader epoch."""
+        self._sweep(state)
+        self.update(now)
+        self.inherited = len(self.unwritten)
+
+    def _sweep(self, state: PartitionState) -> None:
+        """Abort the log's open transactions whose outcome the metadata cannot tell (T11).
+
+        The image cannot be too old for this: it shows this leader's election, and every earlier leader admitted its
+        batches from an image that preceded that election.
+        """
+        for producer_id, found in self._store.log.open_transactions.items():
+            if reason := self._reason_to_sweep(state, producer_id, found):
+                decision = TransactionDecision(_NO_DECISION, False, producer_id, found.producer_epoch)
+                self.unwritten.append(_Marker(None, decision))
+                self._store.out.swept.append(SweptTransaction(state.id, producer_id, found.first_offset, reason))
+
+    def _reason_to_sweep(self, state: PartitionState, producer_id: int, found: OpenTransaction) -> str:
+        if found.leader_epoch >= state.leader_epoch:
+            return ""  # admitted from an image that may be newer than this one
+        if found.leader_epoch < state.recovery_epoch:
+            # Its abort marker may be lost, and a decision in the metadata may be that of a later transaction.
+            return "its outcome may have been lost in an unclean recovery"
+        transactions = self._shared.image.transactions
+        owner = transactions.of_producer(producer_id)
+        decision = None if owner is None else owner.unmarked.get(state.id)
+        if decision is not None and decision.producer_id == producer_id:
+            return ""
+        return "" if transactions.admits(state.id, producer_id, found.producer_epoch) else "the metadata lacks it"
+
+    def update(self, now: Now) -> None:
+        """Queue a marker for each new decision in the image, and stop reporting those that have left it."""
+        before, decisions = self._decisions, self._shared.image.transactions.unmarked_in(self._store.id)
+        if decisions is before:
+            return
+        self._decisions = decisions
+        self._reports = {name: report for name, report in self._reports.items() if self._awaits(name, report.index)}
+        if not self._reports:
+            self._resend_at = FOREVER
+        new = [_Marker(name, decision) for name, decision in decisions.items() if before.get(name) != decision]
+        # The order of the image's entries differs between brokers.
+        new.sort(key=lambda marker: (marker.decision.index, marker.decision.producer_id))
+        if self._store.log.config.restoring and self._is_restoring():
+            # No producer has written to the topic, and a marker would take the offset of a restored record (M11).
+            for marker in new:
+                self._report(marker, now)
+        else:
+            self.unwritten += new
+
+    def _awaits(self, transactional_id: bytes, index: int) -> bool:
+        decision = self._decisions.get(transactional_id)
+        return decision is not None and decision.index == index
+
+    def _is_restoring(self) -> bool:
+        topic = self._shared.image.topic_by_id(self._store.id.topic_id)
+        return topic is not None and RESTORE_INCOMPLETE in topic.configs
+
+    # -- appending ----------------------------------------------------------------------------------------------
+
+    @property
+    def next_size(self) -> int:
+        """The size of the next append, in bytes."""
+        return min(len(self.unwritten), MAX_MARKERS_PER_APPEND) * HEADER_SIZE
+
+    def encode_next(self, now: Now) -> tuple[memoryview, list[tuple[int, BatchHeader]]]:
+        """Return the data and the (position, header) of the next markers to append."""
+        data, batches = bytearray(), []
+        for _, decision in self.unwritten[:MAX_MARKERS_PER_APPEND]:
+            batch = marker_batch(
+                decision.producer_id,
+                decision.producer_epoch,
+                commit=decision.commit,
+                index=decision.index,
+                now_ms=now.wall_ms,
+            )
+            batches.append((len(data), parse_header(batch)))
+            data += batch
+        return memoryview(data), batches
+
+    def appended(self, count: int, end: int) -> None:
+        """Record that the first `count` markers are in the log, below offset `end`."""
+        self.uncommitted += [(end, marker) for marker in self.unwritten[:count]]
+        del self.unwritten[:count]
+        self.inherited = max(0, self.inherited - count)
+        self.retry_at = -FOREVER
+        self._store.out.advanced.append(self._store.id)  # T7: the LSO does not wait for replication
+
+    # -- reporting ----------------------------------------------------------------------------------------------
+
+    def committed_up_to(self, offset: int, now: Now) -> None:
+        """Report the markers below `offset`, which every later leader will have."""
+        count = 0
+        for end, marker in self.uncommitted:
+            if end > offset:
+                break
+            self._report(marker, now)
+            count += 1
+        del self.uncommitted[:count]
+
+    def _report(self, marker: _Marker, now: Now) -> None:
+        name, index = marker.transactional_id, marker.decision.index
+        if name is not None and self._awaits(name, index):
+            report = self._reports[name] = ReportMarker(name, *self._store.id, index)
+            self._store.out.marker_reports.append(report)
+            self._resend_at = min(self._resend_at, now.seconds + REPORT_RETRY_SECONDS)
+
+    def resend_reports(self, now: Now) -> None:
+        """If it is time, repeat the reports that the image does not show yet (R6)."""
+        if now.seconds >= self._resend_at:
+            self._resend_at = now.seconds + REPORT_RETRY_SECONDS
+            self._store.out.marker_reports += self._reports.values()
+
+    def next_due(self) -> float:
+        """Return when to resend reports or to try an append. The end of a step also triggers an append."""
+        if self.unwritten and self._store.busy is None and self._store.syncing is None:
+            return min(self._resend_at, self.retry_at)
+        return self._resend_at
