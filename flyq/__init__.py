@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from flyq.client.options import Compression as Compression
     from flyq.client.options import ConsumerOptions as ConsumerOptions
     from flyq.client.options import GroupConfigs as GroupConfigs
+    from flyq.client.options import IsolationLevel as IsolationLevel
     from flyq.client.options import NewTopic as NewTopic
     from flyq.client.options import OffsetPosition as OffsetPosition
     from flyq.client.options import Ordering as Ordering
@@ -89,6 +90,7 @@ _TYPE_EXPORTS = {
     "Compression": "flyq.client.options",
     "ConsumerOptions": "flyq.client.options",
     "GroupConfigs": "flyq.client.options",
+    "IsolationLevel": "flyq.client.options",
     "NewTopic": "flyq.client.options",
     "OffsetPosition": "flyq.client.options",
     "Ordering": "flyq.client.options",

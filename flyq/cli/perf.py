@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from flyq.model.ids import TopicPartition
 
 _CONCURRENT_SENDS = 4
+_POLL_MS = 100
 _IDLE_TIMEOUT_MS = 10_000
 
 
@@ -98,9 +99,12 @@ async def consume(client: Client, topic: str, count: int | None, no_progress: bo
     async with client.consumer(topic, auto_offset_reset="earliest") as consumer:
         ends = await consumer.end_offsets(tps)
         with Progress("consumed", enabled=not no_progress, total=count) as progress:
+            idle_ms = 0
             while [tp for tp in tps if await consumer.position(tp) < ends[tp]]:
-                found = await consumer.getmany(timeout_ms=_IDLE_TIMEOUT_MS)
-                if not found:
+                # Poll briefly, because a position can reach the end through offsets that hold no records.
+                found = await consumer.getmany(timeout_ms=_POLL_MS)
+                idle_ms = 0 if found else idle_ms + _POLL_MS
+                if idle_ms >= _IDLE_TIMEOUT_MS:
                     raise RequestTimedOut(f"no record arrived from {topic} for {_IDLE_TIMEOUT_MS // 1000} s")
                 for records in found.values():
                     progress.add(len(records), sum(len(record.value or b"") for record in records))

@@ -25,7 +25,7 @@ from flyq.client.group.consumer import GroupConsumer
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.listener import Listener
 from flyq.client.options import Acks as Acks
-from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions
+from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.serializing import SerializingProducer
 from flyq.client.records import ConsumerRecord
@@ -232,6 +232,7 @@ class Client:
         max_poll_records: int = 10_000,
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
+        isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
     ) -> Consumer[K, V]:
@@ -261,6 +262,7 @@ class Client:
             max_poll_records: The default `max_records` of `getmany` and `batches`.
             max_decompressed_bytes: The size limit of a decompressed batch.
             check_crcs: Verify the checksum of each batch.
+            isolation_level: `"read_uncommitted"` also returns the records of open and aborted transactions.
             key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
             value_deserializer: The same for values.
 
@@ -283,6 +285,7 @@ class Client:
             max_poll_records=max_poll_records,
             max_decompressed_bytes=max_decompressed_bytes,
             check_crcs=check_crcs,
+            isolation_level=isolation_level,
         )
         group = None
         if group_id is not None:
@@ -343,6 +346,7 @@ class Client:
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
         max_decompressed_bytes: int = 32 * MIB,
+        isolation_level: IsolationLevel = "read_committed",
     ) -> AsyncIterator[ConsumerRecord]:
         """Find records through a secondary index. Records written after the search starts are not included.
 
@@ -356,6 +360,7 @@ class Client:
             partitions: Partition numbers, or `None` for all.
             start: Where to resume in each partition: the last offset returned, plus one if `newest_first` is false.
             max_decompressed_bytes: The size limit of a decompressed batch.
+            isolation_level: `"read_uncommitted"` also finds the records of open and aborted transactions.
 
         Returns:
             An iterator of records, ordered by offset within a partition and by timestamp across partitions.
@@ -375,6 +380,7 @@ class Client:
             limit=limit,
             start=start,
             max_decompressed_bytes=max_decompressed_bytes,
+            isolation_level=isolation_level,
         )
         async for record in look_up(self._require_open_cluster(), topic, query, partitions):
             yield record

@@ -26,6 +26,9 @@ Compression: TypeAlias = Literal["none", "gzip", "snappy", "lz4", "zstd"]
 AutoOffsetReset: TypeAlias = Literal["earliest", "latest", "none"]
 """Where a consumer reads when it has no valid offset."""
 
+IsolationLevel: TypeAlias = Literal["read_committed", "read_uncommitted"]
+"""Whether a reader also gets the records of open and aborted transactions."""
+
 Ordering: TypeAlias = Literal["key", "partition"]
 """Whether `Consumer.run` preserves the order of records per key or per partition."""
 
@@ -200,6 +203,7 @@ class ConsumerOptions(TypedDict, total=False):
     max_poll_records: int
     max_decompressed_bytes: int
     check_crcs: bool
+    isolation_level: IsolationLevel
 
 
 class SendOptions(TypedDict, total=False):

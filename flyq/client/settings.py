@@ -17,6 +17,7 @@ from flyq.model.limits import (
     MAX_PAYLOAD,
     MIB,
 )
+from flyq.model.messages.core import ISOLATION_LEVELS, READ_COMMITTED, READ_UNCOMMITTED
 from flyq.records.compression import codec_number
 
 ACKS: Mapping[int | str, int] = {0: 0, "0": 0, 1: 1, "1": 1, -1: -1, "-1": -1, "all": -1}
@@ -32,6 +33,13 @@ def _require_at_least(settings: Any, minimum: int, *names: str) -> None:
         value = getattr(settings, name)
         if isinstance(value, bool) or not isinstance(value, (int, float)) or value < minimum:
             raise UsageError(f"{name} must be a number of at least {minimum}, not {value!r}")
+
+
+def reads_uncommitted(isolation_level: str) -> bool:
+    """Return whether the isolation level includes open and aborted transactions. Raises `UsageError`."""
+    if isolation_level not in ISOLATION_LEVELS:
+        raise UsageError(f"isolation_level must be one of {', '.join(ISOLATION_LEVELS)}, not {isolation_level!r}")
+    return isolation_level == READ_UNCOMMITTED
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,8 +126,10 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_poll_records: int = 10_000
     max_decompressed_bytes: int = 32 * MIB
     check_crcs: bool = True
+    isolation_level: str = READ_COMMITTED
 
     def __post_init__(self) -> None:
+        reads_uncommitted(self.isolation_level)  # raises if the level is unknown
         if self.auto_offset_reset not in OFFSET_RESET_POLICIES:
             raise UsageError(
                 f"auto_offset_reset must be one of {', '.join(OFFSET_RESET_POLICIES)}, not {self.auto_offset_reset!r}"
@@ -129,6 +139,10 @@ class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
         _require_at_least(self, KIB, "fetch_max_bytes", "max_partition_fetch_bytes", "prefetch_bytes")
         if self.fetch_max_bytes > MAX_FETCH_BYTES:
             raise UsageError(f"fetch_max_bytes can be at most {MAX_FETCH_BYTES}, not {self.fetch_max_bytes}")
+
+    @property
+    def read_uncommitted(self) -> bool:
+        return self.isolation_level == READ_UNCOMMITTED
 
 
 class GroupSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from flyq.gateway.upgrade import peer_of
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
 from flyq.model.messages import core as m
+from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler, Reply, Request
@@ -60,6 +61,14 @@ def broker_of(request: web.Request) -> int | None:
     if broker is None:
         return None
     return number(broker, "broker", 0, 2**31 - 1)
+
+
+def reads_uncommitted(request: web.Request) -> bool:
+    """Parse `?isolation_level=`. Raises `InvalidRequest`."""
+    level = request.query.get("isolation_level", ISOLATION_LEVELS[0])
+    if level not in ISOLATION_LEVELS:
+        raise InvalidRequest(f"`isolation_level` must be {' or '.join(ISOLATION_LEVELS)}, not {level[:20]!r}")
+    return level == READ_UNCOMMITTED
 
 
 def number(text: str, name: str, low: int, high: int) -> int:

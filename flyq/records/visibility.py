@@ -7,8 +7,7 @@ drop such a batch only if the response lists its transaction as aborted, which i
 from __future__ import annotations
 
 import struct
-from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeAlias
 
 from flyq.host.filesystem import Buffer
@@ -24,10 +23,10 @@ from flyq.records.header import (
     iter_headers,
     seal,
 )
-from flyq.records.markers import commits, is_marker, is_transactional_data
+from flyq.records.markers import commits, is_marker
 
-AbortedRanges: TypeAlias = Iterable[tuple[int, int, int]]
-"""The producer id, first offset and marker offset of each aborted transaction."""
+IsAborted: TypeAlias = Callable[[BatchHeader], bool] | None
+"""Tells whether a batch is aborted, as `Log.is_aborted` does. None for a reader of uncommitted records."""
 
 MAX_SPAN = 2**31
 """The most offsets that one batch can cover, because its last offset delta is a signed 32-bit integer."""
@@ -42,36 +41,17 @@ class Visible(NamedTuple):
     next_offset: int
 
 
-class Aborts:
-    """Tells which batches belong to the given aborted transactions."""
-
-    def __init__(self, ranges: AbortedRanges) -> None:
-        self._by_producer: dict[int, tuple[list[int], list[int]]] = {}
-        for producer_id, first, marker in sorted(ranges):
-            firsts, markers = self._by_producer.setdefault(producer_id, ([], []))
-            firsts.append(first)
-            markers.append(marker)
-
-    def include(self, header: BatchHeader) -> bool:
-        """Return whether the batch holds records of an aborted transaction."""
-        if header.producer_id not in self._by_producer or not is_transactional_data(header):
-            return False
-        firsts, markers = self._by_producer[header.producer_id]
-        index = bisect_right(firsts, header.last_offset) - 1
-        return index >= 0 and header.base_offset < markers[index]
-
-
-def with_holes(data: Buffer, aborted: AbortedRanges = (), magic: int = MAGIC) -> Buffer:
+def with_holes(data: Buffer, is_aborted: IsAborted, magic: int = MAGIC) -> Buffer:
     """Replace the markers and aborted batches in `data` with holes of the format `magic`, for a FlyQ client.
 
     The result covers the same offsets with the same leader epochs (C3), and is never larger.
     """
-    view, aborts = memoryview(data), Aborts(aborted)
+    view = memoryview(data)
     pieces: list[Buffer] = []
     copied = 0
     first: BatchHeader | None = None  # the first batch that the latest hole replaces
     for position, header in iter_headers(view):
-        if not is_marker(header) and not aborts.include(header):
+        if not is_marker(header) and not (is_aborted and is_aborted(header)):
             continue
         if (
             first is not None
@@ -88,7 +68,7 @@ def with_holes(data: Buffer, aborted: AbortedRanges = (), magic: int = MAGIC) ->
     return b"".join([*pieces, view[copied:]]) if pieces else data
 
 
-def with_control_batches(data: Buffer, aborted: AbortedRanges, max_bytes: int) -> Visible:
+def with_control_batches(data: Buffer, is_aborted: IsAborted, max_bytes: int) -> Visible:
     """Drop the aborted batches from `data` and turn its markers into control batches, for a Kafka client.
 
     `data` must hold at least one batch. Control batches are larger than markers, so the result may have to end early
@@ -96,7 +76,7 @@ def with_control_batches(data: Buffer, aborted: AbortedRanges, max_bytes: int) -
     """
     pieces: list[Buffer] = []
     next_offset = size = 0
-    for piece, end in _for_kafka(memoryview(data), Aborts(aborted)):
+    for piece, end in _for_kafka(memoryview(data), is_aborted):
         size += len(piece)
         if pieces and size > max_bytes:
             break
@@ -105,10 +85,10 @@ def with_control_batches(data: Buffer, aborted: AbortedRanges, max_bytes: int) -
     return Visible(pieces[0] if len(pieces) == 1 else b"".join(pieces), next_offset)
 
 
-def _for_kafka(view: memoryview, aborts: Aborts) -> Iterator[tuple[Buffer, int]]:
+def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer, int]]:
     dropped: BatchHeader | None = None
     for position, header in iter_headers(view):
-        dropped = header if aborts.include(header) else None
+        dropped = header if is_aborted and is_aborted(header) else None
         if is_marker(header):
             yield control_batch(header, commit=commits(header)), header.next_offset
         elif dropped is None:

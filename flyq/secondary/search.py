@@ -3,6 +3,8 @@
 An index consists of parts, in files or in memory, that each cover a range of offsets and return candidate offsets.
 Each candidate's record is read and checked, so the result equals a full scan up to the high watermark. A lookup is
 limited by matches, response size, bytes read and time; if it stops early, it returns the offset to resume from.
+
+Aborted records are indexed like any others, and dropped here before they count towards a limit (T10).
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ class Query(msgspec.Struct, frozen=True):
 
     `start` is the inclusive lower offset bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the
     size of the response's batches, although one batch is always allowed. `max_scan_bytes` limits the bytes read, and
-    `limit` the number of matching records.
+    `limit` the number of matching records. `end` is the offset below which the client may read (T7).
     """
 
     field: IndexField
@@ -47,6 +49,8 @@ class Query(msgspec.Struct, frozen=True):
     limit: int = 100
     max_bytes: int = MIB
     max_scan_bytes: int = 32 * MIB
+    end: int = 2**63 - 1
+    read_uncommitted: bool = False
 
 
 class SearchResult(msgspec.Struct):
@@ -78,7 +82,7 @@ def search(
 ) -> SearchResult:
     """Run a lookup, in a worker thread. `pace` throttles the lookup, and receives the size of each examined batch.
 
-    Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`.
+    Raises `CorruptLog`, `LogClosed`, `StorageFailed`, `OSError`, or `NotReady` as `Log.is_aborted` does.
     """
     lookup = _Search(index, query, pace, deadline_passed)
     lookup.run()
@@ -98,7 +102,7 @@ class _Search:
         self._term = query.value[:MAX_TERM]
         self._prefix = query.prefix and len(query.value) <= MAX_TERM
         self._extractor = Extractor([query.field])
-        watermark, start = log.high_watermark, log.log_start_offset
+        watermark, start = min(log.high_watermark, query.end), log.log_start_offset
         self._low, self._high = start, watermark
         if query.start != DEFAULT_START:
             if query.newest_first:
@@ -250,6 +254,8 @@ class _Search:
         """Add the batch's matches in [low, high) to the result. Raises `_LimitReached` at a limit."""
         self.found.scanned += header.size
         self._pace(header.size)
+        if not self._query.read_uncommitted and self._log.is_aborted(header):
+            return
         offsets = self._matching(batch, header)
         if not offsets:
             return

@@ -21,7 +21,7 @@ from flyq.client.arguments import checked, topic_names
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.events import Notifier, OnState
 from flyq.client.listener import Listener
-from flyq.client.options import Acks, AutoOffsetReset, Compression
+from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
@@ -209,6 +209,7 @@ class Client:
         max_poll_records: int = 10_000,
         max_decompressed_bytes: int = 32 * MIB,
         check_crcs: bool = True,
+        isolation_level: IsolationLevel = "read_committed",
         key_deserializer: Deserializer[K] | None = None,
         value_deserializer: Deserializer[V] | None = None,
     ) -> Consumer[K, V]:
@@ -236,6 +237,7 @@ class Client:
             max_poll_records=max_poll_records,
             max_decompressed_bytes=max_decompressed_bytes,
             check_crcs=check_crcs,
+            isolation_level=isolation_level,
             key_deserializer=key_deserializer,
             value_deserializer=value_deserializer,
         )
@@ -255,6 +257,7 @@ class Client:
         partitions: Iterable[int] | None = None,
         start: Mapping[int, int] | None = None,
         max_decompressed_bytes: int = 32 * MIB,
+        isolation_level: IsolationLevel = "read_committed",
     ) -> Iterator[ConsumerRecord]:
         background = self._ensure_connected()
         inner = self._inner.lookup(
@@ -267,6 +270,7 @@ class Client:
             partitions=None if partitions is None else list(partitions),
             start=None if start is None else dict(start),
             max_decompressed_bytes=max_decompressed_bytes,
+            isolation_level=isolation_level,
         )
 
         async def next_chunk() -> list[ConsumerRecord]:

@@ -12,7 +12,8 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 from flyq.client.admin.admin import Admin
 from flyq.client.api import Client, connect
 from flyq.client.arguments import to_seconds, wrong_type
-from flyq.client.options import SendOptions, TopicConfigs
+from flyq.client.consumer.lag import OffsetLag
+from flyq.client.options import IsolationLevel, SendOptions, TopicConfigs
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.model.errors import BrokerUnreachable, FlyqError, UnknownGroup, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
@@ -72,7 +73,7 @@ class AsyncHelpers:
     async def read_records(
         self, topic: str, count: int = 0, *, timeout: float | timedelta = TIMEOUT_SECONDS
     ) -> list[ConsumerRecord]:
-        """Read a whole topic, without joining a group.
+        """Read the committed records of a whole topic, without joining a group.
 
         Args:
             topic: The topic name.
@@ -181,19 +182,21 @@ async def _require_topics(admin: Admin, topics: Sequence[str]) -> None:
         raise ConditionNotMet(f"topic {missing[0]!r} does not exist; existing topics: {others}")
 
 
-async def _offset_ranges(admin: Admin, topics: Sequence[str]) -> dict[TopicPartition, range]:
+async def _offset_ranges(
+    admin: Admin, topics: Sequence[str], isolation_level: IsolationLevel
+) -> dict[TopicPartition, range]:
     """The offsets of each non-empty partition."""
     partitions = [TopicPartition(state.topic, state.partition) for state in await admin.describe_partitions(topics)]
     starts = await admin.list_offsets(dict.fromkeys(partitions, "earliest"))
-    ends = await admin.list_offsets(dict.fromkeys(partitions, "latest"))
+    ends = await admin.list_offsets(dict.fromkeys(partitions, "latest"), isolation_level=isolation_level)
     return {tp: offsets for tp in partitions if (offsets := range(starts[tp].offset, ends[tp].offset))}
 
 
 async def _read_new_records(
     client: Client, topic: str, by_partition: dict[TopicPartition, list[ConsumerRecord]]
 ) -> None:
-    """Add the topic's unread records, up to the high watermarks, to `by_partition`."""
-    for tp, offsets in (await _offset_ranges(client.admin, [topic])).items():
+    """Add the topic's unread records, up to the end offsets, to `by_partition`."""
+    for tp, offsets in (await _offset_ranges(client.admin, [topic], "read_committed")).items():
         records = by_partition.setdefault(tp, [])
         start = records[-1].offset + 1 if records else offsets.start
         if start < offsets.stop:
@@ -219,10 +222,14 @@ async def _require_no_lag(admin: Admin, name: str, topics: Sequence[str]) -> Non
             raise ConditionNotMet(f"{state} and subscribes to no existing topic")
     await _require_topics(admin, topics)
     committed = {tp: commit.offset for tp, commit in group.offsets.items()}
+    ranges = await _offset_ranges(admin, topics, "read_uncommitted")
+    behind = {tp: committed.get(tp, 0) for tp, offsets in ranges.items() if committed.get(tp, -1) < offsets.stop}
+    # The offsets that are left may hold no records, such as the marker of the last transaction.
+    lags = await admin._groups.measure_lag(behind, timeout=_GRACE_SECONDS)
     lagging = [
-        f"\n  {tp.topic}-{tp.partition}: committed {committed.get(tp, 'nothing')}, end offset {offsets.stop}"
-        for tp, offsets in (await _offset_ranges(admin, topics)).items()
-        if committed.get(tp, -1) < offsets.stop
+        f"\n  {tp.topic}-{tp.partition}: committed {committed.get(tp, 'nothing')}, end offset {ranges[tp].stop}"
+        for tp in behind
+        if not isinstance(found := lags.get(tp), OffsetLag) or found.lag
     ]
     if lagging:
         raise ConditionNotMet(state + "".join(lagging))

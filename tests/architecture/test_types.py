@@ -24,6 +24,7 @@ from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import InvalidConfig, UsageError
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
+from flyq.model.messages.core import ISOLATION_LEVELS
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
 from flyq.records.compression import CODEC_NAMES
@@ -84,7 +85,12 @@ def test_blocks_keep_their_line_numbers_and_get_typed_fixtures() -> None:
 
 @pytest.mark.parametrize(
     ("alias", "values"),
-    [(flyq.Compression, CODEC_NAMES), (flyq.AutoOffsetReset, OFFSET_RESET_POLICIES), (flyq.OffsetPosition, OFFSETS)],
+    [
+        (flyq.Compression, CODEC_NAMES),
+        (flyq.AutoOffsetReset, OFFSET_RESET_POLICIES),
+        (flyq.OffsetPosition, OFFSETS),
+        (flyq.IsolationLevel, ISOLATION_LEVELS),
+    ],
 )
 def test_literals_list_the_accepted_values(alias: Any, values: Any) -> None:
     assert set(get_args(alias)) == set(values)

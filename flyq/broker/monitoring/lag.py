@@ -2,6 +2,9 @@
 
 Lag is measured in records, and in seconds as the age of the next unread record. It is computed locally on each metrics
 scrape: every broker has all committed offsets, and the leader has the watermarks and records.
+
+Lag counts up to the high watermark, so it includes the records behind an open transaction. It leaves out the holes,
+markers and aborted batches that follow a group's last record, because many clients never commit past them.
 """
 
 from __future__ import annotations
@@ -14,10 +17,12 @@ from typing import NamedTuple, TypeAlias
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
 from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.visible_reads import Reader, await_read, read_visible
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
+from flyq.model.limits import KIB
 from flyq.model.names import group_text
 from flyq.records.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
@@ -30,7 +35,8 @@ MAX_READS = 2_000
 MAX_CACHED_TIMESTAMPS = 50_000
 """The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
 MAX_EMPTY_BATCHES = 100
-"""The limit on empty batches that one timestamp lookup skips."""
+"""The limit on reads that find no record in one timestamp lookup."""
+_SKIP_BYTES = 256 * KIB
 MAX_CONCURRENT_READS = 16
 CACHE_SECONDS = 0.5
 _ROWS_PER_YIELD = 200
@@ -60,6 +66,8 @@ class GroupLag:
         self.rows: list[Lag] = []
         self.left_out = 0
         self._timestamp_cache: dict[tuple[PartitionId, int], int] = {}
+        self._skip_cache: dict[tuple[PartitionId, int, int], int] = {}
+        """By partition, leader epoch and offset: how far the log is known to have no committed record from there."""
         self._lock = asyncio.Lock()
         self._states = GroupStateCache()
         self._fresh_until = 0.0
@@ -93,12 +101,18 @@ class GroupLag:
         Followers are included, so that a follower that becomes the leader already has a lag history.
         """
         found, _ = await self._committed_offsets(self._local_replicas(leaders_only=False))
-        return {
-            (group, replica.topic, replica.id.partition): max(
-                0, replica.high_watermark - max(offset, replica.log_start_offset)
-            )
-            for group, replica, offset in found
-        }
+        lags: dict[GroupPartition, int] = {}
+        async with self._lock:
+            self._reads_left = MAX_READS
+            for group, replica, offset in found:
+                records = max(0, replica.high_watermark - max(offset, replica.log_start_offset))
+                # Only the leader can tell whether the remaining offsets hold any records.
+                if records and replica.log.has_transactions:
+                    await asyncio.sleep(0)
+                    if (row := await self._compute_row(group, replica, offset)) is not None:
+                        records = row.records
+                lags[group, replica.topic, replica.id.partition] = records
+        return lags
 
     async def _committed_offsets(
         self, replicas: Mapping[PartitionKey, ServedPartition]
@@ -133,7 +147,7 @@ class GroupLag:
     async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
         """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
         try:
-            end = partition.latest_offset()
+            end, stable = partition.latest_offset(committed=False), partition.last_stable_offset
         except FlyqError:
             return None
         offset = max(offset, partition.log_start_offset)
@@ -141,33 +155,41 @@ class GroupLag:
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         try:
             timestamp_ms, search_end = await self._timestamp_at(partition, offset)
+            if timestamp_ms is None and stable <= search_end < end:  # the group waits for an open transaction
+                offset = search_end
+                timestamp_ms, search_end = await self._read_timestamp(partition, Reader(committed=False), offset)
         except FlyqError:  # leadership moved or the log is damaged, so the lag in seconds is unknown
             timestamp_ms, search_end = None, offset
-        if timestamp_ms is None and search_end >= end:  # compaction has removed all remaining records
+        if timestamp_ms is None and search_end >= end:  # the remaining offsets hold no records
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
         seconds = None if timestamp_ms is None else max(0.0, (self._context.wall_ms() - timestamp_ms) / 1000)
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
     async def _timestamp_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
-        """Return the timestamp of the first record from `offset` on (or None), and the offset the search reached."""
+        """Return the timestamp of the first committed record from `offset` on (or None), and the offset reached."""
         timestamp, search_end = self._timestamp_cache.pop((partition.id, offset), None), offset
         if timestamp is None:
-            timestamp, search_end = await self._read_timestamp(partition, offset)
+            key = partition.id, partition.leader_epoch, offset
+            timestamp, search_end = await self._read_timestamp(partition, Reader(), self._skip_cache.pop(key, offset))
+            if timestamp is None and search_end > offset:
+                self._skip_cache[key] = search_end
+                if len(self._skip_cache) > MAX_CACHED_TIMESTAMPS:
+                    del self._skip_cache[next(iter(self._skip_cache))]
         if timestamp is not None:
             self._timestamp_cache[(partition.id, offset)] = timestamp
             if len(self._timestamp_cache) > MAX_CACHED_TIMESTAMPS:
                 del self._timestamp_cache[next(iter(self._timestamp_cache))]
         return timestamp, search_end
 
-    async def _read_timestamp(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
-        for _ in range(MAX_EMPTY_BATCHES):
-            if self._reads_left <= 0 or offset >= partition.high_watermark:
+    async def _read_timestamp(self, partition: ServedPartition, reader: Reader, offset: int) -> tuple[int | None, int]:
+        for attempt in range(MAX_EMPTY_BATCHES):
+            if self._reads_left <= 0 or offset >= reader.end(partition):
                 break
             self._reads_left -= 1
-            # Read a single batch, without leader epoch checks.
-            result = partition.read(offset, 1, -1, -1)
-            if isinstance(result, asyncio.Future):
-                result = await result
+            if attempt:
+                await asyncio.sleep(0)  # let other tasks run during a long aborted transaction
+            # Read a single batch at first, without leader epoch checks.
+            result = await await_read(read_visible(partition, reader, offset, _SKIP_BYTES if attempt else 1, -1, -1))
             if not len(result.data):
                 break
             found, offset = await find_first_timestamp(result.data, offset)

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from msgspec.structs import replace
 
 from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.visible_reads import Reader, await_read, read_visible
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
@@ -128,14 +129,15 @@ class Converter:
     def read(
         self,
         partition: ServedPartition,
+        reader: Reader,
         offset: int,
         max_bytes: int,
         leader_epoch: int,
         last_epoch: int,
-        formats: tuple[int, ...],
     ) -> Read | asyncio.Future[Any]:
-        """Like `ServedPartition.read`, but return only batches of the given formats."""
-        result = partition.read(offset, max_bytes, leader_epoch, last_epoch)
+        """Like `read_visible`, but return only batches of the reader's formats."""
+        formats = reader.formats
+        result = read_visible(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
         if not isinstance(result, asyncio.Future):
             if not needs_conversion(result.data, formats):
                 return result
@@ -145,14 +147,16 @@ class Converter:
                 )
                 if not isinstance(converted, budget.BudgetLock):
                     return converted
-        reread = partial(partition.read, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch)
+        reread = partial(
+            read_visible, partition, reader, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch
+        )
         work = partial(self._convert_forwards, partition.id, formats, offset)
         return asyncio.create_task(self._read_and_convert(result, reread, work, formats, max_bytes))
 
     async def backwards(
         self, partition: PartitionId, buffers: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
     ) -> list[Buffer]:
-        """Convert the result of `ServedPartition.read_backwards`, keeping its newest batches."""
+        """Convert the result of `read_visible_backwards`, keeping its newest batches."""
         if not any(needs_conversion(data, formats) for data in buffers):
             return buffers
 
@@ -284,11 +288,6 @@ class Converter:
                 else:
                     yield from [part for part in parts if part.next_offset > cursor]
                 cursor = parts[0].base_offset - 1 if descending else parts[-1].next_offset
-
-
-async def await_read(result: Read | asyncio.Future[Any]) -> Read:
-    """Wait for a read if it is a future."""
-    return cast(Read, await result) if isinstance(result, asyncio.Future) else result
 
 
 async def _run_large(work: Callable[[], _T]) -> _T:

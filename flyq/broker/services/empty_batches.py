@@ -1,4 +1,4 @@
-"""Extends a read to the next record if the read found only empty batches, which compaction leaves behind.
+"""Extends a read to the next record if the read found only empty batches, which compaction and T10 leave behind.
 
 Some Kafka clients advance only by the records that they receive, and would fetch the same empty batches for ever.
 """
@@ -10,18 +10,21 @@ from collections.abc import Callable
 from typing import Any
 
 from flyq.broker.services.context import Read
-from flyq.broker.services.converter import ConvertedRead, await_read
+from flyq.broker.services.converter import ConvertedRead
+from flyq.broker.services.visible_reads import Reader, await_read
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.rewrite import emptied_batch
+from flyq.records.visibility import MAX_SPAN
 
 _SCAN_BYTES = 64 * KIB
+_MAX_SCANS = 64
+"""Limits the reads for a FlyQ client, whose request would otherwise time out in a large aborted transaction. A Kafka
+client needs no limit, because it gets a control record for aborted batches."""
 _MAX_UNMERGED_BATCHES = 4
 """Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
-_MAX_SPAN = 2**31
-"""The most offsets that one merged batch can cover, because its last offset delta is a signed 32-bit integer."""
 _NO_RECORDS = bytes(4)
 """A record count of zero. The count is the last field of a batch header."""
 
@@ -33,14 +36,16 @@ def has_no_records(data: Buffer) -> bool:
     return not any(header.record_count for _, header in iter_headers(data))
 
 
-async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int) -> Read:
+async def read_to_records(
+    first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int, reader: Reader
+) -> Read:
     """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
 
     That batch is included even if it exceeds `max_bytes`; later batches are included if they fit.
     `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
     """
     empty: list[BatchHeader] = []
-    result = first
+    result, scans = first, 0
     try:
         while len(result.data):
             for _, header in iter_headers(result.data):
@@ -50,6 +55,8 @@ async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio
                     plain_size = result.plain_size if isinstance(result, ConvertedRead) else 0
                     return ConvertedRead(b"".join((empty_bytes, result.data)), result.next_offset, plain_size)
                 _append(empty, header)
+            if (scans := scans + 1) > _MAX_SCANS and not reader.kafka:
+                break
             await asyncio.sleep(0)
             result = await await_read(read(result.next_offset, _SCAN_BYTES))
     except FlyqError:
@@ -58,7 +65,7 @@ async def read_to_records(first: Read, read: Callable[[int, int], Read | asyncio
 
 
 def _append(empty: list[BatchHeader], header: BatchHeader) -> None:
-    if len(empty) >= _MAX_UNMERGED_BATCHES and header.next_offset - empty[-1].base_offset <= _MAX_SPAN:
+    if len(empty) >= _MAX_UNMERGED_BATCHES and header.next_offset - empty[-1].base_offset <= MAX_SPAN:
         base = empty.pop().base_offset
         header = header._replace(
             base_offset=base,

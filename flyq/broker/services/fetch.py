@@ -1,8 +1,9 @@
-"""Reads whole batches below the high watermark (C1), forwards or backwards.
+"""Reads whole batches below the high watermark (C1) or the last stable offset (T7), forwards or backwards.
 
 A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the partitions in
 turn, using a worker for disk reads. With too little data it sleeps, without polling, until a high watermark advances, a
-partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format.
+partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format
+or `read_visible` hides some of their batches.
 
 Memory is bounded in four ways. Only the first batch of a response may exceed a limit. A sleeping fetch drops its data
 and reads it again for the response. When many fetches wake together, only a few read in each event loop iteration, so
@@ -25,6 +26,7 @@ from flyq.broker.services.divergence import check_position
 from flyq.broker.services.empty_batches import has_no_records, read_to_records
 from flyq.broker.services.fetch_limits import OversizedBatches, partition_limit
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.visible_reads import Reader, read_visible_backwards
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
@@ -113,16 +115,17 @@ class FetchHandler:
         self, message: FetchRequest, fetch_partition: FetchPartition, max_bytes: int
     ) -> Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]:
         """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
+        reader = _reader_of(message)
         try:
             partition = self.partition(fetch_partition)
             size_limit = min(max_bytes, fetch_partition.max_bytes)
             result = self.converter.read(
                 partition,
+                reader,
                 fetch_partition.offset,
                 size_limit,
                 fetch_partition.leader_epoch,
                 fetch_partition.last_epoch,
-                message.formats,
             )
         except FlyqError as error:
             return Reply(FetchResponse([self.error_result(fetch_partition, error)]))
@@ -132,20 +135,25 @@ class FetchHandler:
         size = len(data)
         if (message.max_wait_ms and (not size or size < message.min_bytes)) or has_no_records(data):
             return WaitingFetch(self, message, max_bytes).start((partition, result))
-        return Reply(FetchResponse([self.success_result(fetch_partition, partition, size)]), (data,) if size else ())
+        success = self.success_result(fetch_partition, partition, reader, size)
+        return Reply(FetchResponse([success]), (data,) if size else ())
 
-    def success_result(self, fetch_partition: FetchPartition, partition: ServedPartition, size: int) -> FetchResult:
+    def success_result(
+        self, fetch_partition: FetchPartition, partition: ServedPartition, reader: Reader, size: int
+    ) -> FetchResult:
         """Build the result of a successful partition read, and update the metrics."""
         if size:
             self.oversized.remove(fetch_partition)
             self._metrics.topic(partition.topic).sent_bytes.value += size
+        stable, watermark = partition.last_stable_offset, partition.high_watermark
         return FetchResult(
             topic_id=fetch_partition.topic_id,
             partition=fetch_partition.partition,
             size=size,
-            high_watermark=partition.high_watermark,
+            high_watermark=stable if reader.committed else watermark,
             log_start_offset=partition.log_start_offset,
             lease=partition.lease_held,
+            undecided=None if stable == watermark else (stable, watermark),
         )
 
     def error_result(self, fetch_partition: FetchPartition, error: FlyqError) -> FetchResult:
@@ -175,6 +183,11 @@ class FetchHandler:
         return partition
 
 
+def _reader_of(message: FetchRequest) -> Reader:
+    kafka = bool(message.partitions) and type(message.partitions[0]) is KafkaFetchPartition
+    return Reader(message.formats, not message.read_uncommitted, kafka)
+
+
 async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_bytes: int) -> Reply[FetchResponse]:
     """Read backwards from each partition in turn, without waiting for new records.
 
@@ -183,7 +196,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
     """
     results: list[FetchResult] = []
     payload: list[Buffer] = []
-    remaining_bytes = max_bytes
+    remaining_bytes, reader = max_bytes, _reader_of(message)
     for fetch_partition in message.partitions:
         try:
             partition = handler.partition(fetch_partition)
@@ -192,8 +205,8 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
             batches: list[Buffer] = []
             if remaining_bytes > 0:
                 size_limit = min(remaining_bytes, fetch_partition.max_bytes)
-                batches = await partition.read_backwards(
-                    fetch_partition.offset, size_limit, fetch_partition.leader_epoch
+                batches = await read_visible_backwards(
+                    partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch
                 )
                 batches = await handler.converter.backwards(
                     partition.id, batches, fetch_partition.offset, size_limit, message.formats
@@ -201,7 +214,7 @@ async def fetch_backwards(handler: FetchHandler, message: FetchRequest, max_byte
             size = sum(map(len, batches))
             if payload and size > min(remaining_bytes, partition_limit(fetch_partition, size)):
                 batches, size, remaining_bytes = [], 0, 0
-            results.append(handler.success_result(fetch_partition, partition, size))
+            results.append(handler.success_result(fetch_partition, partition, reader, size))
         except FlyqError as error:
             results.append(handler.error_result(fetch_partition, error))
             continue
@@ -245,7 +258,7 @@ class WaitingFetch:
     def __init__(self, handler: FetchHandler, message: FetchRequest, max_bytes: int) -> None:
         self._handler = handler
         self._slots = [_Slot(fetch_partition) for fetch_partition in message.partitions]
-        self._formats = message.formats
+        self._reader = _reader_of(message)
         self._converted_bytes = 0
         self._max_bytes = max_bytes
         self._min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
@@ -359,9 +372,11 @@ class WaitingFetch:
             return True
         assert slot.partition is not None
         if not slot.has_records and has_no_records(result.data):
-            if result.next_offset < slot.partition.high_watermark and not slot.scanned:
+            if result.next_offset < self._reader.end(slot.partition) and not slot.scanned:
                 slot.scanned = True
-                extended = read_to_records(result, partial(self._read_at, slot), self._remaining_bytes(slot))
+                extended = read_to_records(
+                    result, partial(self._read_at, slot), self._remaining_bytes(slot), self._reader
+                )
                 return self._add_or_defer(index, self._loop.create_task(extended))
         elif len(result.data):
             slot.has_records = True
@@ -380,7 +395,7 @@ class WaitingFetch:
     def _read_at(self, slot: _Slot, offset: int, size: int, epoch: int = NO_EPOCH) -> Read | asyncio.Future[Any]:
         assert slot.partition is not None
         return self._handler.converter.read(
-            slot.partition, offset, size, slot.fetch_partition.leader_epoch, epoch, self._formats
+            slot.partition, self._reader, offset, size, slot.fetch_partition.leader_epoch, epoch
         )
 
     def _remaining_bytes(self, slot: _Slot) -> int:
@@ -446,7 +461,9 @@ class WaitingFetch:
             self._final
             or self._failed
             or self._wait_expired
-            or (self._total_bytes and self._total_bytes >= self._min_bytes)
+            or (
+                self._total_bytes and (self._total_bytes >= self._min_bytes or any(map(self._is_skipping, self._slots)))
+            )
         )
         ready = ready or self._discarded_bytes > 0 or self._first_slot > 0  # data was left out, so do not wait for more
         # Partitions that have reached their size limit are not watched: they would wake the fetch at once, in vain.
@@ -458,13 +475,25 @@ class WaitingFetch:
         for slot in watched:
             assert slot.partition is not None  # otherwise `_failed` would be set
             slot.idle = True
-            self._watches.append(
-                slot.partition.when_readable(slot.next_offset, partial(self._on_partition_changed, slot))
-            )
+            wake = partial(self._on_partition_changed, slot)
+            self._watches.append(slot.partition.when_readable(slot.next_offset, wake, self._reader.committed))
         for slot in self._slots:
             if slot.pieces:
                 slot.pieces = []
                 self._data_dropped = True
+
+    def _is_skipping(self, slot: _Slot) -> bool:
+        """Whether the slot may be short of `min_bytes` only because aborted batches were hidden.
+
+        Waiting would then limit the client to one read of aborted batches per `max_wait_ms`.
+        """
+        partition = slot.partition
+        return (
+            partition is not None
+            and slot.size > 0
+            and partition.log.has_transactions
+            and slot.next_offset < self._reader.end(partition)
+        )
 
     def _on_partition_changed(self, slot: _Slot) -> None:
         slot.idle = False
@@ -510,7 +539,7 @@ class WaitingFetch:
             return
         # Queue the skipped partitions that have records, so that a later fetch starts with one of them.
         for slot in self._slots[: self._first_slot]:
-            if slot.partition is not None and slot.partition.high_watermark > slot.fetch_partition.offset:
+            if slot.partition is not None and self._reader.end(slot.partition) > slot.fetch_partition.offset:
                 self._handler.oversized.add(slot.fetch_partition)
         results, payload = [], []
         for slot in self._slots:
@@ -519,7 +548,7 @@ class WaitingFetch:
                 continue
             assert slot.partition is not None
             # Data read before an error is valid. The next fetch reports the error.
-            results.append(self._handler.success_result(slot.fetch_partition, slot.partition, slot.size))
+            results.append(self._handler.success_result(slot.fetch_partition, slot.partition, self._reader, slot.size))
             payload.extend(slot.pieces)
         self._reply.settle(Reply(FetchResponse(results), payload))
 

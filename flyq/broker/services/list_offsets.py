@@ -1,4 +1,7 @@
-"""Finds the log start, high watermark, log end, end of a leader epoch, or first offset at or after a timestamp."""
+"""Finds the log start, readable end, log end, end of a leader epoch, or first offset at or after a timestamp.
+
+The readable end is the last stable offset for a `committed` query (T7), and otherwise the high watermark.
+"""
 
 from __future__ import annotations
 
@@ -29,25 +32,26 @@ _MAX_CONCURRENT_LOOKUPS = 16
 async def list_offsets(context: LogContext, request: ServiceRequest[ListOffsetsRequest]) -> Reply[ListOffsetsResponse]:
     """Return one result per query, in request order. An error affects only its own partition."""
     message = request.message
+    committed = not message.read_uncommitted
     semaphore = asyncio.Semaphore(_MAX_CONCURRENT_LOOKUPS)
 
     async def find_limited(query: OffsetQuery) -> OffsetResult:
         async with semaphore:
-            return await _find(context, query)
+            return await _find(context, query, committed)
 
     if len(message.partitions) == 1:
-        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0])]))
+        return Reply(ListOffsetsResponse([await _find(context, message.partitions[0], committed)]))
     return Reply(ListOffsetsResponse(await asyncio.gather(*map(find_limited, message.partitions))))
 
 
-async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
+async def _find(context: LogContext, query: OffsetQuery, committed: bool) -> OffsetResult:
     try:
         partition: ServedPartition = context.partitions.get(PartitionId(query.topic_id, query.partition))
         check_epoch(partition, query.leader_epoch)
         if query.at == AT_EPOCH_END:
             (epoch, offset), timestamp = _epoch_end(partition, query.record_epoch), -1
         else:
-            offset, timestamp = await _look_up(partition, query.at)
+            offset, timestamp = await _look_up(partition, query.at, committed)
             written = offset < partition.log_end_offset
             epoch = partition.log.leader_epochs.epoch_at(offset) if written else partition.leader_epoch
     except FlyqError as error:
@@ -64,34 +68,34 @@ async def _find(context: LogContext, query: OffsetQuery) -> OffsetResult:
     )
 
 
-async def _look_up(partition: ServedPartition, target: int) -> tuple[int, int]:
+async def _look_up(partition: ServedPartition, target: int, committed: bool) -> tuple[int, int]:
     """Return (offset, timestamp), with -1 for a value that does not exist."""
     if target == AT_EARLIEST:
         return partition.log_start_offset, -1
     if target == AT_LATEST:
-        return partition.latest_offset(), -1
+        return partition.latest_offset(committed), -1
     if target == AT_LOG_END:
         return partition.log_end_offset, -1
-    if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target)):
+    if target != AT_MAX_TIMESTAMP and (match := await partition.offset_for_timestamp(target, committed)):
         return match
     # Report no match only once a new leader's high watermark has caught up: until then, committed records may lie
     # above the high watermark, and a client that finds no match would skip them by seeking to the end.
     partition.latest_offset()  # raises until the high watermark has caught up (C2)
     if target == AT_MAX_TIMESTAMP:
-        return await _max_timestamp(partition)
-    return await partition.offset_for_timestamp(target) or (-1, -1)
+        return await _max_timestamp(partition, committed)
+    return await partition.offset_for_timestamp(target, committed) or (-1, -1)
 
 
-async def _max_timestamp(partition: ServedPartition) -> tuple[int, int]:
+async def _max_timestamp(partition: ServedPartition, committed: bool) -> tuple[int, int]:
     """Find the record with the largest timestamp.
 
-    The largest timestamp in any segment is tried first. If the record with that timestamp is deleted or uncommitted, a
-    binary search over smaller timestamps follows.
+    The largest timestamp in any segment is tried first. If that is the timestamp of a marker, or of a record that is
+    deleted or not readable, a binary search over smaller timestamps follows.
     """
     best = -1, -1
     probe = high = max(segment.max_timestamp for segment in partition.describe().segments)
     while best[1] < high:
-        if match := await partition.offset_for_timestamp(probe):
+        if match := await partition.offset_for_timestamp(probe, committed):
             best = match
         else:
             high = probe - 1

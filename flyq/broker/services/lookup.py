@@ -6,6 +6,7 @@ from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.converter import Converter
 from flyq.broker.services.list_offsets import check_epoch
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.visible_reads import check_not_truncated
 from flyq.model.errors import BrokerBusy, ConfigError, CorruptBatch, CorruptLog, FlyqError, NotAvailable, UnknownIndex
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import IndexField, index_fields, parse_index_field
@@ -60,8 +61,8 @@ async def _find(
     partition: ServedPartition = context.partitions.get(partition_id)
     check_epoch(partition, lookup_partition.leader_epoch)
     field = indexed_field(partition, message.field)
-    # This call is only a check: it raises if this leader's high watermark may be stale (C2, L9).
-    partition.latest_offset()
+    # This raises if this leader's high watermark may be stale (C2, L9).
+    end = partition.latest_offset(not message.read_uncommitted)
     size_limit = context.response_size_limit()
     if size_limit <= _EXHAUSTED_THRESHOLD_BYTES:
         raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
@@ -75,8 +76,13 @@ async def _find(
         message.limit,
         min(message.max_bytes, size_limit),
         MAX_LOOKUP_SCAN_BYTES,
+        end,
+        message.read_uncommitted,
     )
+    epoch, log = partition.leader_epoch, partition.log
     matches = await secondary.look_up(partition_id, query)
+    if log.has_transactions:
+        check_not_truncated(partition, epoch)
     matches = await converter.lookup(partition_id, matches, query, message.formats)
     context.metrics.topic(partition.topic).sent_bytes.value += sum(map(len, matches.batches))
     return matches

@@ -274,7 +274,8 @@ async def _offset_rows(
     tps = await find_partitions(client, names, partition_numbers, regex=regex)
     admin = client.admin
     low, high, end = [
-        await admin.list_offsets(dict.fromkeys(tps, position)) for position in ("earliest", "latest", "log_end")
+        await admin.list_offsets(dict.fromkeys(tps, position), isolation_level="read_uncommitted")
+        for position in ("earliest", "latest", "log_end")
     ]
     by_time = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
     return [

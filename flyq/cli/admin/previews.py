@@ -28,12 +28,12 @@ def describe_time(at_ms: int) -> str:
 async def offset_ranges(
     client: Client, topic: str, partitions: Iterable[TopicPartition] | None = None
 ) -> dict[TopicPartition, range]:
-    """Return the readable offset range of the given partitions, or of all partitions. Raises `FlyqError`."""
+    """Return the replicated offset range of the given partitions, or of all partitions. Raises `FlyqError`."""
     if partitions is None:
         description = (await client.admin.describe_topics([topic]))[topic]
         partitions = [TopicPartition(topic, part.partition) for part in description.partitions]
     low = await client.admin.list_offsets(dict.fromkeys(partitions, "earliest"))
-    high = await client.admin.list_offsets(dict.fromkeys(low, "latest"))
+    high = await client.admin.list_offsets(dict.fromkeys(low, "latest"), isolation_level="read_uncommitted")
     return {tp: range(low[tp].offset, high[tp].offset) for tp in low}
 
 

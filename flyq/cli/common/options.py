@@ -54,6 +54,13 @@ acks_option = click.option(
 
 progress_option = click.option("--no-progress", is_flag=True, help="Hide the progress display.")
 
+isolation_option = click.option(
+    "--isolation-level",
+    type=click.Choice(("read_committed", "read_uncommitted")),
+    default="read_committed",
+    show_default=True,
+    help="read_uncommitted includes the records of open and aborted transactions.",
+)
 key_option = click.option("--key", help="Only records with this key.")
 headers_option = click.option(
     "--header", "headers", multiple=True, metavar="NAME[=VALUE]", help="Only records with this header."

@@ -13,6 +13,7 @@ from flyq.cli.common.group_names import group_bytes
 from flyq.cli.common.input import argument_bytes
 from flyq.cli.common.options import (
     headers_option,
+    isolation_option,
     key_option,
     parse_numbers,
     progress_option,
@@ -37,6 +38,7 @@ from flyq.model.ids import TopicPartition
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
+    from flyq.client.options import IsolationLevel
 
 FORMAT_HELP = (
     "value, json, or a format string with %t topic, %p partition, %o offset, %k key, %v value, %h headers, %d "
@@ -63,6 +65,7 @@ class Job(NamedTuple):
     instance: str | None = None
     commit: bool = True
     where: Where | None = None
+    isolation_level: IsolationLevel = "read_committed"
 
     def matches(self, record: ConsumerRecord) -> bool:
         """Return whether the record matches --key and --header."""
@@ -110,6 +113,7 @@ class Job(NamedTuple):
 )
 @click.option("--order", type=click.Choice(ORDERS), help="With --where: result order.  [default: oldest]")
 @click.option("--skip-corrupt", is_flag=True, help="Report and skip batches that cannot be decoded.")
+@isolation_option
 @regex_option
 @progress_option
 @target_options
@@ -129,6 +133,7 @@ def consume(
     where: str | None,
     order: str | None,
     skip_corrupt: bool,
+    isolation_level: IsolationLevel,
     regex: bool,
     no_progress: bool,
 ) -> None:
@@ -146,7 +151,11 @@ def consume(
         raise UsageError("--where cannot be combined with -o or -g")
     if where is None and order is not None:
         raise UsageError("--order requires --where; use flyq tail for the newest records")
-    lookup = None if where is None else parse_where(where)._replace(newest_first=order == NEWEST)
+    lookup = (
+        None
+        if where is None
+        else parse_where(where)._replace(newest_first=order == NEWEST, isolation_level=isolation_level)
+    )
     spec = parse_offset_spec(offset or ("end" if group is None else "stored"), SystemClock().wall_ms())
     if group is not None:
         check_spec(spec)
@@ -167,6 +176,7 @@ def consume(
         instance,
         not no_commit,
         lookup,
+        isolation_level,
     )
     target.run(_consume, job, progress=not no_progress and (not sys.stdout.isatty()))
 
@@ -183,7 +193,7 @@ async def _consume(client: Client, job: Job, *, progress: bool) -> None:
 
 
 async def _read(client: Client, job: Job, tps: Sequence[TopicPartition], counter: Progress) -> None:
-    async with client.consumer(auto_offset_reset="none") as consumer:
+    async with client.consumer(auto_offset_reset="none", isolation_level=job.isolation_level) as consumer:
         starts, stops = await find_bounds(consumer, tps, job.spec, until_end=job.until_end)
         await consumer.assign(tps)
         for tp, start in starts.items():
@@ -201,7 +211,14 @@ async def _read_in_group(
 ) -> None:
     manual_assignment = job.partitions is not None
     new_consumer = group_consumer(
-        client, tps, group, job.instance, job.spec, manual_assignment=manual_assignment, commit=job.commit
+        client,
+        tps,
+        group,
+        job.instance,
+        job.spec,
+        manual_assignment=manual_assignment,
+        commit=job.commit,
+        isolation_level=job.isolation_level,
     )
     async with until_sigterm(), new_consumer as consumer:
         end = None

@@ -11,14 +11,16 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.consume.offset_spec import From, OffsetSpec
-from flyq.model.errors import UsageError
+from flyq.model.errors import FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
-    from flyq.client.options import AutoOffsetReset
+    from flyq.client.consumer.lag import OffsetLag
+    from flyq.client.options import AutoOffsetReset, IsolationLevel
 
+_LAG_TIMEOUT_SECONDS = 5.0
 _RESET: dict[From, AutoOffsetReset | None] = {From.STORED: None, From.START: "earliest", From.END: "latest"}
 
 
@@ -39,6 +41,7 @@ def group_consumer(
     *,
     manual_assignment: bool,
     commit: bool,
+    isolation_level: IsolationLevel = "read_committed",
 ) -> Consumer:
     """Create a consumer that subscribes to the topics of `tps` or, with `manual_assignment`, is assigned `tps`."""
     topics = [] if manual_assignment else list(dict.fromkeys(tp.topic for tp in tps))
@@ -49,6 +52,7 @@ def group_consumer(
         group_instance_id=instance,
         enable_auto_commit=commit,
         auto_offset_reset=_RESET[spec.kind],
+        isolation_level=isolation_level,
     )
     # A group consumer normally commits the positions at which it starts. --no-commit must prevent that too.
     consumer.stores_start_offsets = commit
@@ -87,6 +91,7 @@ class GroupEnd:
     def __init__(self, consumer: Consumer, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]):
         self._consumer = consumer
         self._ends = {tp: end for tp, end in ends.items() if end > starts[tp]}
+        self._committed: dict[TopicPartition, int] = {}
 
     async def is_reached(self) -> bool:
         """Return whether every partition has reached its end offset. Finished partitions are not checked again."""
@@ -94,10 +99,28 @@ class GroupEnd:
         await self._remove_finished([tp for tp in self._ends if tp in assigned])
         others = [tp for tp in self._ends if tp not in assigned]
         if others:
-            for tp, committed in (await self._consumer.committed(*others)).items():
-                if committed is not None and committed.offset >= self._ends[tp]:
-                    del self._ends[tp]
+            await self._remove_committed(others)
         return not self._ends
+
+    async def _remove_committed(self, others: Sequence[TopicPartition]) -> None:
+        behind: dict[TopicPartition, int] = {}
+        for tp, committed in (await self._consumer.committed(*others)).items():
+            if committed is not None and committed.offset >= self._ends[tp]:
+                del self._ends[tp]
+            elif committed is not None:
+                # A member that has stopped committing may have only markers and aborted records left.
+                if self._committed.get(tp) == committed.offset:
+                    behind[tp] = committed.offset
+                self._committed[tp] = committed.offset
+        for tp, found in (await self._measure_lag(behind)).items():
+            if not isinstance(found, FlyqError) and found.end - found.lag >= self._ends[tp]:
+                del self._ends[tp]
+
+    async def _measure_lag(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetLag | FlyqError]:
+        from flyq.client.consumer.lag import measure_lag
+
+        cluster, uncommitted = self._consumer._cluster, self._consumer.settings.read_uncommitted
+        return await measure_lag(cluster, offsets, timeout=_LAG_TIMEOUT_SECONDS, read_uncommitted=uncommitted)
 
     async def _remove_finished(self, assigned: Iterable[TopicPartition]) -> None:
         for tp in assigned:

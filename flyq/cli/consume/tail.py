@@ -10,7 +10,14 @@ import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.input import argument_bytes
-from flyq.cli.common.options import headers_option, key_option, parse_numbers, regex_option, target_options
+from flyq.cli.common.options import (
+    headers_option,
+    isolation_option,
+    key_option,
+    parse_numbers,
+    regex_option,
+    target_options,
+)
 from flyq.cli.common.progress import Progress
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
@@ -24,6 +31,7 @@ from flyq.model.ids import TopicPartition
 if TYPE_CHECKING:
     from flyq.client.api import Client
     from flyq.client.consumer.consumer import Consumer
+    from flyq.client.options import IsolationLevel
 
 MAX_LINES = 1_000_000
 """Maximum for --lines. It limits memory use: records are read newest first, and buffered to print oldest first."""
@@ -39,6 +47,7 @@ MAX_LINES = 1_000_000
 @click.option("--record-format", default="value", show_default=True, metavar="FORMAT", help=FORMAT_HELP)
 @key_option
 @headers_option
+@isolation_option
 @regex_option
 @target_options
 def tail(
@@ -50,6 +59,7 @@ def tail(
     record_format: str,
     key: str | None,
     headers: tuple[str, ...],
+    isolation_level: IsolationLevel,
     regex: bool,
 ) -> None:
     """Print the latest records of TOPICs, newest last.
@@ -68,12 +78,13 @@ def tail(
         headers=[parse_header(text) for text in headers],
         skip_corrupt=False,
         printer=stdout_printer(record_format),
+        isolation_level=isolation_level,
     )
     target.run(_tail, job, lines, follow=follow)
 
 
 async def _tail(client: Client, job: Job, lines: int, *, follow: bool) -> None:
-    async with client.consumer(auto_offset_reset="none") as consumer:
+    async with client.consumer(auto_offset_reset="none", isolation_level=job.isolation_level) as consumer:
         tps = await find_partitions(client, job.topics, job.partitions, regex=job.regex)
         await consumer.assign(tps)
         positions = await consumer.end_offsets(tps)

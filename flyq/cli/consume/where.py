@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from flyq.client.api import Client
+    from flyq.client.options import IsolationLevel
     from flyq.client.records import ConsumerRecord
     from flyq.model.ids import TopicPartition
 
@@ -31,6 +32,7 @@ class Where(NamedTuple):
     value: bytes
     prefix: bool
     newest_first: bool = False
+    isolation_level: IsolationLevel = "read_committed"
 
 
 def parse_where(text: str) -> Where:
@@ -76,6 +78,7 @@ async def write_matches(
             prefix=where.prefix,
             newest_first=where.newest_first,
             partitions=partition_numbers,
+            isolation_level=where.isolation_level,
         )
         async for record in found:
             if remaining is not None and remaining <= len(batch):

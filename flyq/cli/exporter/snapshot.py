@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -94,6 +94,8 @@ class ClusterPoller:
         self._name_filter = name_filter
         self._timestamps: dict[tuple[int, int, int], int] = {}
         """Record timestamps by topic ID, partition and offset."""
+        self._skipped: dict[tuple[int, int, int], int] = {}
+        """By the same key, the end of the offsets that are known to hold no committed records."""
 
     async def poll(self, client: Client) -> ClusterSnapshot:
         """Take a snapshot. Raises `FlyqError` if no broker responds in time."""
@@ -128,6 +130,7 @@ class ClusterPoller:
         ]
         exported = entries[:MAX_POSITIONS]
         lagging: dict[tuple[int, int, int], TopicPartition] = {}
+        skipped, self._skipped = self._skipped, {}
         # Each row is a position and the (topic ID, partition, offset) of the group's next unread record.
         rows = []
         for group, entry in exported:
@@ -137,24 +140,36 @@ class ClusterPoller:
             if log is not None and log.high_watermark >= 0:
                 offset = max(entry.offset, log.log_start_offset)
                 lag = max(0, log.high_watermark - offset)
-            if lag:
+            if lag and skipped.get((*key, offset)) == offset + lag:  # nothing was written since the last poll
+                self._skipped[*key, offset] = offset + lag
+            elif lag:
                 lagging[*key, offset] = TopicPartition(topics[key], entry.partition)
             rows.append((Position(group, topics[key], entry.partition, entry.offset, lag, None), (*key, offset)))
-        await self._read_timestamps(client, lagging)
+        await self._read_timestamps(client, lagging, skipped)
         return [self._with_time_lag(row, record_key, sample.wall_ms) for row, record_key in rows], len(entries) - len(
             exported
         )
 
     def _with_time_lag(self, row: Position, record_key: tuple[int, int, int], now_ms: int) -> Position:
+        if row.lag and record_key in self._skipped:
+            row = row._replace(lag=max(0, record_key[2] + row.lag - self._skipped[record_key]))
         if not row.lag:
             return row._replace(seconds=None if row.lag is None else 0.0)
         timestamp = self._timestamps.get(record_key)
         return row if timestamp is None else row._replace(seconds=max(0, now_ms - timestamp) / 1000)
 
-    async def _read_timestamps(self, client: Client, lagging: dict[tuple[int, int, int], TopicPartition]) -> None:
-        """Drop the cached timestamps that are no longer needed, and read the missing ones."""
+    async def _read_timestamps(
+        self,
+        client: Client,
+        lagging: dict[tuple[int, int, int], TopicPartition],
+        skipped: Container[tuple[int, int, int]],
+    ) -> None:
+        """Drop the cached timestamps that are no longer needed, and read the missing ones.
+
+        The positions in `skipped` are measured again, because their next record may belong to an open transaction.
+        """
         self._timestamps = {
-            record_key: self._timestamps[record_key] for record_key in lagging if record_key in self._timestamps
+            key: self._timestamps[key] for key in lagging if key in self._timestamps and key not in skipped
         }
         missing = [record_key for record_key in lagging if record_key not in self._timestamps][:MAX_TIMESTAMP_READS]
         ids = {lagging[record_key]: record_key[:2] for record_key in missing}
@@ -165,8 +180,12 @@ class ClusterPoller:
             if seconds_left <= 0:
                 return
             for tp, found in (await group_admin.measure_lag(request, timeout=seconds_left)).items():
-                if isinstance(found, OffsetLag) and found.next_timestamp_ms is not None:
+                if not isinstance(found, OffsetLag):
+                    continue
+                if found.next_timestamp_ms is not None:
                     self._timestamps[*ids[tp], request[tp]] = found.next_timestamp_ms
+                if found.undecided or found.end - found.lag > request[tp]:
+                    self._skipped[*ids[tp], request[tp]] = found.end - found.lag
 
 
 def _offsets(

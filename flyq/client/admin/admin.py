@@ -23,6 +23,7 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.consumer.lag import Lag
 from flyq.client.options import (
     GroupConfigs,
+    IsolationLevel,
     NewTopic,
     OffsetPosition,
     QuotaLimits,
@@ -31,6 +32,7 @@ from flyq.client.options import (
     TopicNames,
 )
 from flyq.client.records import OffsetAndMetadata
+from flyq.client.settings import reads_uncommitted
 from flyq.model.errors import (
     FlyqError,
 )
@@ -189,22 +191,28 @@ class Admin:
         return await self._topics.describe_topics(topics, raise_errors=raise_errors)
 
     async def list_offsets(
-        self, at: Mapping[TopicPartition, int | OffsetPosition | datetime]
+        self,
+        at: Mapping[TopicPartition, int | OffsetPosition | datetime],
+        *,
+        isolation_level: IsolationLevel = "read_committed",
     ) -> dict[TopicPartition, m.OffsetResult]:
         """Look up offsets by position or timestamp.
 
         Args:
-            at: For each partition `"earliest"`, `"latest"` (the high watermark), `"log_end"`, or a timestamp in
+            at: For each partition `"earliest"`, `"latest"` (the end for consumers), `"log_end"`, or a timestamp in
                 milliseconds since the epoch.
+            isolation_level: With `"read_uncommitted"`, `"latest"` is the high watermark even while a transaction is
+                open, and timestamps also match the records of open and aborted transactions.
 
         Returns:
             The offset by partition. A timestamp gives the first record at or after it, or -1 if there is none.
 
         Raises:
             UnknownTopic: A topic does not exist.
-            UsageError: A position name is unknown.
+            UsageError: A position name or the isolation level is unknown.
         """
-        return await self._topics.list_offsets({tp: to_timestamp("at", position) for tp, position in at.items()})
+        positions = {tp: to_timestamp("at", position) for tp, position in at.items()}
+        return await self._topics.list_offsets(positions, reads_uncommitted(isolation_level))
 
     async def delete_records(
         self, before: Mapping[TopicPartition, int], *, timeout_ms: int | timedelta = 30_000

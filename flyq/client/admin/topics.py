@@ -91,14 +91,16 @@ class TopicAdmin:
                 raise error_from_code(topic.error, topic.message, topic.details)
         return descriptions
 
-    async def list_offsets(self, at: Mapping[TopicPartition, int | str]) -> dict[TopicPartition, m.OffsetResult]:
+    async def list_offsets(
+        self, at: Mapping[TopicPartition, int | str], read_uncommitted: bool = False
+    ) -> dict[TopicPartition, m.OffsetResult]:
         positions = {}
         for tp, position in at.items():
             number = OFFSETS.get(position) if isinstance(position, str) else position
             if number is None:
                 raise UsageError(f"unknown offset position {position!r}{did_you_mean(str(position), OFFSETS)}")
             positions[tp] = number
-        results = await list_offsets(self._cluster, positions)
+        results = await list_offsets(self._cluster, positions, read_uncommitted=read_uncommitted)
         raise_first_error(results)
         return {tp: result for tp, result in results.items() if not isinstance(result, FlyqError)}
 

@@ -158,14 +158,14 @@ def _result_or_error(cluster: Cluster, ref: LeaderRef, result: R) -> R | FlyqErr
 
 
 async def list_offsets(
-    cluster: Cluster, at: Mapping[TopicPartition, int], *, timeout: float | None = None
+    cluster: Cluster, at: Mapping[TopicPartition, int], *, timeout: float | None = None, read_uncommitted: bool = False
 ) -> dict[TopicPartition, OffsetResult | FlyqError]:
     """Look up each partition's offset at `AT_EARLIEST`, `AT_LATEST`, `AT_LOG_END` or a timestamp."""
 
     async def send(connection: Connection, partitions: list[LeaderRef]) -> list[OffsetResult]:
         queries = [OffsetQuery(ref.topic_id, ref.tp.partition, at[ref.tp], ref.leader_epoch) for ref in partitions]
         response, _ = await cluster.request(
-            connection, apis.LIST_OFFSETS, ListOffsetsRequest(queries), ListOffsetsResponse
+            connection, apis.LIST_OFFSETS, ListOffsetsRequest(queries, read_uncommitted), ListOffsetsResponse
         )
         return response.partitions
 

@@ -66,6 +66,7 @@ class _BackwardReader:
                 leaders[0].topic_id, self.tp.partition, self._end, self._fetch_bytes, leaders[0].leader_epoch
             )
             request = FetchRequest([part], 0, 1, self._settings.fetch_max_bytes, backwards=True)
+            request.read_uncommitted = self._settings.read_uncommitted
             response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
             if not payload and not response.partitions[0].error:
                 raise NotAvailable(f"{self.tp}: offset {self._end - 1} is not yet readable on the new leader")  # C2
@@ -83,7 +84,7 @@ async def read_backwards(
 
     Raises `CorruptBatch`, and any error of the offset lookups or fetches.
     """
-    ends = await list_offsets(cluster, dict.fromkeys(tps, AT_LATEST))
+    ends = await list_offsets(cluster, dict.fromkeys(tps, AT_LATEST), read_uncommitted=settings.read_uncommitted)
     raise_first_error(ends)
     starts = await list_offsets(cluster, dict.fromkeys(tps, AT_EARLIEST))
     raise_first_error(starts)

@@ -26,7 +26,7 @@ from flyq.client.cluster.leaders import list_offsets, raise_first_error
 from flyq.client.cluster.metadata import TopicView
 from flyq.client.consumer.backwards import read_backwards
 from flyq.client.consumer.cursor import Cursor
-from flyq.client.consumer.decode import needs_thread, read_run
+from flyq.client.consumer.decode import needs_thread, read_run, skip_empty
 from flyq.client.consumer.discovery import TopicDiscovery
 from flyq.client.consumer.fetch_state import RESET_POLICIES, PartitionState, Reset
 from flyq.client.consumer.fetcher import Fetcher
@@ -257,7 +257,7 @@ class Consumer(Generic[K, V]):
 
     @checked
     async def seek_to_end(self, *partitions: TopicPartition) -> None:
-        """Seek to the high watermark, so that only new records are read.
+        """Seek to the end offset, so that only new records are read.
 
         Args:
             *partitions: The default is all assigned partitions.
@@ -340,7 +340,7 @@ class Consumer(Generic[K, V]):
         return frozenset(tp for tp, state in self._require_fetcher().state.partitions.items() if state.paused)
 
     def high_watermark(self, partition: TopicPartition) -> int:
-        """Get a partition's cached high watermark, without sending a request.
+        """Get a partition's cached end offset, as `end_offsets` defines it, without sending a request.
 
         Args:
             partition: An assigned partition.
@@ -376,7 +376,8 @@ class Consumer(Generic[K, V]):
             partitions: Any partitions, assigned or not.
 
         Returns:
-            The high watermark of each partition: the offset after its last readable record.
+            The offset up to which each partition can be read. That is its high watermark or, with `read_committed`,
+            the first offset of its oldest open transaction.
 
         Raises:
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
@@ -402,7 +403,7 @@ class Consumer(Generic[K, V]):
         timestamps = {tp: to_timestamp("times", timestamp) for tp, timestamp in times.items()}
         if any(type(timestamp) is not int or timestamp < 0 for timestamp in timestamps.values()):
             raise UsageError("timestamps must be non-negative integers (milliseconds since 1970)")
-        found = await list_offsets(self._cluster, timestamps)
+        found = await list_offsets(self._cluster, timestamps, read_uncommitted=self.settings.read_uncommitted)
         raise_first_error(found)
         return {
             tp: OffsetAndTimestamp(result.offset, result.timestamp) if result.offset >= 0 else None
@@ -806,6 +807,8 @@ class Consumer(Generic[K, V]):
             return None
         if state.generation != generation or state.paused:
             return None
+        # With its last record, the position moves past a transaction's marker, and so can reach the end offset.
+        size, next_offset = skip_empty(data, size, next_offset)
         if self._deserializer is not None and not self._skips_deserialization:
             records, failure = self._deserializer.until_error(records[:])
             if failure is not None:  # keep the record's batch buffered, so that `skip_corrupt` needs no new fetch
@@ -816,7 +819,7 @@ class Consumer(Generic[K, V]):
         if fetcher.state.take(state, size):
             fetcher.send_fetches()
         if not records:
-            # Compaction has emptied these batches. Remember their offsets, so that a commit can move past them.
+            # These batches are holes. Remember their offsets, so that a commit can move past them.
             first = state.compacted_offsets.start if state.compacted_offsets.stop == state.position else state.position
             state.compacted_offsets = range(first, next_offset)
             state.position = next_offset
@@ -901,10 +904,11 @@ class Consumer(Generic[K, V]):
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
         """
         states = self._require_fetcher().state.partitions.values()
-        return await lag_of(self._cluster, {state.tp: state.position for state in states if state.position >= 0})
+        positions = {state.tp: state.position for state in states if state.position >= 0}
+        return await lag_of(self._cluster, positions, read_uncommitted=self.settings.read_uncommitted)
 
     async def _offsets(self, timestamps: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
-        found = await list_offsets(self._cluster, timestamps)
+        found = await list_offsets(self._cluster, timestamps, read_uncommitted=self.settings.read_uncommitted)
         raise_first_error(found)
         return {tp: result.offset for tp, result in found.items() if not isinstance(result, FlyqError)}
 

@@ -111,6 +111,16 @@ def compiled_read_run(
 read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 
 
+def skip_empty(data: memoryview, position: int, next_offset: int) -> tuple[int, int]:
+    """Return the position and offset after the intact empty batches that start at `position`, if there are any."""
+    while position < len(data):
+        header = parse_header(data, position)
+        if header.record_count or computed_crc(data, position, header.size) != header.crc:
+            break
+        position, next_offset = position + header.size, header.next_offset
+    return position, next_offset
+
+
 def to_records(
     topic: str, partition: int, batch: Buffer, header: BatchHeader, from_offset: int
 ) -> list[ConsumerRecord]:

@@ -105,7 +105,7 @@ class PartitionState:
         self.moved_to = -1
         self.was_reset = False
         self.compacted_offsets = range(0)
-        """The offsets after the last decoded record that compaction has left without records."""
+        """The offsets after the last decoded record that hold no records, because of compaction or transactions."""
         self.fetch_from = -1
         self.last_epoch = -1
         """The leader epoch of the last batch fetched, or -1 if none was fetched since the last seek or refetch."""
@@ -202,6 +202,7 @@ class FetchState:
     def __init__(self, settings: ConsumerSettings, backoff: Backoff) -> None:
         self.partitions: dict[TopicPartition, PartitionState] = {}
         self.buffered = 0
+        self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
         self._backoff = backoff
         self._in_flight_counts: dict[int, int] = {}
@@ -351,6 +352,7 @@ class FetchState:
         ]  # fmt: skip
         # The broker fills the response in request order. `_move_to_end` rotates that order, so no partition starves.
         request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
+        request.read_uncommitted = self.read_uncommitted
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:

@@ -1,6 +1,9 @@
 """Consumer lag in records and seconds.
 
 The result for an unavailable partition is an error. Such a partition delays the others by at most one request.
+
+Lag counts up to the high watermark, so it includes the records behind an open transaction. It leaves out the holes,
+markers and aborted batches that follow the last record read, because many clients never commit past them.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ class Lag(msgspec.Struct, frozen=True):
     """The consumer lag of one partition.
 
     Attributes:
-        records: The number of unread offsets. A compacted log may hold fewer records.
+        records: The number of unread offsets. A log with compaction or transactions may hold fewer records.
         seconds: The age of the next unread record: 0 at the end of the log, None if the record cannot be read.
         position: The offset of the next record to read.
         end: The high watermark.
@@ -47,12 +50,14 @@ class Lag(msgspec.Struct, frozen=True):
     end: int
 
 
-async def lag_of(cluster: Cluster, positions: Mapping[TopicPartition, int]) -> dict[TopicPartition, Lag]:
+async def lag_of(
+    cluster: Cluster, positions: Mapping[TopicPartition, int], *, read_uncommitted: bool = False
+) -> dict[TopicPartition, Lag]:
     """Return the lag at each position, or raise the error of the first partition that failed.
 
     A position below the log start offset counts as the log start offset.
     """
-    results = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT)
+    results = await measure_lag(cluster, positions, timeout=LAG_TIMEOUT, read_uncommitted=read_uncommitted)
     raise_first_error(results)
     now = SystemClock().wall_ms()
     return {
@@ -71,55 +76,73 @@ class OffsetLag(msgspec.Struct, frozen=True):
     """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
 
     `lag` counts offsets. `next_timestamp_ms` is the timestamp of the first record at or after the offset, or None
-    at the end of the log or if it is unknown.
+    at the end of the log or if it is unknown. `undecided` means that an open transaction holds that record back.
     """
 
     start: int
     end: int
     lag: int
     next_timestamp_ms: int | None = None
+    undecided: bool = False
 
 
 async def measure_lag(
-    cluster: Cluster, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
+    cluster: Cluster,
+    offsets: Mapping[TopicPartition, int],
+    *,
+    timeout: float,
+    times: bool = True,
+    read_uncommitted: bool = False,
 ) -> dict[TopicPartition, OffsetLag | FlyqError]:
     """Return the lag of each offset, or the partition's error.
 
     An offset below the log start offset counts as the log start offset. `timeout` is in seconds. With `times=False`,
     `next_timestamp_ms` is not looked up.
     """
-    query = _LagQuery(cluster, offsets, times)
     deadline = asyncio.get_running_loop().time() + timeout
-    remaining = list(offsets)
-    for _ in range(_MAX_ROUNDS):
-        time_left = deadline - asyncio.get_running_loop().time()
-        if not remaining or time_left <= 0:
-            break
-        query.progress = False
-        for tp, result in (await request_leaders(cluster, remaining, query.send_request, timeout=time_left)).items():
-            if isinstance(result, FlyqError):
-                query.failed(tp, result)
-        remaining = [tp for tp in remaining if query.is_unresolved(tp)]
-        if not query.progress or query.fetched_bytes >= _MAX_TOTAL_BYTES:
-            break
+    query = _LagQuery(cluster, offsets, times, read_uncommitted)
+    await query.run(deadline)
+    if query.undecided:
+        behind = _LagQuery(cluster, query.undecided, times, read_uncommitted=True)
+        await behind.run(deadline)
+        for tp, found in behind.results.items():
+            if isinstance(found, OffsetLag):
+                query.results[tp] = msgspec.structs.replace(found, undecided=found.lag > 0)
     return query.results
 
 
 class _LagQuery:
     """The state of one `measure_lag` call. Each round fetches one batch from every unresolved partition."""
 
-    def __init__(self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool) -> None:
+    def __init__(
+        self, cluster: Cluster, offsets: Mapping[TopicPartition, int], times: bool, read_uncommitted: bool
+    ) -> None:
         self.results: dict[TopicPartition, OffsetLag | FlyqError] = {}
+        self.undecided: dict[TopicPartition, int] = {}
+        """For each partition in which an open transaction hides the next record, the offset of that record."""
         self.fetched_bytes = 0
         self.progress = False
         self._cluster = cluster
         self._with_timestamps = times
+        self._read_uncommitted = read_uncommitted
         self._offsets = dict(offsets)
         self._unresolved = set(offsets)
 
-    def is_unresolved(self, tp: TopicPartition) -> bool:
-        """Whether the partition needs another round."""
-        return tp in self._unresolved
+    async def run(self, deadline: float) -> None:
+        """Fill `results` as far as possible until `deadline`, in event loop time."""
+        remaining = list(self._offsets)
+        for _ in range(_MAX_ROUNDS):
+            time_left = deadline - asyncio.get_running_loop().time()
+            if not remaining or time_left <= 0:
+                break
+            self.progress = False
+            outcome = await request_leaders(self._cluster, remaining, self.send_request, timeout=time_left)
+            for tp, result in outcome.items():
+                if isinstance(result, FlyqError):
+                    self.failed(tp, result)
+            remaining = [tp for tp in remaining if tp in self._unresolved]
+            if not self.progress or self.fetched_bytes >= _MAX_TOTAL_BYTES:
+                break
 
     async def send_request(self, connection: Connection, leaders: list[LeaderRef]) -> list[FetchResult]:
         """Fetch from one broker for the partitions that it leads."""
@@ -129,6 +152,7 @@ class _LagQuery:
             for leader in leaders
         ]
         request = FetchRequest(parts, 0, 1, _MAX_RESPONSE_BYTES if self._with_timestamps else 1)
+        request.read_uncommitted = self._read_uncommitted
         response, payload = await self._cluster.request(connection, apis.FETCH, request, FetchResponse)
         self.fetched_bytes += len(payload)
         position = 0
@@ -141,22 +165,31 @@ class _LagQuery:
     def _apply_result(self, tp: TopicPartition, result: FetchResult, data: memoryview) -> None:
         offset, measured = self._offsets[tp], self.results.get(tp)
         if not isinstance(measured, OffsetLag):
-            lag = max(0, result.high_watermark - offset)
-            measured = OffsetLag(max(0, result.log_start_offset), result.high_watermark, lag)
+            _, watermark = result.ends
+            measured = OffsetLag(max(0, result.log_start_offset), watermark, max(0, watermark - offset))
             self.progress = True
-        if offset >= result.high_watermark or not self._with_timestamps:
+        if not self._with_timestamps:
             self._resolve(tp, measured)
+            return
+        if offset >= result.high_watermark:
+            self._reached_end(tp, measured, offset)
             return
         self.results[tp] = measured
         if not data:
             return  # the response was full; a later round fetches this partition
         self.progress = True
         timestamp, next_offset = _first_timestamp(tp, data, offset)
-        if timestamp is None and next_offset >= result.high_watermark:  # compaction removed all later records
-            self._resolve(tp, msgspec.structs.replace(measured, lag=0))
+        if timestamp is None and next_offset >= result.high_watermark:
+            self._reached_end(tp, measured, next_offset)
         elif timestamp is not None or next_offset <= offset:
             self._resolve(tp, msgspec.structs.replace(measured, next_timestamp_ms=timestamp))
         self._offsets[tp] = next_offset
+
+    def _reached_end(self, tp: TopicPartition, measured: OffsetLag, offset: int) -> None:
+        """Resolve a partition that has no readable record left. `offset` is where the search ended."""
+        if offset < measured.end:
+            self.undecided[tp] = offset
+        self._resolve(tp, msgspec.structs.replace(measured, lag=max(0, measured.end - offset)))
 
     def failed(self, tp: TopicPartition, error: FlyqError) -> None:
         """Record a partition's error. An out-of-range offset still yields a lag, from the range in the error."""

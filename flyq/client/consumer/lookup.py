@@ -1,7 +1,7 @@
 """Looks up records in a secondary index.
 
 Results are ordered by offset within a partition, and by timestamp across partitions. Each partition is read one page
-at a time, up to the high watermark that it had at the start of the lookup.
+at a time, up to the end offset that it had at the start of the lookup.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.client.consumer.decode import check, to_records
 from flyq.client.records import ConsumerRecord
+from flyq.client.settings import reads_uncommitted
 from flyq.model.errors import CorruptBatch, UnknownPartition, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
+from flyq.model.messages.core import READ_COMMITTED
 from flyq.model.messages.lookup import (
     DEFAULT_START,
     SEARCH_COMPLETE,
@@ -45,6 +47,7 @@ class LookupQuery(msgspec.Struct, frozen=True):
     start: dict[int, int]
     """The starting offset by partition: inclusive, or an exclusive upper bound with `newest_first`."""
     max_decompressed_bytes: int
+    read_uncommitted: bool = False
 
 
 def build_query(
@@ -56,6 +59,7 @@ def build_query(
     limit: int | None,
     start: Mapping[int, int] | None,
     max_decompressed_bytes: int,
+    isolation_level: str = READ_COMMITTED,
 ) -> LookupQuery:
     if not isinstance(value, bytes | str) or not isinstance(field, str):
         raise UsageError("the lookup field must be str, and the value bytes or str")
@@ -70,7 +74,8 @@ def build_query(
             raise UsageError(f"start must map partition numbers to offsets; got {offset!r} for {partition!r}")
     if type(max_decompressed_bytes) is not int or max_decompressed_bytes < 1:
         raise UsageError(f"max_decompressed_bytes must be a positive integer, not {max_decompressed_bytes!r}")
-    return LookupQuery(field, data, prefix, newest_first, limit, start_offsets, max_decompressed_bytes)
+    uncommitted = reads_uncommitted(isolation_level)
+    return LookupQuery(field, data, prefix, newest_first, limit, start_offsets, max_decompressed_bytes, uncommitted)
 
 
 class _PartitionMatches:
@@ -118,6 +123,7 @@ class _PartitionMatches:
             request = LookupRequest(
                 [part], query.field, query.value, query.prefix, query.newest_first, limit, _MAX_PAGE_BYTES
             )
+            request.read_uncommitted = query.read_uncommitted
             response, payload = await self._cluster.request(connection, apis.LOOKUP, request, LookupResponse)
             payloads[0] = payload
             return response.partitions

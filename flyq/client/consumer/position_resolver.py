@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.leaders import list_offsets
@@ -217,19 +218,18 @@ class PositionResolver:
         targets = {state.tp: state.reset.at for state, _ in pending if state.reset is not None}
         if not pending:
             return False
-        results = await list_offsets(self._cluster, targets, timeout=_LOOKUP_SECONDS)
+        find = partial(
+            list_offsets, self._cluster, timeout=_LOOKUP_SECONDS, read_uncommitted=self.state.read_uncommitted
+        )
+        results = await find(targets)
         past_end_partitions = [
             tp for tp, result in results.items() if isinstance(result, OffsetResult) and result.offset < 0
         ]
         # These partitions have no record at or after the timestamp, so they continue at the latest offset.
         if past_end_partitions:
-            results |= await list_offsets(
-                self._cluster, dict.fromkeys(past_end_partitions, AT_LATEST), timeout=_LOOKUP_SECONDS
-            )
+            results |= await find(dict.fromkeys(past_end_partitions, AT_LATEST))
             # Repeat the timestamp lookup, so that a record written between the two requests is not skipped.
-            repeated = await list_offsets(
-                self._cluster, {tp: targets[tp] for tp in past_end_partitions}, timeout=_LOOKUP_SECONDS
-            )
+            repeated = await find({tp: targets[tp] for tp in past_end_partitions})
             results |= {
                 tp: result for tp, result in repeated.items() if isinstance(result, FlyqError) or result.offset >= 0
             }

@@ -178,7 +178,7 @@ def raise_if_lost(partitions: Collection[TopicPartition]) -> None:
 
 
 async def store_ends_as_start_offsets(
-    cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int]
+    cluster: Cluster, group: bytes, topic_ids: Mapping[TopicPartition, int], read_uncommitted: bool = False
 ) -> dict[PartitionKey, Reset]:
     """Store the current end as the start offset of each partition that has no offset in the group.
 
@@ -193,7 +193,7 @@ async def store_ends_as_start_offsets(
     with suppress(FlyqError):
         stored = await fetch_committed(cluster, group, keys.values(), timeout=timeout)
         missing = {tp: AT_LATEST for tp, key in keys.items() if stored[key].offset < 0}
-        ends = await list_offsets(cluster, missing, timeout=timeout)
+        ends = await list_offsets(cluster, missing, timeout=timeout, read_uncommitted=read_uncommitted)
         offsets = {keys[tp]: end.offset for tp, end in ends.items() if not isinstance(end, FlyqError)}
         unknown = {keys[tp] for tp in missing} - offsets.keys()
         await store_start_offsets(cluster, group, offsets, timeout)

@@ -146,7 +146,9 @@ class GroupSession:
     async def _store_start_offsets(self, topic_ids: Mapping[TopicPartition, int]) -> None:
         if self.should_store_start_offsets:
             self._fallback_starts.update(
-                await store_ends_as_start_offsets(self._cluster, self._group.group_id, topic_ids)
+                await store_ends_as_start_offsets(
+                    self._cluster, self._group.group_id, topic_ids, self._settings.read_uncommitted
+                )
             )
 
     def _forward_events(self, events: list[Event]) -> None:

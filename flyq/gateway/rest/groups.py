@@ -179,10 +179,11 @@ class RestGroups:
 
     async def _lag(self, request: web.Request, entry: o.CommittedPartition) -> tuple[int | None, float | None, str]:
         """Return the lag in records and in seconds, and the reason if either is unknown."""
-        offset, lag = entry.offset, None
+        offset, lag, uncommitted = entry.offset, None, False
         for _ in range(MAX_EMPTY_BATCHES):
             query = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
-            found, data = await self._dispatch(request, apis.FETCH, m.FetchRequest([query], 0, formats=ALL_FORMATS))
+            fetch = m.FetchRequest([query], 0, formats=ALL_FORMATS, read_uncommitted=uncommitted)
+            found, data = await self._dispatch(request, apis.FETCH, fetch)
             result = found.partitions[0]
             if result.error == OffsetOutOfRange.code:
                 details = result.details or {}
@@ -193,18 +194,24 @@ class RestGroups:
                 continue
             if result.error:
                 return lag, None, result.message
+            stable, watermark = result.ends
+            if not uncommitted and stable <= offset < watermark:  # the group waits for an open transaction
+                lag, uncommitted = watermark - offset, True
+                continue
+            if offset >= watermark:
+                return 0, 0.0, ""
             if lag is None:
-                lag = max(0, result.high_watermark - offset)
+                lag = watermark - offset
             if not len(data):
-                return lag, 0.0 if not lag else None, ""
+                return lag, None, ""
             try:
                 timestamp_ms, offset = await find_first_timestamp(data, offset)
             except CorruptBatch as error:
                 return lag, None, error.message
             if timestamp_ms is not None:
                 return lag, max(0.0, (self._wall_ms() - timestamp_ms) / 1000), ""
-            if offset >= result.high_watermark:
-                return 0, 0.0, ""  # compaction has removed all remaining records
+            if offset >= watermark:
+                return 0, 0.0, ""  # the remaining offsets hold no records
         return lag, None, "too many empty batches after the committed offset"
 
 

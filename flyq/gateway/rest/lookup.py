@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import RequestDispatcher, partition_of
+from flyq.gateway.dispatcher import RequestDispatcher, partition_of, reads_uncommitted
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import format_record, json_size
 from flyq.host.filesystem import Buffer
@@ -44,10 +44,11 @@ class RestLookup:
         return [web.get("/v1/topics/{name}/lookup", self.find)]
 
     async def find(self, request: web.Request) -> web.Response:
-        """`?field=&value=[&prefix=1][&order=newest|oldest][&limit=][&partition=][&cursor=]`."""
+        """`?field=&value=[&prefix=1][&order=newest|oldest][&limit=][&partition=][&cursor=][&isolation_level=]`."""
         query = request.query
         topic = await self._topic(request)
         template, selected = _parse_query(query), query.get("partition")
+        template.read_uncommitted = reads_uncommitted(request)
         partition_ids = [part.partition for part in topic.partitions]
         if selected is not None:
             partition_ids = [partition_of(selected, topic.name, len(partition_ids))]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of
+from flyq.gateway.dispatcher import RequestDispatcher, number, partition_of, reads_uncommitted
 from flyq.gateway.responses import json_response
 from flyq.gateway.rest.browsing import Filter, Page, PageRequest, fill_page, fill_page_backwards, json_size
 from flyq.host.filesystem import Buffer
@@ -41,7 +41,7 @@ _MAX_TIMESTAMP_MS = 2**53
 
 
 class _ReadRange(NamedTuple):
-    """A partition, its log start offset (`low`), its high watermark (`high`), and the offset to start reading at."""
+    """A partition, its log start offset (`low`), its readable end (`high`), and the offset to start reading at."""
 
     topic_id: int
     partition: int
@@ -67,7 +67,8 @@ class RestRecords:
         Query: `from=start|end|OFFSET|@MS`, `backwards=1`, `partition=N,N`, `limit`, `cut`, `key`, `header=NAME=VALUE`
         and `value`. To continue, pass the previous response's `cursor` instead of `from`. With `backwards`, the
         records below `from` are returned, newest first. `cut` is the size in bytes at which keys and values are
-        truncated. `key`, `header` and `value` filter the records.
+        truncated. `key`, `header` and `value` filter the records. With `isolation_level=read_uncommitted`, the records
+        of open and aborted transactions are included.
         """
         query = request.query
         limit = number(query.get("limit", "50"), "limit", 1, MAX_PAGE_RECORDS)
@@ -127,7 +128,9 @@ class RestRecords:
         self, request: web.Request, read_range: _ReadRange, offset: int, *, backwards: bool = False
     ) -> Buffer:
         part = m.FetchPartition(read_range.topic_id, read_range.partition, offset, _READ_BYTES)
-        fetch = m.FetchRequest([part], 0, backwards=backwards, formats=ALL_FORMATS)
+        fetch = m.FetchRequest(
+            [part], 0, backwards=backwards, formats=ALL_FORMATS, read_uncommitted=reads_uncommitted(request)
+        )
         found, data = await self._dispatch(request, apis.FETCH, fetch)
         result = found.partitions[0]
         if result.error:
@@ -147,7 +150,8 @@ class RestRecords:
         if start.startswith("@"):
             timestamps.append(_time(start[1:], self._wall_ms()))
         message = m.ListOffsetsRequest(
-            [m.OffsetQuery(topic.topic_id, p, time) for p in partition_ids for time in timestamps]
+            [m.OffsetQuery(topic.topic_id, p, time) for p in partition_ids for time in timestamps],
+            reads_uncommitted(request),
         )
         offsets, _ = await self._dispatch(request, apis.LIST_OFFSETS, message)
         for result in offsets.partitions:

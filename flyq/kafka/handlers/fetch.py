@@ -22,7 +22,7 @@ from flyq.model.messages import core as m
 from flyq.model.request import Reply
 from flyq.records.header import MAGIC_KAFKA
 
-_OPTIONS = struct.Struct(">iiix")
+_OPTIONS = struct.Struct(">iiib")
 _SESSION_EPOCH = struct.Struct(">4xi")
 _RESULT = struct.Struct(">ihqqq")
 _FIRST_UUID_VERSION = 13
@@ -43,14 +43,21 @@ class _Topic(NamedTuple):
 def fetch(call: Call, reader: Reader) -> Result:
     if call.version < 15:
         reader.take(4)  # replica id
-    max_wait_ms, min_bytes, max_bytes = reader.unpack(_OPTIONS)
+    max_wait_ms, min_bytes, max_bytes, isolation_level = reader.unpack(_OPTIONS)
     if call.version >= 7 and reader.unpack(_SESSION_EPOCH)[0] > 0:
         return [encode(t.FetchResponse(0, Code.FETCH_SESSION_ID_NOT_FOUND), call.version, call.flexible)]
     topics = [_read_topic(call, reader) for _ in range(reader.count())]
     wanted = [partition for topic in topics if not topic.error for partition in topic.partitions]
     if min_bytes <= 0 or max_wait_ms < 0 or any(topic.error for topic in topics):
         max_wait_ms = 0
-    request = m.FetchRequest(wanted, max_wait_ms, max(min_bytes, 0), max(max_bytes, 1), formats=(MAGIC_KAFKA,))
+    request = m.FetchRequest(
+        wanted,
+        max_wait_ms,
+        max(min_bytes, 0),
+        max(max_bytes, 1),
+        formats=(MAGIC_KAFKA,),
+        read_uncommitted=isolation_level == 0,
+    )
     return when_replied(call.execute(request), partial(_respond, call, topics))
 
 
@@ -108,7 +115,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
     isolated: bool | None = None
     errors = _UUID_ERRORS if version >= _FIRST_UUID_VERSION else _ERRORS
     tags = b"\0" * flexible
-    # Every partition reports no aborted transactions and no preferred read replica.
+    # Every partition reports no preferred read replica, and no aborted transactions: the broker hides them (T10).
     fixed_fields = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
     no_records = fixed_fields + pack_length(0, flexible) + tags
     body: list[Buffer] = []
@@ -118,7 +125,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
         out += header
         for wanted in partitions:
             result = m.FetchResult() if topic_error else next(results)
-            code, size, end = topic_error, result.size, result.high_watermark
+            code, size, (stable, watermark) = topic_error, result.size, result.ends
             if result.error:
                 code = partition_code(result, errors)
                 if code == Code.OFFSET_OUT_OF_RANGE:
@@ -131,7 +138,7 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
                 # Without a leader lease, this broker cannot prove that it still leads (L9). Instead of returning an
                 # empty result, make the client look for a newer leader.
                 code = Code.NOT_LEADER_OR_FOLLOWER
-            out += _RESULT.pack(wanted.partition, code, end, end, result.log_start_offset)
+            out += _RESULT.pack(wanted.partition, code, watermark, stable, result.log_start_offset)
             if version < 5:
                 del out[-8:]
             if not size:

@@ -28,7 +28,8 @@ async def list_offsets(call: Call, request: t.ListOffsetsRequest) -> t.ListOffse
         for topic in request.topics
         for p in topic.partitions
     ]
-    results = await _query(call, queries, Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE)
+    unavailable = Code.OFFSET_NOT_AVAILABLE if call.version >= 5 else Code.LEADER_NOT_AVAILABLE
+    results = await _query(call, queries, unavailable, read_uncommitted=request.isolation_level == 0)
 
     def partition(wanted: t.ListOffsetsPartition) -> t.ListOffsetsPartitionResult:
         code, found = next(results)
@@ -62,7 +63,7 @@ async def epoch_ends(call: Call, request: t.OffsetForLeaderEpochRequest) -> t.Of
 
 
 async def _query(
-    call: Call, queries: list[tuple[str, m.OffsetQuery]], unavailable: Code
+    call: Call, queries: list[tuple[str, m.OffsetQuery]], unavailable: Code, *, read_uncommitted: bool = True
 ) -> Iterator[tuple[Code, m.OffsetResult]]:
     """Run the (topic name, query) pairs, and return each query's Kafka error code and result, in order.
 
@@ -80,7 +81,7 @@ async def _query(
     for start in range(0, len(valid_indexes), MAX_PARTITIONS_PER_REQUEST):
         chunk = valid_indexes[start : start + MAX_PARTITIONS_PER_REQUEST]
         try:
-            request = m.ListOffsetsRequest([queries[index][1] for index in chunk])
+            request = m.ListOffsetsRequest([queries[index][1] for index in chunk], read_uncommitted)
             found = (await call.run(request, m.ListOffsetsResponse)).partitions
         except FlyqError as error:
             found = [m.OffsetResult(error.code)] * len(chunk)

@@ -313,6 +313,9 @@ class ProduceResponse(Message):
 # -- fetch (7) --------------------------------------------------------------------------------------------
 
 
+READ_COMMITTED, READ_UNCOMMITTED = ISOLATION_LEVELS = ("read_committed", "read_uncommitted")
+"""The names by which users choose whether to set `read_uncommitted` in requests."""
+
 ONE_BATCH = 1
 """A special value of a partition's `max_bytes`: return one batch, limited only by the request's `max_bytes`."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
@@ -42,6 +43,7 @@ class FakePartition:
         self.config = TopicConfig(**config)
         self.leader_epoch = 1
         self.damage = ""
+        self.log: Any = SimpleNamespace(has_transactions=False)
         self.lease_held = True
         self.records: list[bytes] = []
         self.high_watermark = 0
