@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import click
@@ -45,6 +46,7 @@ FORMAT_HELP = (
     "timestamp, %s value length, \\n, \\t."
 )
 _POLL_MS = 500
+_LAG_SECONDS = 5.0
 _MAX_POLL_RECORDS = 10_000
 
 
@@ -223,7 +225,11 @@ async def _read_in_group(
     async with until_sigterm(), new_consumer as consumer:
         end = None
         if job.until_end:
-            end = GroupEnd(consumer, await consumer.beginning_offsets(tps), await consumer.end_offsets(tps))
+            uncommitted = consumer.settings.read_uncommitted
+            measure_lag = partial(client.admin._groups.measure_lag, timeout=_LAG_SECONDS, read_uncommitted=uncommitted)
+            end = GroupEnd(
+                consumer, await consumer.beginning_offsets(tps), await consumer.end_offsets(tps), measure_lag
+            )
 
         async def at_end() -> bool:
             return end is not None and await end.is_reached()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from flyq.client.consumer.lag import OffsetLag
     from flyq.client.options import AutoOffsetReset, IsolationLevel
 
-_LAG_TIMEOUT_SECONDS = 5.0
+    MeasureLag = Callable[[Mapping[TopicPartition, int]], Awaitable[Mapping[TopicPartition, OffsetLag | FlyqError]]]
+
 _RESET: dict[From, AutoOffsetReset | None] = {From.STORED: None, From.START: "earliest", From.END: "latest"}
 
 
@@ -88,8 +89,15 @@ class GroupEnd:
     Partitions that are not assigned to this consumer are checked by their committed offsets.
     """
 
-    def __init__(self, consumer: Consumer, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]):
+    def __init__(
+        self,
+        consumer: Consumer,
+        starts: Mapping[TopicPartition, int],
+        ends: Mapping[TopicPartition, int],
+        measure_lag: MeasureLag,
+    ):
         self._consumer = consumer
+        self._measure_lag = measure_lag
         self._ends = {tp: end for tp, end in ends.items() if end > starts[tp]}
         self._committed: dict[TopicPartition, int] = {}
 
@@ -115,12 +123,6 @@ class GroupEnd:
         for tp, found in (await self._measure_lag(behind)).items():
             if not isinstance(found, FlyqError) and found.end - found.lag >= self._ends[tp]:
                 del self._ends[tp]
-
-    async def _measure_lag(self, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, OffsetLag | FlyqError]:
-        from flyq.client.consumer.lag import measure_lag
-
-        cluster, uncommitted = self._consumer._cluster, self._consumer.settings.read_uncommitted
-        return await measure_lag(cluster, offsets, timeout=_LAG_TIMEOUT_SECONDS, read_uncommitted=uncommitted)
 
     async def _remove_finished(self, assigned: Iterable[TopicPartition]) -> None:
         for tp in assigned:

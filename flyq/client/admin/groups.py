@@ -250,13 +250,20 @@ class GroupAdmin:
             remaining = remaining[len(response.groups) :]
 
     async def measure_lag(
-        self, offsets: Mapping[TopicPartition, int], *, timeout: float, times: bool = True
+        self,
+        offsets: Mapping[TopicPartition, int],
+        *,
+        timeout: float,
+        times: bool = True,
+        read_uncommitted: bool = False,
     ) -> dict[TopicPartition, OffsetLag | FlyqError]:
         """Return how far each offset is behind its partition's end, or the partition's error.
 
         With `times`, also look up the timestamp of the next unread record.
         """
-        return await measure_lag(self._cluster, offsets, timeout=timeout, times=times)
+        return await measure_lag(
+            self._cluster, offsets, timeout=timeout, times=times, read_uncommitted=read_uncommitted
+        )
 
     async def reset_offsets(
         self, group: bytes, resets: Sequence[o.ResetPartition], *, timeout_ms: int = 30_000, dry_run: bool = False

@@ -80,7 +80,7 @@ async def test_an_unknown_end_offset_is_not_zero_lag(
     partition = make_partition(1, 0)
     committed(world, a={(1, 0): 3})
 
-    def not_known() -> int:
+    def not_known(committed: bool) -> int:
         raise NotAvailable
 
     monkeypatch.setattr(partition, "latest_offset", not_known)

@@ -9,6 +9,7 @@ import pytest
 
 from flyq.cli.consume.group import GroupEnd, check_spec
 from flyq.cli.consume.offset_spec import From, OffsetSpec
+from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
 
@@ -21,6 +22,7 @@ class FakeConsumer:
     def __init__(self) -> None:
         self.owned: dict[TopicPartition, int] = {}
         self.others: dict[TopicPartition, int] = {}
+        self.next_records: dict[TopicPartition, int] = {}
         self.gone: set[TopicPartition] = set()
         self.requests: list[tuple[TopicPartition, ...]] = []
 
@@ -37,9 +39,21 @@ class FakeConsumer:
         self.requests.append(tps)
         return {tp: SimpleNamespace(offset=self.others[tp]) if tp in self.others else None for tp in tps}
 
+    async def measure_lag(self, offsets: Any) -> dict[TopicPartition, OffsetLag]:
+        return {tp: OffsetLag(0, 20, 20 - self.next_records.get(tp, offset)) for tp, offset in offsets.items()}
+
 
 def end_of(consumer: FakeConsumer) -> GroupEnd:
-    return GroupEnd(cast(Any, consumer), {A: 0, B: 0, C: 7}, {A: 10, B: 5, C: 7})
+    return GroupEnd(cast(Any, consumer), {A: 0, B: 0, C: 7}, {A: 10, B: 5, C: 7}, consumer.measure_lag)
+
+
+async def test_another_member_need_not_commit_past_a_final_marker() -> None:
+    consumer = FakeConsumer()
+    end = end_of(consumer)
+    consumer.owned, consumer.others, consumer.next_records = {A: 10}, {B: 2}, {B: 4}
+    assert [await end.is_reached() for _ in range(2)] == [False, False]
+    consumer.next_records[B] = 5
+    assert await end.is_reached()
 
 
 async def test_progress_of_other_members_comes_from_their_commits() -> None:
