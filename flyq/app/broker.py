@@ -204,6 +204,7 @@ class Broker:
                 config.validation.folder, config.validation.timeout_ms, config.validation.memory
             ),
             metrics_by_topic=config.telemetry.metrics_per == "topic",
+            max_transaction_timeout_ms=config.limits.max_transaction_timeout_ms,
         )
 
     def _make_gateway(self, core: BrokerCore) -> Gateway:

@@ -41,6 +41,7 @@ from flyq.model.limits import (
     MAX_CONNECTIONS,
     MAX_OPEN_SEGMENT_FILES,
     MAX_PARTITIONS_PER_TOPIC,
+    MAX_TRANSACTION_TIMEOUT_MS,
     MIB,
     MIN_COMPACTION_KEY_BYTES,
 )
@@ -94,6 +95,7 @@ class LimitsSection(msgspec.Struct, frozen=True):
     max_connections: int = MAX_CONNECTIONS
     connection_byte_budget: int = CONNECTION_BYTE_BUDGET
     hello_timeout_ms: int = HELLO_TIMEOUT_MS
+    max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
 
 
 class StorageSection(msgspec.Struct, frozen=True):
@@ -249,6 +251,9 @@ KEYS: dict[str, Key] = {
     "limits.max_connections": Key(integer(1, 1_000_000), "maximum concurrent connections"),
     "limits.connection_byte_budget": Key(size(MIB, 64 * GIB), "maximum total size of in-flight requests"),
     "limits.hello_timeout_ms": Key(_TIMEOUT, "time in which a connection must send its first request"),
+    "limits.max_transaction_timeout_ms": Key(
+        duration(1, 7 * _DAY), "longest transaction timeout that a producer may request; the same on every broker"
+    ),
     "storage.open_segment_files": Key(integer(16, 1_000_000), "maximum sealed segment files kept open"),
     "storage.flush_threads": Key(integer(1, 64), "number of threads that flush data to disk"),
     "storage.reserve_bytes": Key(

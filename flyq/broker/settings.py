@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MIB
+from flyq.model.limits import MAX_OPEN_SEGMENT_FILES, MAX_TRANSACTION_TIMEOUT_MS, MIB
 from flyq.model.messages.broker import CertificateInfo
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings
@@ -64,3 +64,4 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     """Report metrics per topic instead of per partition."""
     key_file: str = ""
     """The path of the TLS key that signs password reset requests; empty without TLS."""
+    max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS

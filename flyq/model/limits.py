@@ -235,6 +235,8 @@ MAX_TRANSACTIONAL_IDS = 50_000
 """Transactional ids in the metadata, which every broker keeps in memory. A new id replaces the oldest idle one."""
 MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
 """Ids that one request describes, and the size of a page."""
+MAX_TRANSACTION_TIMEOUT_MS = 900_000
+"""The default limit on transaction timeouts, as in Kafka. Readers wait this long for an abandoned transaction."""
 MAX_GROUPS_PER_TRANSACTION = 100
 """Groups whose offsets one transaction commits, all in one metadata command."""
 MAX_PARTITIONS_PER_TRANSACTION = 10_000

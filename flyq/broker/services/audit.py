@@ -38,6 +38,7 @@ TOPICS = AuditPolicy(lambda message, image: map(_topic, message.topics))
 PARTITIONS = AuditPolicy(lambda message, image: [_partition(ref, image) for ref in message.partitions])
 GROUP = AuditPolicy(lambda message, image: [group_text(message.group)])
 GROUPS = AuditPolicy(lambda message, image: map(group_text, message.groups))
+TRANSACTION = AuditPolicy(lambda message, image: [group_text(message.transactional_id)])
 CONFIGS = AuditPolicy(lambda message, image: _settings(message.set_configs, message.remove_configs))
 BROKER_CONFIGS = AuditPolicy(
     lambda message, image: [

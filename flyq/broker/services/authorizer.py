@@ -18,7 +18,7 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
 from flyq.model.messages.core import FetchRequest, Message, ProduceRequest, error_fields
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
-from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, SecurityView
+from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, SecurityView, resource_name
 from flyq.security.authz.authorizer import Authorizer, covers
 from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
@@ -77,7 +77,8 @@ class RequestAuthorizer:
                 if item.topic_id not in granted:
                     break
             else:
-                return handle(request)
+                if getattr(request.message, "transactional_id", None) is None:
+                    return handle(request)
         return self._evaluate(operation, request, handle, remote)
 
     def _evaluate(
@@ -158,8 +159,18 @@ class RequestAuthorizer:
             operation, kind = permission.on_any_resource
             if not (_in_scope(peer, operation) and self._authorizer.on_any_resource(peer.principal, operation, kind)):
                 raise NotAuthorized(f"{_describe_principal(peer, operation)} may not {operation} any {kind}")
+        if permission.on_transactional_id is not None:
+            self._check_transactional_id(request, permission.on_transactional_id, permission.instead)
         error = None if permission.whole is None else self._first_denial(peer, permission.whole(request.message))
         if error is not None:
+            raise error
+
+    def _check_transactional_id(self, request: ServiceRequest[Any], operation: Operation, instead: Need | None) -> None:
+        peer, transactional_id = request.peer, request.message.transactional_id
+        if transactional_id is None:
+            return
+        error = self._first_denial(peer, ((operation, ResourceKind.TRANSACTIONAL_ID, resource_name(transactional_id)),))
+        if error is not None and (instead is None or self._first_denial(peer, (instead,)) is not None):
             raise error
 
     def _denied_items(self, operation: Protected, request: ServiceRequest, per_item: PerItem) -> dict[int, FlyqError]:

@@ -113,7 +113,7 @@ _DECLARED = (
     # Records
     ServiceOperation(
         "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs, KafkaLevel(d.cluster)).produce,
-        acl.per_partition(Operation.WRITE, m.ProduceResult), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
+        acl.PRODUCE, quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(
         "fetch", m.FetchRequest, m.FetchResponse, lambda d: d.fetch.fetch,
@@ -395,7 +395,7 @@ _DECLARED = (
         acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "describe_producers", kc.DescribeProducersRequest, kc.DescribeProducersResponse,
+        "kafka_describe_producers", kc.DescribeProducersRequest, kc.DescribeProducersResponse,
         lambda d: ReplicaHandlers(d.logs).producers,
         acl.DESCRIBE_PRODUCERS, quotas.RATES, audit.DENIALS_ONLY,
     ),

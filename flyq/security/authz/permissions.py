@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
@@ -60,6 +61,8 @@ class Permission(NamedTuple):
         listing: The check for a request that lists topics.
         on_any_resource: An operation that must be allowed on at least one resource of the kind.
         operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
+        on_transactional_id: An operation that is required on the request's `transactional_id`, unless that is None.
+        instead: A permission that replaces `on_transactional_id`.
     """
 
     whole: Needs | None = None
@@ -67,6 +70,8 @@ class Permission(NamedTuple):
     listing: Listing | None = None
     on_any_resource: tuple[Operation, ResourceKind] | None = None
     operator_field: str = ""
+    on_transactional_id: Operation | None = None
+    instead: Need | None = None
 
 
 def on_cluster(operation: Operation) -> Permission:
@@ -158,6 +163,19 @@ def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
     return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
+def transactional(permission: Permission) -> Permission:
+    """Add what a transactional producer needs to `permission`: WRITE on its transactional id."""
+    return permission._replace(on_transactional_id=Operation.WRITE)
+
+
+def _transaction_offsets_needs(message: t.EndTransactionRequest) -> Iterable[Need]:
+    """Require READ on every group and topic, because a transaction commits all of its offsets or none."""
+    for commit in message.offsets:
+        yield Operation.READ, ResourceKind.GROUP, resource_name(commit.group)
+        for topic_id in sorted({offset.topic_id for offset in commit.partitions}):
+            yield Operation.READ, ResourceKind.TOPIC, topic_id
+
+
 def _user_change_needs(change: s.UserChange) -> Iterable[Need]:
     # `change.change` is the kind of change, which has the same name as the ACL operation that it requires.
     return ((Operation(change.change), ResourceKind.USER, change.name),)
@@ -202,6 +220,21 @@ DESCRIBE_PRODUCERS = Permission(
         lambda item, fields: ReplicaProducers(**fields),
     )
 )
+PRODUCE = transactional(per_partition(Operation.WRITE, m.ProduceResult))
+FIND_TRANSACTION_COORDINATOR = Permission(on_transactional_id=Operation.DESCRIBE)
+INIT_TRANSACTIONS = transactional(Permission())
+END_TRANSACTION = transactional(Permission(_transaction_offsets_needs))
+ABORT_TRANSACTION = transactional(Permission(instead=(Operation.ALTER, ResourceKind.CLUSTER, CLUSTER)))
+"""As in Kafka, where WRITE on the id allows fencing its producer, and ALTER on the cluster allows writing markers."""
+DESCRIBE_TRANSACTIONS = Permission(
+    each=PerItem(
+        "transactional_ids",
+        "transactions",
+        lambda item: ((Operation.DESCRIBE, ResourceKind.TRANSACTIONAL_ID, resource_name(item)),),
+        lambda item, fields: t.TransactionInfo(transactional_id=item, **fields),
+    )
+)
+"""The handler filters a listing of all ids."""
 ALTER_USERS = Permission(
     each=PerItem("users", "users", _user_change_needs, lambda item, fields: s.UserResult(name=item.name, **fields))
 )
@@ -231,13 +264,13 @@ ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.USER: frozenset(
         (Operation.ALL, Operation.CREATE, Operation.ALTER, Operation.DELETE, Operation.DESCRIBE)
     ),
+    ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
 }  # fmt: skip
 """The operations that native APIs can require, by resource kind."""
 KAFKA_ACL_OPERATIONS: Mapping[ResourceKind, frozenset[Operation]] = {
     ResourceKind.TOPIC: frozenset((Operation.DESCRIBE_CONFIGS,)),
     ResourceKind.GROUP: frozenset((Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)),
     ResourceKind.CLUSTER: frozenset((Operation.CREATE, Operation.IDEMPOTENT_WRITE)),
-    ResourceKind.TRANSACTIONAL_ID: frozenset((Operation.ALL, Operation.WRITE, Operation.DESCRIBE)),
 }
 """Further operations that Kafka defines for ACLs. Such ACLs need feature level 5.
 

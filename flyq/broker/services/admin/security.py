@@ -310,11 +310,8 @@ class SecurityController:
             has_kafka_operation = any(
                 acl.operation in KAFKA_ACL_OPERATIONS.get(acl.resource_kind, ()) for acl in change.add
             )
-            level = (
-                KAFKA_LEVEL
-                if has_kafka_operation or any(_acl(acl).is_extended for acl in change.remove)
-                else SECURITY_LEVEL
-            )
+            is_extended = any(_acl(acl).is_extended for acl in (*change.add, *change.remove))
+            level = KAFKA_LEVEL if has_kafka_operation or is_extended else SECURITY_LEVEL
             reply = await self._propose(command, deadline, change.validate_only, level)
         elif change.validate_only:
             await self._proposer.refresh(deadline)
