@@ -28,7 +28,7 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
-from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, RecentEvents
+from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.admin.serving_wait import ServingWait
@@ -38,6 +38,7 @@ from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.services.offset_rewinder import OffsetRewinder
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
+from flyq.broker.transactions.manager import TransactionManager
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint
@@ -101,6 +102,7 @@ class BrokerCore:
         self._control_plane: ControlPlane | None = None
         self._partitions: PartitionManager | None = None
         self._groups: Groups | None = None
+        self._transactions: TransactionManager | None = None
         self._process_monitor: ProcessMonitor | None = None
         self._events = RecentEvents(clock.wall_ms)
         self._rewinder: OffsetRewinder | None = None
@@ -173,6 +175,7 @@ class BrokerCore:
         settings = self._settings
         control_plane = self._control_plane = self._make_control_plane(self._logs)
         await control_plane.start()
+        self._transactions = TransactionManager(control_plane, self._clock, self._disk_reserve.make_room)
         self._partitions = PartitionManager(
             self._fs,
             self._logs,
@@ -186,8 +189,8 @@ class BrokerCore:
             disk_reserve=self._disk_reserve,
             housekeeping_seconds=settings.housekeeping_seconds,
             peers=control_plane.frames,
-            propose=control_plane.propose,
             on_event=lambda text, topic: self._events.add(REPLICAS, text, topic=topic),
+            propose=self._transactions.propose,
             compaction=settings.compaction,
             indexing=settings.indexing,
             scrubbing=settings.scrubbing,
@@ -212,7 +215,7 @@ class BrokerCore:
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()
-        self._start_services(self._groups)
+        self._start_services(self._groups, self._transactions)
         self.started = True
         _log.info(
             "broker %d of cluster %s serves %d partitions after %.0f ms",
@@ -258,6 +261,7 @@ class BrokerCore:
             raft=control_plane.raft,
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,
+            max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
         )
         logs = LogContext(
             *common,
@@ -274,7 +278,7 @@ class BrokerCore:
         )
         return cluster, logs
 
-    def _start_services(self, groups: Groups) -> None:
+    def _start_services(self, groups: Groups, manager: TransactionManager) -> None:
         control_plane, partitions = self._control_plane, self._partitions
         assert control_plane is not None and partitions is not None
         settings = self._settings
@@ -302,9 +306,11 @@ class BrokerCore:
         self._history.start()
         self._rewinder = OffsetRewinder(cluster, logs.partitions)
         auditor = Auditor(cluster.image, self._security.audit, lambda text, who: self._events.add(ADMIN, text, who=who))
+        manager.start(settings.broker_id, lambda text: self._events.add(TRANSACTIONS, text))
         self._services = BrokerServices(
-            cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe
-        )
+            cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
+            transactions=manager.transactions,
+        )  # fmt: skip
         self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
         serving_wait = ServingWait(settings.broker_id, partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
@@ -375,6 +381,8 @@ class BrokerCore:
             stack.push_async_callback(self._security.stop)
             if self._control_plane is not None:
                 stack.push_async_callback(self._control_plane.stop)
+            if self._transactions is not None:
+                stack.push_async_callback(self._transactions.stop)
             if self._rewinder is not None:
                 stack.push_async_callback(self._rewinder.stop)
 

@@ -20,6 +20,9 @@ from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.broker.telemetry import BrokerMetrics
+from flyq.broker.transactions.changes import TransactionChanges
+from flyq.broker.transactions.manager import Transactions
+from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.gateway.app import Gateway
 from flyq.metadata.commands.commands import BrokerEndpoint, RegisterBroker
 from flyq.model.errors import NotAvailable, NotLeader, UnknownBroker
@@ -160,4 +163,8 @@ class AdminBrokers:
 def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     """The real request path, without quotas or an audit log."""
     auditor = Auditor(cluster.image, lambda event: None, lambda text, principal: None)
-    return Pipeline(BrokerServices(cluster, logs, Quotas(), auditor), cluster, logs.response_size_limit)
+    proposer = TransactionProposer(lambda command: cluster.consensus.propose(command), cluster.image, cluster.wall_ms)
+    services = BrokerServices(
+        cluster, logs, Quotas(), auditor, transactions=Transactions(proposer, TransactionChanges())
+    )
+    return Pipeline(services, cluster, logs.response_size_limit)

@@ -1,7 +1,7 @@
 """Propose metadata commands to Raft even when the disk is full (S7).
 
 The disk reserve is a file that is deleted to make room on a full disk. Only essential commands may use the reserve:
-those that keep the cluster running or that free disk space.
+those that keep the cluster running, free disk space or complete transactions.
 """
 
 from __future__ import annotations
@@ -27,6 +27,13 @@ from flyq.metadata.commands.commands import (
     UnfenceBroker,
     decode_command,
 )
+from flyq.metadata.commands.transaction_commands import (
+    AbortTransaction,
+    ChangeTransactions,
+    EndTransaction,
+    ReportMarker,
+    TimeOutTransaction,
+)
 from flyq.model.errors import FlyqError, StorageFull
 from flyq.raft.interfaces import Applied, Consensus
 
@@ -48,6 +55,8 @@ _ESSENTIAL_COMMANDS = (
     UnfenceBroker,
 )
 """Commands that may use the disk reserve. Without them, no broker could take over from a leader with a full disk."""
+_ESSENTIAL_OPERATIONS = (AbortTransaction, EndTransaction, ReportMarker, TimeOutTransaction)
+"""Without them, an open transaction would block readers and compaction for as long as the disk is full."""
 
 
 class DiskReserveProposer:
@@ -73,6 +82,9 @@ class DiskReserveProposer:
 
 def _is_essential(command: bytes) -> bool:
     try:
-        return isinstance(decode_command(command), _ESSENTIAL_COMMANDS)
+        decoded = decode_command(command)
     except FlyqError:
         return False
+    if isinstance(decoded, ChangeTransactions):
+        return any(isinstance(operation, _ESSENTIAL_OPERATIONS) for operation in decoded.operations)
+    return isinstance(decoded, _ESSENTIAL_COMMANDS)

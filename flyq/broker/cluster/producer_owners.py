@@ -18,6 +18,7 @@ from flyq.records.header import BatchHeader
 
 _MAX_NUMBERS = 2**PRODUCER_NUMBER_BITS
 _TAG_BYTES = 3
+_OWNER_BYTES = 12
 
 
 def ids_have_owners(image: MetadataImage) -> bool:
@@ -34,6 +35,13 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
     text = b"producer %d %s" % (number, principal.encode())
     tag = blake2b(text, key=image.security.secret, digest_size=_TAG_BYTES).digest()
     return int.from_bytes(tag, "big") << PRODUCER_NUMBER_BITS | number
+
+
+def owner_of(principal: str, image: MetadataImage) -> bytes:
+    """Return what a transactional id stores about `principal`. If it differs, the id needs a new producer id (T2)."""
+    if not ids_have_owners(image):
+        return b""
+    return blake2b(b"owner " + principal.encode(), key=image.security.secret, digest_size=_OWNER_BYTES).digest()
 
 
 def owned_producer_number(producer_id: int, principal: str, image: MetadataImage) -> int | None:

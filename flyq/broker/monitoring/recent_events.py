@@ -14,7 +14,7 @@ from flyq.net.registry import NamedApi
 from flyq.protocol import apis
 
 ADMIN, LEADERS, REPLICAS, TOPICS = "admin", "leaders", "replicas", "topics"
-DELETIONS, BROKERS, SLOW = "deletions", "brokers", "slow"
+DELETIONS, BROKERS, SLOW, TRANSACTIONS = "deletions", "brokers", "slow", "transactions"
 MAX_EVENTS_PER_KIND = 200
 """Events kept per kind, so that a burst of one kind does not evict the others."""
 SLOW_SECONDS = 1.0

@@ -20,7 +20,7 @@ from flyq.host.filesystem import Buffer
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MAX_FETCH_BYTES
+from flyq.model.limits import MAX_FETCH_BYTES, MAX_TRANSACTION_TIMEOUT_MS
 from flyq.model.topic_config import TopicConfig
 from flyq.raft.interfaces import Consensus
 from flyq.records.header import BatchHeader
@@ -219,6 +219,7 @@ class ClusterContext(BrokerContext):
     peer_calls: Calls | None = None
     consensus_until: Callable[[float], RequestConsensus] | None = None
     """Returns the consensus interface for a request with the given deadline. Call it through `within`."""
+    max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

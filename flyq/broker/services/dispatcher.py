@@ -19,7 +19,10 @@ from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
 from flyq.broker.services.groups import GroupDirectory
 from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOperation
+from flyq.broker.services.producer_ids import ProducerIds
 from flyq.broker.services.quotas import charge_rates, with_creation_quotas
+from flyq.broker.services.transactions import TransactionHandlers
+from flyq.broker.transactions.manager import Transactions
 from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.core import Message
@@ -40,15 +43,20 @@ class BrokerServices:
         groups: GroupDriver | None = None,
         describe_broker: ServiceHandler[DescribeBrokerRequest, DescribeBrokerResponse] | None = None,
         describe_history: ServiceHandler[DescribeHistoryRequest, DescribeHistoryResponse] | None = None,
+        *,
+        transactions: Transactions,
     ) -> None:
+        self._transactions = transactions
         self._quotas = quotas
         self._now = asyncio.get_running_loop().time
         self._fetch = FetchHandler(logs)
         authorizer = self._authorizer = RequestAuthorizer(cluster.image, cluster.metrics, auditor.denied)
         directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
+        producer_ids = ProducerIds(cluster)
         dependencies = Dependencies(
-            cluster, logs, directory, authorizer, self._fetch, security, describe_broker, describe_history
-        )
+            cluster, logs, directory, authorizer, self._fetch, security, describe_broker, describe_history,
+            producer_ids, transactions, TransactionHandlers(cluster, transactions, directory, producer_ids),
+        )  # fmt: skip
         self._handlers: dict[type[Message], tuple[ServiceOperation[Any, Any], ServiceHandler]] = {}
         for operation in OPERATIONS.values():
             handler = operation.handler(dependencies)
@@ -86,8 +94,9 @@ class BrokerServices:
         return charge_rates(operation.quota, authorized, self._quotas, request, self._now)
 
     def stop(self) -> None:
-        """Complete all waiting fetches."""
+        """Complete all waiting fetches, and the requests that wait for a transaction."""
         self._fetch.stop()
+        self._transactions.changes.stop()
 
     def join(self) -> None:
         """Block until the services' own threads have exited."""

@@ -12,10 +12,13 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.proposer import Proposer
+from flyq.broker.transactions.changes import TransactionChanges
+from flyq.broker.transactions.decisions import offset_commit
 from flyq.groups.commits import CommitResult
 from flyq.metadata.commands.commands import encode_command
-from flyq.metadata.commands.group_commands import Commit, CommittedOffset, CreateOffsetsTopic
+from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry, OffsetsPartition, PartitionKey
+from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
 from flyq.model.feature_levels import START_OFFSETS_LEVEL
@@ -40,6 +43,8 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 CREATE_OFFSETS_TOPIC_SECONDS = 10.0
+STABLE_WAIT_SECONDS = 1.0
+"""How long a read waits for the transactions that hold its offsets, before the client is told to retry (T6)."""
 SHORT_METADATA_BYTES = 1_024
 """The size limit, in bytes, of a committed offset's metadata until the cluster's feature level reaches `KAFKA_LEVEL`,
 the level that Kafka clients need."""
@@ -95,6 +100,18 @@ class GroupDirectory:
             return await self.kafka_groups(f"offsets with more than {SHORT_METADATA_BYTES} bytes of metadata")
         return await self.groups()
 
+    async def find_coordinator(self, key: bytes, request: ServiceRequest) -> FindCoordinatorResponse:
+        """Return the coordinator of a group or transactional id, and its address. Raises `NotAvailable`."""
+        partition = (await self.groups()).partition_of(key)
+        response = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
+        if partition.coordinator is None:
+            error = NotAvailable("no broker can be the coordinator now: all brokers are fenced")
+            return FindCoordinatorResponse(**error_fields(error))
+        response.coordinator = partition.coordinator
+        address = _address(self._context, partition.coordinator, request)
+        response.host, response.port = str(address.get("host", "")), int(address.get("port", 0))
+        return response
+
     def check_coordinator(self, partition: OffsetsPartition, request: ServiceRequest) -> None:
         """Raise `NotCoordinator`, with the coordinator's id, epoch and address, unless this broker is coordinator."""
         context = self._context
@@ -134,16 +151,7 @@ class GroupHandlers:
 
         The method is asynchronous because the cluster's first group request must create `__consumer_offsets`.
         """
-        message = request.message
-        partition = (await self._directory.groups()).partition_of(message.group)
-        response = FindCoordinatorResponse(leader_epoch=partition.leader_epoch, partition=partition.number)
-        if partition.coordinator is None:
-            error = NotAvailable("no broker can coordinate the group now: all brokers are fenced")
-            return Reply(FindCoordinatorResponse(**error_fields(error)))
-        response.coordinator = partition.coordinator
-        address = _address(self._context, partition.coordinator, request)
-        response.host, response.port = str(address.get("host", "")), int(address.get("port", 0))
-        return Reply(response)
+        return Reply(await self._directory.find_coordinator(request.message.group, request))
 
     async def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         """Pass a heartbeat to the coordinator, which returns its errors in the response. Raises `NotAuthorized`.
@@ -198,11 +206,7 @@ class GroupHandlers:
         return await self._commit(message)
 
     def _commit(self, message: OffsetCommitRequest) -> asyncio.Future[Reply[OffsetCommitResponse]]:
-        offsets = [
-            CommittedOffset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.previous)
-            for p in message.partitions
-        ]
-        commit = Commit(message.group, message.member, message.epoch, message.seq, self._context.wall_ms(), offsets)
+        commit = offset_commit(message, self._context.wall_ms())
         return self._directory.driver.commit(commit, partial(_commit_reply, message), message.timeout_ms / 1000)
 
 
@@ -219,27 +223,51 @@ def _commit_reply(message: OffsetCommitRequest, result: CommitResult) -> Reply[O
 
 
 async def fetch_offsets(
-    context: ClusterContext, request: ServiceRequest[OffsetFetchRequest]
+    context: ClusterContext, changes: TransactionChanges, request: ServiceRequest[OffsetFetchRequest]
 ) -> Reply[OffsetFetchResponse]:
     """Read committed offsets after a Raft barrier, which makes the read linearizable (O2).
 
-    Return the offsets in request order. Raises `NotAvailable`.
+    Return the offsets in request order. Raises `NotAvailable`, or `NotReady` if an open transaction still holds the
+    offset of a requested partition after a short wait (T6). Consumers name their partitions, so a listing never waits.
     """
-    message = request.message
-    deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-    await context.within(deadline).barrier()
-    image = context.image()
-    group = image.groups.group(message.group) if image.groups is not None else None
+    message, loop = request.message, asyncio.get_running_loop()
+    timeout = message.timeout_ms / 1000
+    await context.within(loop.time() + timeout).barrier()
+    if message.partitions is None:
+        return Reply(OffsetFetchResponse(list(_read_offsets(context.image(), message.group, None).values())))
+    remaining = keys = [(p.topic_id, p.partition) for p in message.partitions]
+    deadline = loop.time() + min(STABLE_WAIT_SECONDS, timeout / 2)
+    results: dict[PartitionKey, CommittedPartition] = {}
+    while True:
+        # Read each partition as soon as it is stable. With several busy producers, they may never all be at once.
+        image = context.image()
+        pending = image.transactions.pending_partitions(message.group)
+        results |= _read_offsets(image, message.group, [key for key in remaining if key not in pending])
+        remaining = [key for key in remaining if key in pending]
+        if not remaining:
+            return Reply(OffsetFetchResponse([results[key] for key in keys]))
+        if not await changes.wait_for_group(message.group, deadline):
+            raise NotReady(
+                f"an open transaction holds the group's offset in {len(remaining)} of the partitions; retry until it "
+                "ends or times out",
+                {"unstable": True},
+            )
+
+
+def _read_offsets(
+    image: MetadataImage, group_id: bytes, keys: list[PartitionKey] | None
+) -> dict[PartitionKey, CommittedPartition]:
+    """Return the committed offsets of these partitions, or all of them in order if `keys` is None."""
+    group = image.groups.group(group_id) if image.groups is not None else None
     offsets = group.offsets if group is not None else NO_OFFSETS
-    keys = sorted(offsets) if message.partitions is None else [(p.topic_id, p.partition) for p in message.partitions]
-    results = [committed(key, offsets.get(key)) for key in keys]
-    for key, result in zip(keys, results, strict=True):
+    results = {key: committed(key, offsets.get(key)) for key in (sorted(offsets) if keys is None else keys)}
+    for key, result in results.items():
         if result.offset > 0 and (state := image.partition(PartitionId(*key))) is not None:
             # `position_epoch` is the leader epoch that the consumer sends with this offset in its first fetch, so that
             # the leader can detect truncation.
             epoch_is_valid = 0 <= result.leader_epoch <= state.leader_epoch
             result.position_epoch = result.leader_epoch if epoch_is_valid else state.leader_epoch
-    return Reply(OffsetFetchResponse(results))
+    return results
 
 
 def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartition:

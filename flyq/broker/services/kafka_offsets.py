@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from flyq.model.errors import (
     OffsetMetadataTooLarge,
     UnknownGroup,
     UnknownPartition,
+    UnstableOffset,
 )
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
 from flyq.model.limits import MAX_OFFSET_METADATA
@@ -55,33 +56,23 @@ class KafkaOffsetHandlers:
         commit_number = next(driver.commit_numbers)
         partition = (await self._directory.kafka_groups()).partition_of(message.group)
         self._directory.check_coordinator(partition, request)
-        image = self._context.image()
-        if not all(_key(image, item) for item in message.partitions):
-            image = await self._latest_image()
-        keys = [_key(image, item) for item in message.partitions]
-        codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
-        offsets = []
-        for key, item in dict(zip(keys, message.partitions, strict=True)).items():
-            if key is not None and len(item.metadata) > MAX_OFFSET_METADATA:
-                codes[key] = OffsetMetadataTooLarge.code
-            elif key is not None:
-                offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
+        named = await NamedCommit.resolve(self._context, message.partitions)
         sender = (message.group, message.member, message.instance, message.generation)
-        for part in _split_commit(offsets):
+        for part in named.parts():
             commit = KafkaCommit(partition.leader_epoch, commit_number, *sender, self._context.wall_ms(), part)
             outcomes = await driver.commit(commit, lambda result: result.outcomes, TIMEOUT_SECONDS)
-            for offset, outcome in zip(part, outcomes, strict=True):
-                codes[offset.topic_id, offset.partition] = outcome.error.code if outcome.error else 0
-        results = [replace(item, error=codes[key]) for key, item in zip(keys, message.partitions, strict=True)]
-        return Reply(NamedOffsetsResponse(results))
+            named.record(part, [outcome.error.code if outcome.error else 0 for outcome in outcomes])
+        return Reply(named.response())
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has no committed offset."""
-        message, image = request.message, await self._latest_image()
+        message, image = request.message, await _latest_image(self._context)
         group = image.groups.group(message.group) if image.groups is not None else None
         offsets, requested = group.offsets if group is not None else NO_OFFSETS, message.partitions
+        unstable = image.transactions.pending_partitions(message.group) if message.require_stable else {}
         if requested is None:
-            requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in sorted(offsets)]
+            keys = sorted({*offsets, *unstable})
+            requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in keys]
             requested = [
                 named
                 for named in requested
@@ -90,7 +81,9 @@ class KafkaOffsetHandlers:
         results = []
         for item in requested:
             result = NamedOffset(topic=item.topic, partition=item.partition)
-            if (key := _key(image, item)) is not None and (entry := offsets.get(key)) is not None:
+            if (key := _key(image, item)) in unstable:  # T6
+                result.error = UnstableOffset.code
+            elif key is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
                 # Each offset is stored with its committer's member id. This reserved id instead marks a commit of
                 # Kafka's special offset for "earliest".
@@ -103,7 +96,7 @@ class KafkaOffsetHandlers:
         """Delete the offsets of topics that no member subscribes to."""
         # This call upgrades the cluster's feature level to the one that Kafka groups need.
         await self._directory.kafka_groups()
-        message, image = request.message, await self._latest_image()
+        message, image = request.message, await _latest_image(self._context)
         group = image.groups.group(message.group) if image.groups is not None else None
         if group is None:
             raise UnknownGroup
@@ -120,20 +113,52 @@ class KafkaOffsetHandlers:
             await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
         return Reply(NamedOffsetsResponse(results))
 
-    async def _latest_image(self) -> MetadataImage:
-        await self._context.within(asyncio.get_running_loop().time() + TIMEOUT_SECONDS).barrier()
-        return self._context.image()
+
+class NamedCommit:
+    """The offsets of one commit, inside a transaction or not, and the result for each partition."""
+
+    def __init__(self, image: MetadataImage, items: list[NamedOffset]) -> None:
+        self._items = items
+        self._keys = [_key(image, item) for item in items]
+        self._codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
+        self._offsets = []
+        for key, item in dict(zip(self._keys, items, strict=True)).items():
+            if key is not None and len(item.metadata) > MAX_OFFSET_METADATA:
+                self._codes[key] = OffsetMetadataTooLarge.code
+            elif key is not None:
+                self._offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
+
+    @classmethod
+    async def resolve(cls, context: ClusterContext, items: list[NamedOffset]) -> NamedCommit:
+        """Look up the topics, after a Raft barrier if this broker does not know one. Raises `NotAvailable`."""
+        image = context.image()
+        return cls(image if all(_key(image, item) for item in items) else await _latest_image(context), items)
+
+    def parts(self) -> list[list[KafkaOffset]]:
+        """Split the valid offsets so that each part fits into one Raft command."""
+        offsets = self._offsets
+        step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(o.metadata) for o in offsets), default=0))
+        return [offsets[start : start + step] for start in range(0, len(offsets), step)]
+
+    def record(self, part: list[KafkaOffset], codes: Iterable[int]) -> None:
+        """Record the error code of each offset in `part`."""
+        for offset, code in zip(part, codes, strict=True):
+            self._codes[offset.topic_id, offset.partition] = code
+
+    def response(self) -> NamedOffsetsResponse:
+        """Return the results in request order, once every part is recorded."""
+        pairs = zip(self._keys, self._items, strict=True)
+        return NamedOffsetsResponse([replace(item, error=self._codes[key]) for key, item in pairs])
+
+
+async def _latest_image(context: ClusterContext) -> MetadataImage:
+    await context.within(asyncio.get_running_loop().time() + TIMEOUT_SECONDS).barrier()
+    return context.image()
 
 
 def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
     topic = image.topic(item.topic)
     return (topic.topic_id, item.partition) if topic and 0 <= item.partition < len(topic.partitions) else None
-
-
-def _split_commit(offsets: list[KafkaOffset]) -> Iterator[list[KafkaOffset]]:
-    """Split a commit so that each part fits into one Raft command."""
-    step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(offset.metadata) for offset in offsets), default=0))
-    return (offsets[start : start + step] for start in range(0, len(offsets), step))
 
 
 def _subscribed_topics(group: GroupState) -> set[str]:

@@ -20,6 +20,7 @@ from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import describe_resource_configs
 from flyq.broker.services.admin.security import SecurityHandlers
+from flyq.broker.services.admin.transactions import TransactionAdminHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.fetch import FetchHandler
@@ -32,6 +33,8 @@ from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.broker.services.produce import ProduceHandler
 from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
 from flyq.broker.services.proposer import Proposer
+from flyq.broker.services.transactions import TransactionHandlers
+from flyq.broker.transactions.manager import Transactions
 from flyq.groups.state import GroupStateCache
 from flyq.model.messages import backup as bk
 from flyq.model.messages import broker as b
@@ -50,6 +53,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
 from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import Operation
 from flyq.security.authz import permissions as acl
@@ -82,6 +86,9 @@ class Dependencies(NamedTuple):
     security: SecurityHandlers
     describe_broker: ServiceHandler[b.DescribeBrokerRequest, b.DescribeBrokerResponse] | None
     describe_history: ServiceHandler[h.DescribeHistoryRequest, h.DescribeHistoryResponse] | None
+    producer_ids: ProducerIds
+    transactions: Transactions
+    transactional: TransactionHandlers
 
     def new_controller(self) -> ClusterController:
         """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
@@ -129,8 +136,54 @@ _DECLARED = (
     ),
     ServiceOperation(
         "init_producer_id", p.InitProducerIdRequest, p.InitProducerIdResponse,
-        lambda d: _bind(init_producer_id, d.cluster, ProducerIds(d.cluster)),
+        lambda d: _bind(init_producer_id, d.cluster, d.producer_ids),
         acl.WRITE_ANY_TOPIC, quotas.PRODUCER_IDS, audit.DENIALS_ONLY,
+    ),
+    # Transactions
+    ServiceOperation(
+        "find_transaction_coordinator", t.FindTransactionCoordinatorRequest, o.FindCoordinatorResponse,
+        lambda d: d.transactional.find_coordinator,
+        acl.FIND_TRANSACTION_COORDINATOR, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "init_transactions", t.InitTransactionsRequest, t.TransactionResponse,
+        lambda d: d.transactional.tracked(d.transactional.init),
+        acl.INIT_TRANSACTIONS, quotas.TRANSACTIONAL_IDS, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "add_partitions_to_transaction", t.AddPartitionsToTransactionRequest, t.TransactionResponse,
+        lambda d: d.transactional.tracked(d.transactional.add_partitions),
+        acl.transactional(acl.on_all_partitions(Operation.WRITE)), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "add_group_to_transaction", t.AddGroupToTransactionRequest, t.TransactionResponse,
+        lambda d: d.transactional.tracked(d.transactional.add_group),
+        acl.transactional(acl.on_group(Operation.READ)), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "transaction_offsets", t.TransactionOffsetsRequest, kg.NamedOffsetsResponse,
+        lambda d: d.transactional.tracked(d.transactional.add_offsets),
+        acl.transactional(acl.named_offsets(Operation.READ, Operation.READ)), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "end_transaction", t.EndTransactionRequest, t.TransactionResponse,
+        lambda d: d.transactional.tracked(d.transactional.end),
+        acl.END_TRANSACTION, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "describe_transactions", t.DescribeTransactionsRequest, t.DescribeTransactionsResponse,
+        lambda d: TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer).describe,
+        acl.DESCRIBE_TRANSACTIONS, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "abort_transaction", t.AbortTransactionRequest, t.TransactionResponse,
+        lambda d: d.transactional.tracked(TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer).abort),
+        acl.ABORT_TRANSACTION, quotas.RATES, audit.TRANSACTION,
+    ),
+    ServiceOperation(
+        "describe_producers", t.DescribeProducersRequest, t.DescribeProducersResponse,
+        lambda d: ReplicaHandlers(d.logs).leader_producers,
+        acl.per_partition(Operation.READ, t.PartitionProducers), quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     # Topics
     ServiceOperation(
@@ -300,7 +353,8 @@ _DECLARED = (
         acl.COMMIT_OFFSETS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
-        "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse, lambda d: _bind(groups.fetch_offsets, d.cluster),
+        "offset_fetch", o.OffsetFetchRequest, o.OffsetFetchResponse,
+        lambda d: _bind(groups.fetch_offsets, d.cluster, d.transactions.changes),
         acl.on_group(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(

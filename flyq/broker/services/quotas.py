@@ -6,12 +6,13 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from flyq.broker.cluster.producer_owners import owned_producer_number
+from flyq.broker.cluster.producer_owners import owned_producer_number, owner_of
 from flyq.metadata.controller.cluster import next_epoch
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import BrokerBusy
 from flyq.model.messages.core import AlterTopicsRequest, CreateTopicsRequest
 from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
+from flyq.model.messages.transaction import InitTransactionsRequest
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
 from flyq.security.quotas import Quotas
 
@@ -45,6 +46,11 @@ def _producer_ids_needed(request: ServiceRequest[InitProducerIdRequest], image: 
     return [int(number is None or next_epoch(image.producers, number, message.producer_epoch) is None)]
 
 
+def _transactional_ids_needed(request: ServiceRequest[InitTransactionsRequest], image: MetadataImage) -> list[int]:
+    state = image.transactions.get(request.message.transactional_id)
+    return [int(state is None or state.owner != owner_of(request.peer.principal, image))]
+
+
 class QuotaPolicy(NamedTuple):
     """The quotas of an operation. Every request counts against the rate quotas.
 
@@ -63,6 +69,7 @@ RATES = QuotaPolicy()
 NEW_TOPICS = QuotaPolicy(("partitions", _partitions_created))
 ADDED_PARTITIONS = QuotaPolicy(("partitions", _partitions_added))
 PRODUCER_IDS = QuotaPolicy(("producer_ids", _producer_ids_needed))
+TRANSACTIONAL_IDS = QuotaPolicy(("producer_ids", _transactional_ids_needed))
 MEMBERSHIP = QuotaPolicy(membership=True)
 
 

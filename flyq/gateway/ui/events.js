@@ -2,7 +2,7 @@
 import { h } from "./dom.js";
 import { formatTime } from "./format.js";
 
-export const KINDS = { admin: "change", leaders: "leaders", replicas: "replicas", topics: "topics", deletions: "deletion", brokers: "broker", slow: "slow" };
+export const KINDS = { admin: "change", leaders: "leaders", replicas: "replicas", topics: "topics", deletions: "deletion", brokers: "broker", transactions: "transaction", slow: "slow" };
 
 export const eventLine = (event) => h("li", {},
   h("time", { dateTime: new Date(event.at_ms).toISOString() }, formatTime(event.at_ms)),

@@ -46,7 +46,7 @@ class EventInfo(Message):
 
     Attributes:
         kind: `admin` (an administrative change), `leaders`, `replicas` (ISR changes), `topics`, `deletions` (of
-            records), `brokers` or `slow` (a slow request).
+            records), `brokers`, `transactions` (a timeout) or `slow` (a slow request).
         who: The principal and address of the client, if a request caused the event.
         index: The Raft index of the metadata command that caused the event, which is the same on every broker. It is
             0 for an event that is local to this broker.

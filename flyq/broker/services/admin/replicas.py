@@ -1,19 +1,25 @@
-"""Reports whether this broker's replicas are online, and lists their producers. Requests identify topics by name."""
+"""Reports whether this broker's replicas are online, and lists their producers."""
 
 from __future__ import annotations
 
 import asyncio
+
+from msgspec.structs import replace
 
 from flyq.broker.groups.offsets_topic import topic_named
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownTopic
 from flyq.model.ids import PartitionId
 from flyq.model.messages import kafka_cluster as kc
+from flyq.model.messages import transaction as t
 from flyq.model.messages.core import Result, error_fields
 from flyq.model.request import Reply, ServiceRequest
+from flyq.storage.log.log import Log
 
 MAX_DESCRIBED_PRODUCERS = 200_000
 """The most producers in one response. It allows twenty partitions at their producer limit, and takes about 40 MiB."""
+MAX_NATIVE_PRODUCERS = 30_000
+"""The same limit for the native protocol, whose responses hold 4 MiB. A producer takes up to 120 bytes."""
 
 
 class ReplicaHandlers:
@@ -49,8 +55,35 @@ class ReplicaHandlers:
             await asyncio.sleep(0)
         return Reply(kc.DescribeProducersResponse(results))
 
+    async def leader_producers(
+        self, request: ServiceRequest[t.DescribeProducersRequest]
+    ) -> Reply[t.DescribeProducersResponse]:
+        results, total = [], 0
+        for ref in request.message.partitions:
+            result = t.PartitionProducers(topic_id=ref.topic_id, partition=ref.partition)
+            try:
+                log = self._context.partitions.get(PartitionId(ref.topic_id, ref.partition)).log
+                if total + len(log.producers) > MAX_NATIVE_PRODUCERS:
+                    raise InvalidRequest(f"more than {MAX_NATIVE_PRODUCERS} producers; request fewer partitions")
+                result.producers = _producers_of(log)
+                total += len(result.producers)
+            except FlyqError as error:
+                result = replace(result, **error_fields(error))
+            results.append(result)
+            await asyncio.sleep(0)
+        return Reply(t.DescribeProducersResponse(results))
+
     def _replica(self, ref: kc.NamedPartition) -> ServedPartition:
         topic = topic_named(self._context.image(), ref.topic)
         if topic is None:
             raise UnknownTopic(f"there is no topic {ref.topic[:300]!r}")
         return self._context.partitions.local(PartitionId(topic.topic_id, ref.partition))
+
+
+def _producers_of(log: Log) -> list[t.ProducerInfo]:
+    """List the producers by id, including those that have expired but still have an open transaction."""
+    producers = {row[0]: t.ProducerInfo(*row) for row in log.active_producers()}
+    for producer_id, transaction in log.open_transactions.items():
+        producer = producers.setdefault(producer_id, t.ProducerInfo(producer_id, transaction.producer_epoch))
+        producer.transaction_start_offset = transaction.first_offset
+    return [producers[producer_id] for producer_id in sorted(producers)]

@@ -3,7 +3,7 @@ import { h, setChildren } from "../dom.js";
 import { eventLine } from "../events.js";
 import { plural } from "../format.js";
 
-const FILTERS = [["admin", "Changes"], ["leaders", "Leaders"], ["replicas", "Replicas"], ["topics", "Topics"], ["deletions", "Deletions"], ["brokers", "Brokers"], ["slow", "Slow requests"]];
+const FILTERS = [["admin", "Changes"], ["leaders", "Leaders"], ["replicas", "Replicas"], ["topics", "Topics"], ["deletions", "Deletions"], ["brokers", "Brokers"], ["transactions", "Transactions"], ["slow", "Slow requests"]];
 
 export default function activity(page) {
   page.head("Activity", { sub: "Each broker keeps the last few hundred events of each kind in memory until it restarts." });

@@ -17,7 +17,7 @@ from tests.support.admin_brokers import make_pipeline
 
 READS = {"metadata", "fetch", "lookup", "offset_fetch", "find_coordinator", "verify_indexes", "check_access"}
 CLIENT_TRAFFIC = {"produce", "init_producer_id", "group_heartbeat", "offset_commit"}
-READS |= {"kafka_offset_fetch"}
+READS |= {"kafka_offset_fetch", "kafka_describe_producers", "find_transaction_coordinator"}
 READS |= {"export_records", "alter_replica_log_dirs"}  # with one log directory, the latter only checks its request
 CLIENT_TRAFFIC |= {
     "restore_records",
@@ -27,6 +27,11 @@ CLIENT_TRAFFIC |= {
     "classic_heartbeat",
     "consumer_heartbeat",
     "kafka_offset_commit",
+    "init_transactions",
+    "add_partitions_to_transaction",
+    "add_group_to_transaction",
+    "transaction_offsets",
+    "end_transaction",
 }
 
 

@@ -1,0 +1,147 @@
+"""Handles the requests of transactional producers. Any broker serves any id, and the state machine answers (T1)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from flyq.broker.cluster.producer_owners import owner_of, producer_id_for
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.feature_level import FeatureLevel
+from flyq.broker.services.groups import GroupDirectory
+from flyq.broker.services.kafka_offsets import NamedCommit
+from flyq.broker.services.producer_ids import ProducerIds
+from flyq.broker.services.proposer import Proposer
+from flyq.broker.transactions import decisions
+from flyq.broker.transactions.manager import Transactions
+from flyq.metadata.commands.transaction_commands import OperationResult, TransactionOperation
+from flyq.model.errors import OutcomeUnknown, TransactionNotReady, UnknownTransactionalId
+from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.messages import transaction as t
+from flyq.model.messages.core import Message
+from flyq.model.messages.kafka_group import NamedOffsetsResponse
+from flyq.model.messages.offset import FindCoordinatorResponse
+from flyq.model.names import group_text
+from flyq.model.request import Reply, ServiceHandler, ServiceRequest
+
+Q = TypeVar("Q", bound=Message)
+R = TypeVar("R", bound=Message)
+
+TIMEOUT_MS = 15_000
+"""For requests that carry no timeout. Kafka clients wait at least 30 seconds for a response."""
+MARKER_WAIT_SECONDS = 5.0
+"""How long adding partitions waits for their previous markers, before the client is told to retry (T5)."""
+
+
+class TransactionHandlers:
+    """Each handler raises the state machine's refusal, or `OutcomeUnknown`, after which the request can be repeated.
+
+    Handlers that take `seen` are called through `tracked`.
+    """
+
+    def __init__(
+        self, context: ClusterContext, transactions: Transactions, directory: GroupDirectory, ids: ProducerIds
+    ) -> None:
+        self._context = context
+        self._transactions = transactions
+        self._directory = directory
+        self._ids = ids
+        self._level = FeatureLevel(context, TRANSACTIONS_LEVEL, "transactions")
+        self._proposer = Proposer(context)
+
+    def tracked(self, handler: Callable[[ServiceRequest[Q], int], Awaitable[R]]) -> ServiceHandler[Q, R]:
+        """T1: call `handler` with the connection's `seen` as the request arrives, and advance it with the response."""
+
+        async def run(request: ServiceRequest[Q], seen: int) -> Reply[R]:
+            try:
+                async with asyncio.timeout(getattr(request.message, "timeout_ms", TIMEOUT_MS) / 1000):
+                    return Reply(await handler(request, seen))
+            except TimeoutError:
+                raise OutcomeUnknown("the request was not confirmed in time; repeat it") from None
+            finally:
+                request.peer.seen_index = self._context.image().index
+
+        # A coroutine starts later, when another response may already have advanced the index.
+        return lambda request: run(request, request.peer.seen_index)
+
+    async def find_coordinator(
+        self, request: ServiceRequest[t.FindTransactionCoordinatorRequest]
+    ) -> Reply[FindCoordinatorResponse]:
+        """Return the broker that enforces the id's timeouts. Kafka clients send it all their transaction requests."""
+        return Reply(await self._directory.find_coordinator(request.message.transactional_id, request))
+
+    async def init(self, request: ServiceRequest[t.InitTransactionsRequest], seen: int) -> t.TransactionResponse:
+        """Start a new epoch (T2). The cluster's first call raises the feature level, or raises `NotAvailable`."""
+        message = request.message
+        decisions.check_producer(message.producer_id, message.producer_epoch)
+        decisions.check_timeout(message.transaction_timeout_ms, self._context.max_transaction_timeout_ms)
+        await self._level.activate()
+        await self._directory.groups()  # the offsets topic determines the coordinators
+        return _response(await self.apply(decisions.init_operation(message, seen, await self._candidate(request))))
+
+    async def add_partitions(
+        self, request: ServiceRequest[t.AddPartitionsToTransactionRequest], seen: int
+    ) -> t.TransactionResponse:
+        """Add all partitions or none, and wait until they have reported their previous markers (T5)."""
+        message = request.message
+        operation = decisions.add_operation(message, seen, [(p.topic_id, p.partition) for p in message.partitions])
+        result = await self.apply(operation)
+        deadline = asyncio.get_running_loop().time() + MARKER_WAIT_SECONDS
+        while awaited := decisions.awaited_markers(self._context.image(), operation):
+            if not await self._transactions.changes.wait(message.transactional_id, deadline):
+                raise TransactionNotReady(
+                    f"the previous transaction has not completed in {len(awaited)} of the partitions; retry",
+                    {"unmarked": len(awaited)},
+                )
+        return _response(result)
+
+    async def add_group(
+        self, request: ServiceRequest[t.AddGroupToTransactionRequest], seen: int
+    ) -> t.TransactionResponse:
+        """Open the transaction. The group is recorded only with its offsets."""
+        message, image = request.message, self._context.image()
+        if decisions.is_open(image, message):
+            return t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
+        return _response(await self.apply(decisions.add_operation(message, seen, ())))
+
+    async def add_offsets(
+        self, request: ServiceRequest[t.TransactionOffsetsRequest], seen: int
+    ) -> NamedOffsetsResponse:
+        """Add a Kafka client's offsets (T6), with one result per partition."""
+        commit = await NamedCommit.resolve(self._context, request.message.partitions)
+        for part in commit.parts() or [[]]:
+            result = await self.apply(decisions.offsets_operation(request.message, seen, part))
+            commit.record(part, result.codes)
+            seen = result.index  # the next part follows this one
+        return commit.response()
+
+    async def end(self, request: ServiceRequest[t.EndTransactionRequest], seen: int) -> t.TransactionResponse:
+        """Commit or abort. The response does not wait for the markers, because the decision is final (T4)."""
+        message = request.message
+        candidate = await self._candidate(request) if decisions.needs_candidate(message) else None
+        return _response(await self.apply(decisions.end_operation(message, seen, self._context.wall_ms(), candidate)))
+
+    async def apply(self, operation: TransactionOperation) -> OperationResult:
+        """Return the operation's result once this broker has applied it. Raises its error."""
+        if not self._level.is_active:
+            await self._proposer.refresh(asyncio.get_running_loop().time() + TIMEOUT_MS / 1000)
+            if not self._level.is_active:
+                raise unknown_id(operation.transactional_id)
+        result = await self._transactions.proposer.submit(operation)
+        if (error := result.error()) is not None:
+            raise error
+        return result
+
+    async def _candidate(self, request: ServiceRequest) -> decisions.Candidate:
+        number = await self._ids.allocate()
+        principal, image = request.peer.principal, self._context.image()
+        return decisions.Candidate(producer_id_for(number, principal, image), owner_of(principal, image))
+
+
+def unknown_id(transactional_id: bytes) -> UnknownTransactionalId:
+    return UnknownTransactionalId(f"there is no transactional id {group_text(transactional_id)!r}")
+
+
+def _response(result: OperationResult) -> t.TransactionResponse:
+    return t.TransactionResponse(result.producer_id, result.producer_epoch, result.index)

@@ -1,0 +1,1 @@
+"""Proposes transaction operations and enforces timeouts. The state of transactions is in the metadata."""

@@ -1,0 +1,109 @@
+"""Turns transaction requests into operations, and decides what an image can answer, without I/O (T1, T2, T5).
+
+`seen` is the connection's `Peer.seen_index` when the request arrived. Version 2 needs it only for `init`, because each
+of its transactions has its own epoch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaOffset
+from flyq.metadata.commands.transaction_commands import (
+    LAST_EPOCH,
+    AddOffsets,
+    AddToTransaction,
+    EndTransaction,
+    InitProducer,
+)
+from flyq.metadata.image.group_image import PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import InvalidRequest, InvalidTransactionTimeout
+from flyq.model.messages import transaction as t
+from flyq.model.messages.offset import OffsetCommitRequest
+from flyq.model.messages.producer import NO_ID
+
+
+class Candidate(NamedTuple):
+    """An unused producer id for the principal that `owner` identifies. The state machine takes it if it needs one."""
+
+    producer_id: int
+    owner: bytes = b""
+
+
+def check_producer(producer_id: int, epoch: int) -> None:
+    """Raise `InvalidRequest` if only one of the two is given."""
+    if (producer_id == NO_ID) != (epoch == NO_ID):
+        raise InvalidRequest(f"producer_id {producer_id} and producer_epoch {epoch}: give both, or neither")
+
+
+def check_timeout(timeout_ms: int, limit_ms: int) -> None:
+    """Raise `InvalidTransactionTimeout` unless the broker allows this transaction timeout."""
+    if not 0 < timeout_ms <= limit_ms:
+        raise InvalidTransactionTimeout(
+            f"the transaction timeout must be from 1 to {limit_ms} ms (the broker's limits.max_transaction_timeout_ms), "
+            f"not {timeout_ms}"
+        )
+
+
+def init_operation(request: t.InitTransactionsRequest, seen: int, candidate: Candidate) -> InitProducer:
+    return InitProducer(
+        request.transactional_id, candidate.producer_id, request.transaction_timeout_ms, request.producer_id,
+        request.producer_epoch, candidate.owner, seen,
+    )  # fmt: skip
+
+
+def add_operation(request: t.TransactionRequest, seen: int, partitions: Iterable[PartitionKey]) -> AddToTransaction:
+    """Without partitions, the operation only opens the transaction."""
+    return AddToTransaction(
+        request.transactional_id, request.producer_id, request.producer_epoch, sorted(set(partitions)), seen
+    )
+
+
+def offsets_operation(request: t.TransactionOffsetsRequest, seen: int, offsets: list[KafkaOffset]) -> AddOffsets:
+    return AddOffsets(
+        request.transactional_id, request.producer_id, request.producer_epoch, request.group, offsets, request.member,
+        request.generation, request.instance, request.version_2, None if request.version_2 else seen,
+    )  # fmt: skip
+
+
+def needs_candidate(request: t.EndTransactionRequest) -> bool:
+    """T2: whether ending the transaction uses up the producer's last epoch."""
+    return request.version_2 and request.producer_epoch >= LAST_EPOCH
+
+
+def end_operation(
+    request: t.EndTransactionRequest, seen: int, wall_ms: int, candidate: Candidate | None = None
+) -> EndTransaction:
+    new_producer_id, owner = candidate or (None, b"")
+    return EndTransaction(
+        request.transactional_id, request.producer_id, request.producer_epoch, request.commit, request.version_2,
+        [offset_commit(commit, wall_ms) for commit in request.offsets] if request.commit else [],
+        new_producer_id, owner, None if request.version_2 else seen,
+    )  # fmt: skip
+
+
+def offset_commit(request: OffsetCommitRequest, wall_ms: int) -> Commit:
+    """Convert a native offset commit, inside a transaction or not, to its form in a command."""
+    offsets = [
+        CommittedOffset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.previous)
+        for p in request.partitions
+    ]
+    return Commit(request.group, request.member, request.epoch, request.seq, wall_ms, offsets)
+
+
+def is_open(image: MetadataImage, request: t.TransactionRequest) -> bool:
+    """T1: whether the image shows the producer's transaction open, so that adding a group needs no operation."""
+    state = image.transactions.get(request.transactional_id)
+    return (
+        state is not None
+        and state.opened > 0
+        and (state.producer_id, state.producer_epoch) == (request.producer_id, request.producer_epoch)
+    )
+
+
+def awaited_markers(image: MetadataImage, operation: AddToTransaction) -> list[PartitionKey]:
+    """T5: return the added partitions that have not reported. The client gets no response while there are any."""
+    state = image.transactions.get(operation.transactional_id)
+    return [key for key in operation.partitions if key in state.unmarked] if state is not None else []

@@ -1,0 +1,169 @@
+"""Batches a broker's transaction operations into metadata commands (T1).
+
+A transaction needs several operations in a row, so none waits for others to batch with. Only while two commands are in
+flight do operations collect, and they then share the next command.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+import msgspec
+
+from flyq.metadata.commands.commands import encode_command
+from flyq.metadata.commands.transaction_commands import ChangeTransactions, OperationResult, TransactionOperation
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    BrokerBusy,
+    BrokerShuttingDown,
+    FlyqError,
+    InvalidRequest,
+    NotReady,
+    OutcomeUnknown,
+    RequestTimedOut,
+)
+from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.limits import MAX_COMMAND_BYTES, MAX_TRANSACTION_OPERATIONS
+from flyq.raft.interfaces import Applied
+
+PROMPT_COMMANDS = 2
+"""Commands that may be in flight before operations collect. With two, a lone producer's `add` overlaps its `report`."""
+BUSY_LINGER_SECONDS = 0.02
+"""The longest that operations collect, so that a lost command does not delay the following ones."""
+BATCH_BYTES = MAX_COMMAND_BYTES // 4
+"""The size of a full command, unless a single operation is larger."""
+MAX_OPERATION_BYTES = MAX_COMMAND_BYTES // 2 - 1024
+"""Sizes are measured in MessagePack, which is fast to produce. A command's CBOR is at most twice as large."""
+MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
+"""The limit on operations that are queued or in flight. Further ones fail with `BrokerBusy`."""
+_OVERHEAD_BYTES = 256
+"""Added to each operation's size for its future and its result."""
+
+
+class _Pending(NamedTuple):
+    operation: TransactionOperation
+    size: int
+    future: asyncio.Future[OperationResult]
+
+
+class TransactionProposer:
+    """One for each broker. `propose` commits a command, and returns once this broker has applied it."""
+
+    def __init__(
+        self,
+        propose: Callable[[bytes], Awaitable[Applied]],
+        image: Callable[[], MetadataImage],
+        wall_ms: Callable[[], int],
+    ) -> None:
+        self._propose = propose
+        self._image = image
+        self._wall_ms = wall_ms
+        self._loop = asyncio.get_running_loop()
+        self._queue: deque[_Pending] = deque()
+        self._in_flight: dict[asyncio.Task[list[OperationResult]], list[_Pending]] = {}
+        self._pending_bytes = 0
+        self._flush_handle: asyncio.Handle | None = None
+        self._stopped = False
+
+    def submit(self, operation: TransactionOperation) -> asyncio.Future[OperationResult]:
+        """Queue an operation. Cancelling the future withdraws it, unless it has already been proposed.
+
+        The state machine's refusal is in the result. The future raises `OutcomeUnknown` if the operation may have been
+        applied, and any other `FlyqError` only if it was not.
+        """
+        future: asyncio.Future[OperationResult] = self._loop.create_future()
+        try:
+            size = self._admit(operation)
+        except FlyqError as error:
+            future.set_exception(error)
+            return future
+        self._pending_bytes += size
+        self._queue.append(_Pending(operation, size, future))
+        if self._flush_handle is None:
+            is_busy = len(self._in_flight) >= PROMPT_COMMANDS
+            self._flush_handle = (
+                self._loop.call_later(BUSY_LINGER_SECONDS, self._flush)
+                if is_busy
+                else self._loop.call_soon(self._flush)
+            )
+        return future
+
+    def _admit(self, operation: TransactionOperation) -> int:
+        """Return the operation's size. A malformed one is refused here, because it would invalidate a whole command."""
+        if self._stopped:
+            raise BrokerShuttingDown("the broker is stopping; nothing was done")
+        if self._image().feature_level < TRANSACTIONS_LEVEL:
+            raise NotReady("this broker does not know of any transactional id yet; retry shortly")
+        try:
+            data = msgspec.msgpack.encode(operation)
+            msgspec.msgpack.decode(data, type=type(operation))
+        except (msgspec.ValidationError, OverflowError) as error:
+            raise InvalidRequest(f"a transaction request has a value out of range: {str(error)[:200]}") from None
+        if len(data) > MAX_OPERATION_BYTES:
+            raise InvalidRequest(f"a transaction request of {len(data)} bytes is too large; send fewer offsets")
+        size = len(data) + _OVERHEAD_BYTES
+        if self._pending_bytes + size > MAX_PENDING_BYTES:
+            raise BrokerBusy("too many transaction requests are in flight; retry with backoff")
+        return size
+
+    def _flush(self) -> None:
+        if self._flush_handle is not None:
+            self._flush_handle.cancel()
+            self._flush_handle = None
+        while batch := self._take_batch():
+            command = ChangeTransactions([pending.operation for pending in batch], self._wall_ms())
+            task = self._loop.create_task(self._commit(command), name="flyq-transactions")
+            self._in_flight[task] = batch
+            task.add_done_callback(self._complete)
+
+    def _take_batch(self) -> list[_Pending]:
+        batch: list[_Pending] = []
+        size = 0
+        while self._queue and len(batch) < MAX_TRANSACTION_OPERATIONS:
+            if batch and size + self._queue[0].size > BATCH_BYTES:
+                break
+            pending = self._queue.popleft()
+            if pending.future.done():
+                self._pending_bytes -= pending.size
+            else:
+                batch.append(pending)
+                size += pending.size
+        return batch
+
+    async def _commit(self, command: ChangeTransactions) -> list[OperationResult]:
+        try:
+            outcome = (await self._propose(encode_command(command))).result
+        except (RequestTimedOut, BrokerShuttingDown) as error:  # both are also raised after the commit
+            raise OutcomeUnknown(f"the request was not confirmed ({error.message}); repeat it") from None
+        return msgspec.convert(outcome.reply.unwrap()["results"], list[OperationResult])
+
+    def _complete(self, task: asyncio.Task[list[OperationResult]]) -> None:
+        batch = self._in_flight.pop(task)
+        error = (
+            task.exception() if not task.cancelled() else OutcomeUnknown("the broker is stopping; repeat the request")
+        )
+        for position, pending in enumerate(batch):
+            self._pending_bytes -= pending.size
+            if pending.future.done():
+                continue
+            if error is None:
+                pending.future.set_result(task.result()[position])
+            else:
+                pending.future.set_exception(error)
+        if self._queue and len(self._in_flight) < PROMPT_COMMANDS:
+            self._flush()
+
+    async def stop(self) -> None:
+        """Refuse new operations, and fail the pending ones."""
+        self._stopped = True
+        for pending in self._queue:
+            if not pending.future.done():
+                pending.future.set_exception(BrokerShuttingDown("the broker is stopping; nothing was done"))
+        self._flush()
+        tasks = list(self._in_flight)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
