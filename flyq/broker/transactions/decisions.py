@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaOffset
 from flyq.metadata.commands.transaction_commands import (
-    LAST_EPOCH,
     AddOffsets,
     AddToTransaction,
     EndTransaction,
@@ -19,6 +18,7 @@ from flyq.metadata.commands.transaction_commands import (
 )
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.transaction_image import LAST_EPOCH
 from flyq.model.errors import InvalidRequest, InvalidTransactionTimeout
 from flyq.model.messages import transaction as t
 from flyq.model.messages.offset import OffsetCommitRequest
@@ -42,8 +42,8 @@ def check_timeout(timeout_ms: int, limit_ms: int) -> None:
     """Raise `InvalidTransactionTimeout` unless the broker allows this transaction timeout."""
     if not 0 < timeout_ms <= limit_ms:
         raise InvalidTransactionTimeout(
-            f"the transaction timeout must be from 1 to {limit_ms} ms (the broker's limits.max_transaction_timeout_ms), "
-            f"not {timeout_ms}"
+            f"the transaction timeout must be from 1 to {limit_ms} ms, not {timeout_ms}; the broker setting "
+            "limits.max_transaction_timeout_ms sets the maximum"
         )
 
 

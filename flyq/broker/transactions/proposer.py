@@ -14,7 +14,12 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.metadata.commands.commands import encode_command
-from flyq.metadata.commands.transaction_commands import ChangeTransactions, OperationResult, TransactionOperation
+from flyq.metadata.commands.transaction_commands import (
+    ChangeTransactions,
+    OperationResult,
+    TransactionOperation,
+    operation_results,
+)
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     BrokerBusy,
@@ -82,13 +87,10 @@ class TransactionProposer:
             return future
         self._pending_bytes += size
         self._queue.append(_Pending(operation, size, future))
-        if self._flush_handle is None:
-            is_busy = len(self._in_flight) >= PROMPT_COMMANDS
-            self._flush_handle = (
-                self._loop.call_later(BUSY_LINGER_SECONDS, self._flush)
-                if is_busy
-                else self._loop.call_soon(self._flush)
-            )
+        if self._flush_handle is None and len(self._in_flight) < PROMPT_COMMANDS:
+            self._flush_handle = self._loop.call_soon(self._flush)
+        elif self._flush_handle is None:
+            self._flush_handle = self._loop.call_later(BUSY_LINGER_SECONDS, self._flush)
         return future
 
     def _admit(self, operation: TransactionOperation) -> int:
@@ -138,7 +140,7 @@ class TransactionProposer:
             outcome = (await self._propose(encode_command(command))).result
         except (RequestTimedOut, BrokerShuttingDown) as error:  # both are also raised after the commit
             raise OutcomeUnknown(f"the request was not confirmed ({error.message}); repeat it") from None
-        return msgspec.convert(outcome.reply.unwrap()["results"], list[OperationResult])
+        return operation_results(outcome.reply.unwrap())
 
     def _complete(self, task: asyncio.Task[list[OperationResult]]) -> None:
         batch = self._in_flight.pop(task)

@@ -46,7 +46,7 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         "transactional_ids",
         multiple=True,
         metavar="NAME",
-        help="Kafka transactional ID, or PREFIX*.",
+        help="Transactional ID, or PREFIX*.",
     )
     @click.option("--cluster", "cluster", is_flag=True, help="The cluster resource.")
     @click.option("--everything", is_flag=True, help="All resources. With `-o all`, this defines a superuser.")

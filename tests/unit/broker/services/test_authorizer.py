@@ -31,6 +31,8 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
+from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
 from flyq.model.security import NO_SECURITY, Acl, Operation, ResourceKind, SecurityView, resource_name
 from flyq.protocol import apis
@@ -62,6 +64,7 @@ ALTER = (OP.ALTER, KIND.TOPIC, "orders")
 READ_GROUP, SEE_GROUP = (OP.READ, KIND.GROUP, "shop"), (OP.DESCRIBE, KIND.GROUP, "shop")
 EVERYTHING = (OP.ALL, KIND.ALL, "*")
 ALTER_GROUP = (OP.ALTER, KIND.GROUP, "shop")
+WRITE_ID, SEE_ID = (OP.WRITE, KIND.TRANSACTIONAL_ID, "billing"), (OP.DESCRIBE, KIND.TRANSACTIONAL_ID, "billing")
 COMMIT = o.OffsetCommitRequest(b"shop", b"m", 1, 1, [o.OffsetCommitPartition(ORDERS, 0, 5)])
 
 
@@ -84,6 +87,13 @@ CASES: dict[Api, Case] = {
         lm.DeleteRecordsRequest([lm.DeleteRecordsPartition(ORDERS, 0)]), ((OP.DELETE, KIND.TOPIC, "orders"),)
     ),
     apis.INIT_PRODUCER_ID: Case(p.InitProducerIdRequest(), (WRITE,)),
+    apis.INIT_TRANSACTIONS: Case(t.InitTransactionsRequest(b"billing"), (WRITE_ID,)),
+    apis.END_TRANSACTION: Case(
+        t.EndTransactionRequest(b"billing", 7, 0, True, offsets=[COMMIT]), (WRITE_ID, READ_GROUP, READ)
+    ),
+    apis.DESCRIBE_TRANSACTIONS: Case(t.DescribeTransactionsRequest([b"billing"]), (SEE_ID,)),
+    apis.ABORT_TRANSACTION: Case(t.AbortTransactionRequest(b"billing"), (WRITE_ID,)),
+    apis.DESCRIBE_PRODUCERS: Case(t.DescribeProducersRequest([REF]), (READ,)),
     apis.DESCRIBE_CLUSTER: Case(c.DescribeClusterRequest(), on_cluster(OP.DESCRIBE)),
     apis.DESCRIBE_PARTITIONS: Case(c.DescribePartitionsRequest(["orders"]), (SEE,)),
     apis.ALTER_REASSIGNMENTS: Case(r.AlterReassignmentsRequest([r.ReplicaTarget(ORDERS, 0)]), on_cluster(OP.ALTER)),
@@ -129,6 +139,19 @@ CASES: dict[Api, Case] = {
     apis.DESCRIBE_QUOTAS: Case(s.DescribeQuotasRequest(), on_cluster(OP.DESCRIBE)),
     apis.ALTER_QUOTA: Case(s.AlterQuotaRequest("User:*"), on_cluster(OP.ALTER)),
 }
+KAFKA_TRANSACTION_CASES = [
+    Case(t.FindTransactionCoordinatorRequest(b"billing"), (SEE_ID,)),
+    Case(t.AddPartitionsToTransactionRequest(b"billing", 7, 0, [REF]), (WRITE_ID, WRITE)),
+    Case(t.AddGroupToTransactionRequest(b"billing", 7, 0, b"shop"), (WRITE_ID, READ_GROUP)),
+    Case(
+        t.TransactionOffsetsRequest(b"billing", 7, 0, b"shop", [NamedOffset(topic="orders", partition=0)]),
+        (WRITE_ID, READ_GROUP, READ),
+    ),
+]
+"""Transaction requests that only the Kafka listener sends."""
+TRANSACTIONAL_PRODUCE = Case(
+    m.ProduceRequest([m.ProducePartition(ORDERS, 0)], transactional_id=b"billing"), (WRITE_ID, WRITE)
+)
 OPEN = {apis.API_VERSIONS, apis.AUTHENTICATE}
 TO_ALL_USERS = {apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESCRIBE_USERS, apis.DESCRIBE_TOKENS}
 """They show what may be seen; tested one by one below."""
@@ -142,6 +165,8 @@ def needs_text(api: Api) -> str:
         return "a login; shows what may be described"
     if api is apis.ALTER_USERS:
         return "create, alter or delete on user, depending on the change"
+    if api is apis.ABORT_TRANSACTION:
+        return "write on transactional_id, or alter on cluster"
     return ", ".join(f"{operation} on {kind}" for operation, kind, _ in CASES[api].rules)
 
 
@@ -168,7 +193,7 @@ class World:
         self, api: Api, message: m.Message, peer: Peer | None = None, payload: bytes = b""
     ) -> ServiceResult:
         request = ServiceRequest(peer or Peer(principal=ANN), message, memoryview(bytearray(payload)))
-        return self.guard.authorize(OPERATIONS[api.request], request, self._handle)
+        return self.guard.authorize(OPERATIONS[type(message)], request, self._handle)
 
     def _handle(self, request: ServiceRequest) -> ServiceResult:
         self.reached.append(request)
@@ -197,6 +222,7 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
 def test_every_api_declares_its_permissions() -> None:
     # The Kafka operations have their own cases in tests/integration/kafka/test_authorization.py.
     native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
+    native -= {type(case.message) for case in KAFKA_TRANSACTION_CASES}
     assert native == {api.request for api in APIS.values() if api not in OPEN}
     assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())
 
@@ -247,6 +273,45 @@ def test_without_access_control_requests_pass_unchanged(api: Api) -> None:
     world = World(enabled=False)
     world.send_request(api, message, Peer())
     assert world.reached[0].message is message
+
+
+# -- transactions -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "case", [*KAFKA_TRANSACTION_CASES, TRANSACTIONAL_PRODUCE], ids=lambda case: type(case.message).__name__
+)
+def test_a_transactional_request_needs_each_of_its_permissions(case: Case) -> None:
+    operation = OPERATIONS[type(case.message)]
+    api = Api(-1, operation.name, operation.request, operation.response)
+    rules = [allow(*rule) for rule in case.rules]
+    other_id = allow(OP.ALL, KIND.TRANSACTIONAL_ID, "other")
+    for missing in rules:
+        assert refused(World(other_id, *(rule for rule in rules if rule != missing)), api, case.message), str(missing)
+    assert not refused(World(*rules), api, case.message)
+
+
+def test_a_topic_that_is_cached_as_writable_does_not_authorize_a_transactional_id() -> None:
+    world = World(allow(*WRITE))
+    world.send_request(apis.PRODUCE, CASES[apis.PRODUCE].message)
+    with pytest.raises(NotAuthorized, match="may not write transactional_id billing") as raised:
+        world.send_request(apis.PRODUCE, TRANSACTIONAL_PRODUCE.message)
+    assert raised.value.details["kind"] == "transactional_id"
+    assert len(world.reached) == 1
+
+
+def test_alter_on_the_cluster_allows_aborting_a_transaction_but_not_ending_it() -> None:
+    rule = allow(OP.ALTER, KIND.CLUSTER, "cluster")
+    assert not refused(World(rule), apis.ABORT_TRANSACTION, t.AbortTransactionRequest(b"billing"))
+    assert refused(World(rule), apis.END_TRANSACTION, t.EndTransactionRequest(b"billing", 7, 0, False))
+    assert refused(World(rule), apis.INIT_TRANSACTIONS, t.InitTransactionsRequest(b"billing"))
+
+
+@pytest.mark.parametrize("api", [apis.INIT_TRANSACTIONS, apis.END_TRANSACTION, apis.ABORT_TRANSACTION])
+def test_token_scopes_limit_transactions(api: Api) -> None:
+    for scopes, allowed in (((OP.READ, OP.DESCRIBE), False), ((OP.READ, OP.WRITE), True)):
+        peer = Peer(principal=ANN, scopes=scopes)
+        assert refused(World(allow(*EVERYTHING)), api, CASES[api].message, peer) != allowed
 
 
 # -- requests that are allowed in part ----------------------------------------------------------------------------
