@@ -18,7 +18,7 @@ from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired
 from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
 from flyq.records import bounded, budget, compression, kafka_body
 from flyq.records.builder import LARGEST_TIMESTAMP
-from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
+from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
 from flyq.records.kafka_body import Scan
 from flyq.records.reader import decode_records, plain_body, undecodable_error
 from flyq.records.slices import Slices, slice_body
@@ -57,7 +57,7 @@ class InlineCheck:
         """
         for number, (position, header) in enumerate(batches):
             end = position + header.batch_length + PREFIX_SIZE
-            if accelerator.ENABLED and not header.attributes:  # uncompressed: the scan is about as cheap as the CRC
+            if accelerator.ENABLED and not header.attributes & CODEC_MASK:  # the scan is about as cheap as the CRC
                 delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
             else:
                 delta = self._scan(data[position:end], header, keyed)

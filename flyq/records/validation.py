@@ -24,11 +24,12 @@ _MAGIC_POSITION = 16
 
 
 def check_produced(
-    data: Buffer, max_batch_bytes: int = MAX_BATCH_BYTES, magic: int = MAGIC
+    data: Buffer, max_batch_bytes: int = MAX_BATCH_BYTES, magic: int = MAGIC, transactional: bool = False
 ) -> list[tuple[int, BatchHeader]]:
     """Validate `data`, which must consist only of batches of format `magic`, and return each (position, header).
 
-    `magic` is `MAGIC` for FlyQ's own format, or 2 for Kafka's.
+    `magic` is `MAGIC` for FlyQ's own format, or 2 for Kafka's. With `transactional`, the batches may be transactional,
+    but then all must be, with one producer id and epoch (T3). Markers are never accepted.
 
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
@@ -52,13 +53,40 @@ def check_produced(
                     f"produced batches must have format {magic}, not {data[position + _MAGIC_POSITION]}"
                 ) from None
             raise
-        _check_fields(header, data, position, magic)
+        _check_fields(header, data, position, magic, transactional)
         batches.append((position, header))
         position += header.batch_length + PREFIX_SIZE
+    if transactional:
+        _check_one_transaction(batches)
     return batches
 
 
-def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int) -> None:
+def _check_one_transaction(batches: list[tuple[int, BatchHeader]]) -> None:
+    producers = {(h.producer_id, h.producer_epoch) if h.attributes & TRANSACTIONAL else None for _, h in batches}
+    if len(producers) > 1:
+        raise InvalidBatch(
+            "if one batch for a partition is transactional, all must be, with the same producer id and epoch"
+        )
+
+
+def _check_flags(header: BatchHeader, transactional: bool) -> None:
+    """Check attributes that include more than a codec."""
+    flags = header.attributes & ~CODEC_MASK
+    if flags != TRANSACTIONAL:
+        problem = "; only brokers write control batches" if flags & CONTROL else ""
+        raise InvalidBatch(
+            f"a client may set only the codec and the transactional flag in the attributes, not {header.attributes:#x}"
+            f"{problem}"
+        )
+    if not transactional:
+        raise InvalidBatch(
+            "without a transactional id in the request, a client may set only the codec in the attributes"
+        )
+    if header.producer_id == NO_PRODUCER:
+        raise InvalidBatch("a transactional batch needs a producer id")
+
+
+def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int, transactional: bool) -> None:
     (
         _,
         length,
@@ -77,9 +105,8 @@ def _check_fields(header: BatchHeader, data: Buffer, position: int, magic: int) 
     if batch_magic != magic:
         raise InvalidBatch(f"produced batches must have format {magic}, not {batch_magic}")
     if attributes & ~CODEC_MASK:
-        if magic != MAGIC and attributes & (CONTROL | TRANSACTIONAL):
-            raise InvalidBatch("transactional and control batches are not supported")
-        raise InvalidBatch(f"a client may set only the codec in the attributes, not {attributes:#x}")
+        _check_flags(header, transactional)
+        attributes &= CODEC_MASK
     if attributes and not is_known(header.codec):
         raise UnsupportedCodec(f"compression codec {header.codec} is not supported by this broker")
     if not 0 < count <= MAX_RECORDS_PER_BATCH:

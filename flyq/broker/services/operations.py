@@ -23,6 +23,7 @@ from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.admin.transactions import TransactionAdminHandlers
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.early_writes import EarlyWrites, TransactionMetadata
 from flyq.broker.services.fetch import FetchHandler
 from flyq.broker.services.kafka_groups import KafkaGroupHandlers
 from flyq.broker.services.kafka_level import KafkaLevel
@@ -116,10 +117,16 @@ def _bind(handler: Callable[[*Ts, ServiceRequest[Q]], ServiceResult[R]], *depend
     return partial(handler, *dependencies)  # type: ignore[call-arg]  # mypy cannot bind variadic parameters
 
 
+def _produce_handler(d: Dependencies) -> ProduceHandler:
+    proposer, changes = d.transactions
+    metadata = TransactionMetadata(d.cluster.image, Proposer(d.cluster).refresh, proposer.submit, changes.wait)
+    return ProduceHandler(d.logs, KafkaLevel(d.cluster), EarlyWrites(metadata))
+
+
 _DECLARED = (
     # Records
     ServiceOperation(
-        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: ProduceHandler(d.logs, KafkaLevel(d.cluster)).produce,
+        "produce", m.ProduceRequest, m.ProduceResponse, lambda d: _produce_handler(d).produce,
         acl.PRODUCE, quotas.RATES, audit.DENIALS_ONLY, Routing.LEADER,
     ),
     ServiceOperation(

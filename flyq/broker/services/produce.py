@@ -2,7 +2,7 @@
 
 On the hot path, batches are validated on the event loop and the append happens before the handler returns, which
 preserves a connection's order. Batches that take longer to validate are prepared in a worker thread, and each append
-then waits for the previous append to the same partition.
+then waits for the previous append to the same partition. A transactional write may first be held by `EarlyWrites`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any, TypeAlias, cast
 from flyq.broker.cluster.producer_owners import check_owner
 from flyq.broker.services.batch_rewriter import AppendedWithTimes, BatchRewriter, with_append_times
 from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
+from flyq.broker.services.early_writes import EarlyWrites, TransactionalRequest
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.partition_errors import client_partition_error, partition_error_fields
 from flyq.model.errors import (
@@ -54,7 +55,8 @@ class ProduceHandler:
     After a timeout, the reply is sent while the payload may still be in use; see `Reply.payload_released`.
     """
 
-    def __init__(self, context: LogContext, kafka_level: KafkaLevel) -> None:
+    def __init__(self, context: LogContext, kafka_level: KafkaLevel, early_writes: EarlyWrites) -> None:
+        self._early_writes = early_writes
         self._kafka_level = kafka_level
         self._context = context
         self._partitions = context.partitions
@@ -74,8 +76,10 @@ class ProduceHandler:
         message = request.message
         partitions, payload, acks = message.partitions, request.payload, message.acks
         principal, magic, inline = request.peer.principal, message.format, InlineCheck()
+        transactional_id = message.transactional_id
+        transaction = None if transactional_id is None else self._early_writes.begin(transactional_id, message)
         if len(partitions) == 1 and partitions[0].size == len(payload):
-            first = self._append(partitions[0], payload, acks, principal, magic, inline)
+            first = self._append(partitions[0], payload, acks, principal, magic, inline, transaction)
             if acks and request.stages is None and not isinstance(first, asyncio.Future):
                 return Reply(ProduceResponse([self._result(partitions[0], first)]))
             outcomes = [first]
@@ -84,7 +88,7 @@ class ProduceHandler:
             outcomes, position = [], 0
             for partition in partitions:
                 data = payload[position : position + partition.size]
-                outcomes.append(self._append(partition, data, acks, principal, magic, inline))
+                outcomes.append(self._append(partition, data, acks, principal, magic, inline, transaction))
                 position += partition.size
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         ack_stages = self._start_ack_timing(request, outcomes) if request.stages is not None else None
@@ -122,6 +126,7 @@ class ProduceHandler:
         principal: str,
         magic: int,
         inline: InlineCheck,
+        transaction: TransactionalRequest | None,
     ) -> _PendingT | FlyqError:
         """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
         try:
@@ -131,14 +136,19 @@ class ProduceHandler:
             if partition.topic in INTERNAL_TOPICS:
                 raise InternalTopic(f"topic {partition.topic} is internal; clients cannot write to it")
             config = partition.config
-            batches = check_produced(data, config.max_message_bytes, magic)
+            batches = check_produced(data, config.max_message_bytes, magic, transaction is not None)
             # With `resume`, a producer for which the partition has no state may start at any sequence number (P6).
             if produce_partition.resume:
                 batches = ResumingBatches(batches)
             check_owner(batches, principal, self._context.image())
+            prepare = _needs_worker(config, data, batches, inline)
+            if transaction is not None:
+                epoch = produce_partition.leader_epoch
+                append = partial(self._queue_append, partition, data, batches, acks, epoch, prepare)
+                if held := self._early_writes.hold(transaction, partition, batches[0][1], append):
+                    return held
             # Queue the append if it must wait: for a worker, for an earlier append to the partition, or for the
             # cluster to activate the feature level that allows Kafka's batch format.
-            prepare = _needs_worker(config, data, batches, inline)
             if (
                 prepare
                 or (self._last_queued_append and partition.id in self._last_queued_append)

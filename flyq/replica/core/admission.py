@@ -8,23 +8,11 @@ from __future__ import annotations
 
 import enum
 
-from flyq.metadata.image.transaction_image import TransactionsImage, TransactionState
-from flyq.model.errors import (
-    FencedProducer,
-    FlyqError,
-    InvalidTransactionState,
-    TransactionNotReady,
-    UnknownTransactionalId,
-)
+from flyq.metadata.image.transaction_image import TransactionsImage, TransactionState, producer_error
+from flyq.model.errors import FlyqError, InvalidTransactionState, TransactionNotReady, UnknownTransactionalId
 from flyq.model.ids import PartitionId
 from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.replica.core.store import ReplicaLog
-
-_FENCING_CAUSES = {
-    "timeout": "its transaction timed out",
-    "operator": "an operator aborted its transaction",
-    "recovery": "an unclean recovery of a partition aborted its transaction",
-}
 
 
 class Verdict(enum.Enum):
@@ -53,18 +41,11 @@ def refusal(state: TransactionState | None, partition: str, producer_id: int, ep
     """Return the error for a write that current metadata does not admit. `state` is that of the request's id."""
     if state is None:
         return UnknownTransactionalId("the transactional id does not exist or has expired; initialize the producer")
-    if producer_id not in state.producer_ids:
-        return UnknownTransactionalId(f"producer id {producer_id} does not belong to the transactional id")
-    if (state.producer_id, state.producer_epoch) == (producer_id, epoch):
-        if not state.opened:
-            return InvalidTransactionState(f"producer {producer_id} has no open transaction")
-        return InvalidTransactionState(f"partition {partition} was not added to the transaction")
-    details: dict[str, object] = {"epoch": state.producer_epoch}
-    reason = f"the transactional id is at epoch {state.producer_epoch} of producer {state.producer_id}"
-    ended = state.ended
-    if ended and ended.cause in _FENCING_CAUSES and (ended.producer_id, ended.producer_epoch) == (producer_id, epoch):
-        details["cause"], reason = ended.cause, _FENCING_CAUSES[ended.cause]
-    return FencedProducer(f"epoch {epoch} of producer {producer_id} is fenced: {reason}", details)
+    if (error := producer_error(state, producer_id, epoch)) is not None:
+        return error
+    if not state.opened:
+        return InvalidTransactionState(f"producer {producer_id} has no open transaction")
+    return InvalidTransactionState(f"partition {partition} was not added to the transaction")
 
 
 def check_admitted(

@@ -169,7 +169,7 @@ def test_too_many_headers_fail_only_their_record() -> None:
 @pytest.mark.parametrize(
     ("fields", "error", "message"),
     [
-        ({"attributes": CONTROL}, InvalidBatch, "control batches are not supported"),
+        ({"attributes": CONTROL}, InvalidBatch, "only brokers write control batches"),
         ({"attributes": TRANSACTIONAL}, InvalidBatch, "transactional"),
         ({"attributes": HOLE}, InvalidBatch, "only the codec"),
         ({"attributes": 5}, UnsupportedCodec, "codec 5"),
