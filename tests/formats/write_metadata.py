@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from flyq.metadata.commands import transaction_commands as transactions
 from flyq.metadata.commands.commands import (
     AcknowledgeLoss,
     AddPartitions,
@@ -43,6 +44,7 @@ from flyq.metadata.commands.group_commands import (
     DeleteGroup,
     ExpireOffsets,
     JoinGroup,
+    KafkaOffset,
     OffsetReset,
     RemoveMember,
     ResetOffsets,
@@ -268,6 +270,37 @@ def throttled_machine() -> MetadataMachine:
     return made
 
 
+LEVEL_7_COMMANDS: dict[str, Command] = {
+    "change_transactions": transactions.ChangeTransactions(
+        [
+            transactions.InitProducer(b"billing", 1, 60_000, owner=b"ann", seen=4),
+            transactions.AddToTransaction(b"billing", 1, 0, [(3, 0), (3, 1)]),
+            transactions.EndTransaction(
+                b"billing", 1, 0, True, True, [Commit(b"g", b"m", 0, 1, 9, [CommittedOffset(3, 1, 4, previous=0)])], 9
+            ),
+            transactions.AddToTransaction(b"billing", 1, 1, [(3, 1)], 4),
+            transactions.AddOffsets(b"billing", 1, 1, b"g", [KafkaOffset(3, 0, 7, 1, b"note")], version_2=True),
+            transactions.InitProducer(b"other", 2, 1_000),
+            transactions.AddToTransaction(b"other", 2, 0),
+            transactions.AbortTransaction(b"other", 2, 0),
+            transactions.TimeOutTransaction(b"other", 4),
+            transactions.ReportMarker(b"other", 3, 0, 4),
+            transactions.ExpireTransactionalId(b"other", 500),
+        ],
+        1_000,
+    )
+}
+
+
+def transactions_machine() -> MetadataMachine:
+    """An id with an open transaction and missing markers, and an idle one, at feature level 7."""
+    made = MetadataMachine(CLUSTER)
+    setup = [RegisterBroker(1, 7, bytes(range(16)), {}, level=7), SetFeatureLevel(7), CreateTopic("orders", 2, 1)]
+    for index, command in enumerate([*setup, CreateOffsetsTopic(2), *LEVEL_7_COMMANDS.values()], 1):
+        made.apply(index, encode_command(command)).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
@@ -275,6 +308,8 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in GROUP_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in SECURITY_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_6_COMMANDS.items()}
+    found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
+    found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()
     found["metadata_snapshot_v6_throttled"] = throttled_machine().snapshot()
     found["metadata_snapshot_v4"] = security_machine().snapshot()

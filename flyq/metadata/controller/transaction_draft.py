@@ -17,6 +17,7 @@ from flyq.metadata.image.transaction_image import (
     Ending,
     TransactionDecision,
     TransactionState,
+    producer_number,
     transaction_cost,
 )
 from flyq.model.errors import TransactionLimitReached, TransactionNotReady
@@ -40,7 +41,7 @@ class TransactionsDraft:
         self._changes: dict[bytes, TransactionState | None] = {}
         self._count, self._size, self._oldest = len(self._before.ids), self._before.size, self._before.oldest
         self._scanned = False
-        self._taken_producer_ids: set[int] = set()
+        self._taken_numbers: set[int] = set()
         self._offsets_partitions: dict[int, PartitionDraft] = {}
 
     def get(self, name: bytes) -> TransactionState | None:
@@ -87,9 +88,13 @@ class TransactionsDraft:
 
     def check_new_producer_id(self, producer_id: int | None) -> int:
         """Return the proposer's new producer id. Raises `TransactionNotReady` if it is missing or already in use."""
-        if producer_id is None or producer_id in self._taken_producer_ids or self._before.uses_number(producer_id):
+        if (
+            producer_id is None
+            or producer_number(producer_id) in self._taken_numbers
+            or self._before.uses_number(producer_id)
+        ):
             raise TransactionNotReady("the transactional id needs a new producer id; retry", {"new_producer_id": True})
-        self._taken_producer_ids.add(producer_id)
+        self._taken_numbers.add(producer_number(producer_id))
         return producer_id
 
     def offsets_partition(self, group: bytes) -> PartitionDraft:

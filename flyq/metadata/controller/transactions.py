@@ -134,11 +134,11 @@ def _add(draft: TransactionsDraft, operation: AddToTransaction) -> OperationResu
     _check_seen(before.control_stamp, operation.seen)
     groups = draft.image.groups
     for key in operation.partitions:
+        if groups is not None and key[0] == groups.topic_id:
+            raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be written to")
         if code := check_partition_exists(draft.image, key):
             details = {"topic_id": key[0], "partition": key[1]}
             raise error_from_code(code, f"partition {key[0]}/{key[1]} does not exist", details)
-        if groups is not None and key[0] == groups.topic_id:
-            raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be written to")
     partitions = before.partitions.union(operation.partitions)
     if len(partitions) > MAX_PARTITIONS_PER_TRANSACTION:
         raise TransactionLimitReached(f"a transaction can write to at most {MAX_PARTITIONS_PER_TRANSACTION} partitions")

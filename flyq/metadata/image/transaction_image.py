@@ -159,7 +159,7 @@ def transaction_cost(state: TransactionState | None) -> int:
     return 1_000 + 250 * (len(state.partitions) + len(state.unmarked)) + offsets
 
 
-def _number(producer_id: int) -> int:
+def producer_number(producer_id: int) -> int:
     """Return the producer id without the tag that binds it to a principal."""
     return producer_id % (1 << PRODUCER_NUMBER_BITS)
 
@@ -196,7 +196,7 @@ class TransactionsImage:
 
     def of_producer(self, producer_id: int) -> TransactionState | None:
         """Return the transactional id that has this among its `producer_ids`. It need not be the current one."""
-        name = self._by_number.get(_number(producer_id))
+        name = self._by_number.get(producer_number(producer_id))
         if name is None:
             return None
         state = self.ids[name]
@@ -204,7 +204,7 @@ class TransactionsImage:
 
     def uses_number(self, producer_id: int) -> bool:
         """Whether a transactional id has a producer id with the same number, whatever its owner."""
-        return _number(producer_id) in self._by_number
+        return producer_number(producer_id) in self._by_number
 
     def admits(self, partition: PartitionKey, producer_id: int, epoch: int) -> bool:
         """T3, T5: whether the producer's open transaction includes the partition, and no earlier marker is missing."""
@@ -304,8 +304,8 @@ def _number_changes(pairs: _Pairs) -> dict[int, bytes | None]:
         before, after = old.producer_ids, new.producer_ids
         if before != after:
             for producer_id in before - after - {-1}:
-                changes.setdefault(_number(producer_id), None)
-            changes.update((_number(producer_id), name) for producer_id in after - before - {-1})
+                changes.setdefault(producer_number(producer_id), None)
+            changes.update((producer_number(producer_id), name) for producer_id in after - before - {-1})
     return changes
 
 

@@ -9,11 +9,12 @@ from flyq.groups.offset_records import decode_offset_record, encode_key, encode_
 from flyq.metadata.commands import commands
 from flyq.metadata.commands import group_commands as groups
 from flyq.metadata.commands import security_commands as security
+from flyq.metadata.commands import transaction_commands as transactions
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
-from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.messages.group import Generation, Subscription
 from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
@@ -128,6 +129,38 @@ def _with_kafka_groups() -> MetadataMachine:
 _KAFKA = _with_kafka_groups()
 
 
+def _transaction_commands() -> list[bytes]:
+    """The first command leaves a transaction open with offsets, and a marker missing. The others follow it."""
+    offsets = transactions.AddOffsets(b"t", 1, 1, b"c", [groups.KafkaOffset(2, 1, 7)], b"m", 1, b"i", True, 99)
+    native = groups.Commit(b"new", b"s", 0, 1, 9, [groups.CommittedOffset(2, 0, 7, 1, b"note", 0)])
+    batches: list[list[Any]] = [
+        [
+            transactions.InitProducer(b"t", 1, 9),
+            transactions.AddToTransaction(b"t", 1, 0, [(2, 0)]),
+            transactions.EndTransaction(b"t", 1, 0, True),
+            transactions.AddToTransaction(b"t", 1, 1, [(2, 0), (2, 1)], 99),
+            offsets,
+        ],
+        [offsets, transactions.EndTransaction(b"t", 1, 1, True, True, [native], 2, b"owner", 99)],
+        [transactions.InitProducer(b"t", 2, 9, 1, 1, b"owner", 99), transactions.InitProducer(b"u", 3, 9)],
+        [transactions.ReportMarker(b"t", 2, 0, 71), transactions.TimeOutTransaction(b"t", 71)],
+        [transactions.AbortTransaction(b"t", 1, 1), transactions.ExpireTransactionalId(b"t", 99)],
+    ]
+    samples: list[Any] = [*(transactions.ChangeTransactions(batch, 9) for batch in batches), commands.DeleteTopic(2, 9)]
+    return list(map(commands.encode_command, samples))
+
+
+def _with_transactions() -> MetadataMachine:
+    machine = MetadataMachine(_CLUSTER)
+    machine.image = _KAFKA.image.with_feature_level(70, TRANSACTIONS_LEVEL)
+    payload = machine.apply(71, _transaction_commands()[0]).reply.unwrap()
+    assert all(result.ok and not any(result.codes) for result in transactions.operation_results(payload))
+    return machine
+
+
+_TRANSACTIONS = _with_transactions()
+
+
 def _command(data: bytes, image: MetadataImage = _READY) -> None:
     """Applying any bytes must neither raise nor report an internal error."""
     machine = MetadataMachine(_CLUSTER)
@@ -185,6 +218,10 @@ TARGETS = (
     Target("command", _command, _every_command(), (), tree=CBOR),
     Target("image", _image, [_FULL.snapshot(), _with_security().snapshot(), _KAFKA.snapshot()], tree=CBOR),
     Target("kafka-group-command", lambda data: _command(data, _KAFKA.image), _kafka_commands(60), (), tree=CBOR),
+    Target("transaction-image", _image, [_TRANSACTIONS.snapshot()], tree=CBOR),
+    Target(
+        "transaction-command", lambda data: _command(data, _TRANSACTIONS.image), _transaction_commands(), (), tree=CBOR
+    ),
     Target("consumer-subscription", consumer.decode_subscription, [consumer.encode_subscription(["a", "b"])], ()),
     Target("consumer-assignment", consumer.decode_assignment, [consumer.encode_assignment({"a": [0, 1]})], ()),
     Target("offset-record", _offset_record, _offset_records(), tree=CBOR),

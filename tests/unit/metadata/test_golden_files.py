@@ -43,13 +43,25 @@ def golden(name: str) -> bytes:
 
 
 ALL_COMMANDS = WRITER.COMMANDS | WRITER.CLUSTER_COMMANDS | WRITER.GROUP_COMMANDS | WRITER.SECURITY_COMMANDS
-ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS
+ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS
 
 
 @pytest.mark.parametrize("name", sorted(ALL_COMMANDS))
 def test_commands(name: str) -> None:
     assert decode_command(golden(f"command_{name}")) == ALL_COMMANDS[name]
     assert encode_command(ALL_COMMANDS[name]) == golden(f"command_{name}")
+
+
+def test_snapshot_version_7() -> None:
+    image = decode_image(golden("metadata_snapshot_v7"))
+    assert image == WRITER.transactions_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v7")
+    billing, other = image.transactions.ids[b"billing"], image.transactions.ids[b"other"]
+    assert (billing.producer_id, billing.producer_epoch, billing.timeout_ms, billing.owner) == (1, 1, 60_000, b"ann")
+    assert (billing.opened, billing.started_ms, billing.partitions) == (5, 1_000, {(3, 1)})
+    assert {key: pending.offset for key, pending in billing.offsets.items()} == {(b"g", 3, 0): 7}
+    assert {key: decision.commit for key, decision in billing.unmarked.items()} == {(3, 0): True, (3, 1): True}
+    assert (other.state, other.ending_of(2, 0)) == ("aborted", "operator")
 
 
 def test_snapshot_version_6() -> None:
