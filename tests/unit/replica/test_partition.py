@@ -8,6 +8,9 @@ from collections.abc import Sequence
 
 import pytest
 
+from flyq.metadata.image.delta import Delta
+from flyq.metadata.image.image import TopicState
+from flyq.metadata.image.transaction_image import TransactionDecision, TransactionState
 from flyq.model.errors import (
     FencedLeaderEpoch,
     LogClosed,
@@ -21,7 +24,8 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
-from flyq.records.builder import build_batch
+from flyq.records.builder import build_batch, encode_batch
+from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 from flyq.records.validation import check_produced
@@ -374,3 +378,28 @@ async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_free
     disk_reserve.full = False
     bench.clock.advance(DISK_FULL_BACKOFF_SECONDS)
     assert (await outcome(produce(partition, [b"x"]))).base_offset == 10
+
+
+async def test_t7_a_marker_wakes_committed_readers_before_it_is_flushed(bench: Bench) -> None:
+    partition, woken = await bench.partition(), []
+    key = partition.id
+    state = TransactionState(b"t", 7, 0, 60_000, opened=1, partitions=frozenset([key]))
+    image = bench.image.with_topic(1, TopicState(partition.topic, key.topic_id, {}, (partition.replica.state,)))
+
+    def show(state: TransactionState) -> None:
+        transactions = bench.driver.shared.image.transactions.changed({b"t": state})
+        bench.driver.apply(image.with_transactions(2, transactions), Delta((), (), (), (), ()))
+
+    show(state)
+    partition.when_readable(0, lambda: woken.append("committed"))
+    partition.when_readable(0, lambda: woken.append("uncommitted"), committed=False)
+    data = encode_batch([1], None, [b"v"], producer=(7, 0, 0))
+    seal(data, parse_header(data)._replace(attributes=TRANSACTIONAL), 0)
+    await partition.produce(memoryview(data), check_produced(data, transactional=True), ALL, -1)
+    assert woken == ["uncommitted"] and (partition.latest_offset(), partition.latest_offset(committed=False)) == (0, 1)
+    assert not partition.read(0, MIB, -1, -1).data and await partition.read_backwards(1, MIB, -1) == []
+    assert await partition.offset_for_timestamp(0) is None
+    assert await partition.offset_for_timestamp(0, committed=False) == (0, 1)
+    bench.flusher.holding = True
+    show(TransactionState(b"t", 7, 0, 60_000, unmarked={key: TransactionDecision(2, True, 7, 0)}))
+    assert woken == ["uncommitted", "committed"] and partition.last_stable_offset == partition.high_watermark == 1

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import threading
 
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.outputs import Roll, Sync
+from flyq.replica.core.outputs import ReleaseReserve, Roll, Sync
 from flyq.replica.step_runner import StepRunner
+from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from flyq.storage.flusher import Flusher
 from tests.support.clock import ManualClock
 
@@ -50,3 +52,15 @@ async def test_the_age_of_a_write_excludes_its_time_in_a_queue():
         flusher.close()
         context.close()
         assert runner.oldest_write_age() == 0
+
+
+async def test_a_marker_that_found_the_disk_full_releases_the_reserve(tmp_path):
+    reserve, done = DiskReserve(OsFileSystem(), str(tmp_path), 4096), asyncio.Queue()
+    reserve.refresh()
+    assert (tmp_path / RESERVE_FILE).exists()
+    context = ReplicaContext(None, None, ManualClock(), print, disk_reserve=reserve, workers=1)
+    runner = StepRunner(context, lambda _: HeldLog(), lambda *result: done.put_nowait(result))
+    runner.start(PartitionId(1, 0), ReleaseReserve())
+    await done.get()
+    context.close()
+    assert reserve.full and not (tmp_path / RESERVE_FILE).exists()

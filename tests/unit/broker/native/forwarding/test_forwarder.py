@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.native.forwarding.codec import encode_forwarded
+from flyq.broker.native.forwarding.codec import decode_forwarded, encode_forwarded
 from flyq.broker.native.forwarding.fetch import READS_PER_LEADER
 from flyq.broker.native.forwarding.forwarder import MAX_FORWARDS_IN_FLIGHT, MAX_RECEIVED_BYTES, Forwarding
 from flyq.broker.native.pipeline import Pipeline
@@ -165,6 +165,14 @@ async def test_local_partitions_are_served_synchronously(cluster: Cluster) -> No
     request = Request(apis.PRODUCE, 1, 7, message, memoryview(bytearray(batch())), Peer())
     assert isinstance(cluster.pipelines[1](request), Reply)
     assert cluster.calls[1].made == []
+
+
+async def test_each_part_of_a_split_request_keeps_its_transaction(cluster: Cluster) -> None:
+    refs = [m.ProducePartition(TOPIC, number, len(batch())) for number in (1, 2)]
+    message = m.ProduceRequest(refs, transactional_id=b"t", add_partitions=True)
+    await cluster.send_request(apis.PRODUCE, message, bytes(batch()) * 2)
+    parts = [decode_forwarded(body).message for _, body in cluster.calls[1].made]
+    assert parts == [m.ProduceRequest([ref], transactional_id=b"t", add_partitions=True) for ref in refs]
 
 
 async def test_the_leader_authorizes_the_original_principal(cluster: Cluster) -> None:
