@@ -14,6 +14,7 @@ unmarked     = [topic_id, partition, [index, commit, producer_id, producer_epoch
 from __future__ import annotations
 
 from collections import Counter
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -59,18 +60,31 @@ class TransactionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True
 
 def transactions_fields(transactions: TransactionsImage) -> list[Any]:
     """Convert all transactional ids to plain values for the snapshot."""
-    return [transaction_fields(transactions.ids[name]) for name in sorted(transactions.ids)]
+    return sorted(map(transaction_fields, transactions.ids.values()), key=itemgetter(0))
 
 
-def transaction_fields(state: TransactionState) -> list[Any]:
+def transaction_fields(state: TransactionState) -> tuple[Any, ...]:
     """Convert one transactional id to plain values for the snapshot."""
-    *fields, partitions, offsets, unmarked = astuple(replace(state, ended=state.ended and astuple(state.ended)))
-    return [
-        *fields,
-        sorted(partitions),
-        [(*key, astuple(offsets[key])) for key in sorted(offsets)],
-        [(*key, astuple(unmarked[key])) for key in sorted(unmarked)],
-    ]
+    offsets, unmarked = state.offsets, state.unmarked
+    return (
+        state.transactional_id,
+        state.producer_id,
+        state.producer_epoch,
+        state.timeout_ms,
+        state.owner,
+        state.index,
+        state.updated_ms,
+        state.ended and astuple(state.ended),
+        state.init_stamp,
+        state.control_stamp,
+        state.offsets_stamp,
+        state.opened,
+        state.started_ms,
+        # Most ids are idle. Allocating nothing for them shortens the pause for a snapshot.
+        sorted(state.partitions) if state.partitions else (),
+        [(*key, astuple(offsets[key])) for key in sorted(offsets)] if offsets else (),
+        [(*key, astuple(unmarked[key])) for key in sorted(unmarked)] if unmarked else (),
+    )
 
 
 def with_transactions_from(image: MetadataImage, rows: list[TransactionRow]) -> MetadataImage:

@@ -117,7 +117,7 @@ def o1_non_members_commit_to_an_active_group() -> Patches:
         "_check_compare_and_set",
         lambda group, previous, current_index: OK_CODE if previous == current_index else 115,
     )
-    yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
+    yield group_offsets, "_require_empty_group", lambda image, draft, group_id: draft.group(group_id)
 
 
 @mutant
@@ -326,7 +326,7 @@ def o4_active_static_member_is_replaced() -> Patches:
 @mutant
 def o4_active_group_is_reset() -> Patches:
     """O4: offsets are reset while the group has members."""
-    yield group_offsets, "_require_empty_group", lambda draft, group_id: draft.group(group_id)
+    yield group_offsets, "_require_empty_group", lambda image, draft, group_id: draft.group(group_id)
 
 
 @mutant
