@@ -9,23 +9,35 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from flyq.records.header import BatchHeader
+from flyq.records.markers import is_marker
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
 from tests.sim.log_model import Producers
 
 
+class Transaction(NamedTuple):
+    """A transaction's unique number, producer id, producer epoch and final outcome."""
+
+    number: int
+    producer: int
+    epoch: int
+    commits: bool
+
+
 class WrittenBatch(NamedTuple):
-    """A batch as it was appended."""
+    """A batch as it was appended. A marker has no records, so `offsets` gives its length."""
 
     base: int
     epoch: int
     records: tuple[StoredRecord, ...]
     producer: tuple[int, int, int] = (-1, -1, -1)
+    transaction: Transaction | None = None
+    offsets: int = 0
 
     @property
     def end(self) -> int:
         """The offset after the last record."""
-        return self.base + len(self.records)
+        return self.base + (self.offsets or len(self.records))
 
 
 class CompactedModel(NamedTuple):
@@ -92,7 +104,8 @@ class LogContents(NamedTuple):
     @property
     def compacted_end(self) -> int:
         """The end offset of the last batch from which records were removed."""
-        return max((h.next_offset for h, _ in self.batches if h.record_count <= h.last_offset_delta), default=0)
+        headers = [header for header, _ in self.batches if not is_marker(header)]
+        return max((h.next_offset for h in headers if h.record_count <= h.last_offset_delta), default=0)
 
 
 def decode_batches(pieces: Iterable[tuple[BatchHeader, memoryview]]) -> LogContents:
@@ -179,7 +192,9 @@ def producer_recovery_problem(model: CompactedModel, found: LogContents, produce
     Return "" if there is none.
     """
     rows: Sequence[tuple[int, int, int, int, int]] = [
-        (h.base_offset, h.next_offset, h.producer_id, h.producer_epoch, h.base_sequence) for h, _ in found.batches
+        (h.base_offset, h.next_offset, h.producer_id, h.producer_epoch, h.base_sequence)
+        for h, _ in found.batches
+        if not is_marker(h)
     ]
     replayed = replay_producers({}, rows)
     first = found.batches[0][0].base_offset if found.batches else model.end

@@ -108,8 +108,9 @@ class CompactionSim:
     def cache(self) -> FileCache:
         return FileCache(self.rng.choice((2, 512)))
 
-    def run(self, steps: int) -> None:
-        operations: list[tuple[int, Callable[[], None]]] = [
+    def operations(self) -> list[tuple[int, Callable[[], None]]]:
+        """Return the operations with their weights."""
+        return [
             (24, self.append),
             (8, self.sync),
             (5, self.roll),
@@ -131,6 +132,9 @@ class CompactionSim:
             (2, self.replicate_to_follower),
             (6, self.crash),
         ]
+
+    def run(self, steps: int) -> None:
+        operations = self.operations()
         weights = [weight for weight, _ in operations]
         for _ in range(steps):
             if self.rng.random() < 0.12:
@@ -171,16 +175,19 @@ class CompactionSim:
             )
             header = parse_header(data)
             expected = WrittenBatch(self.model.end, self.epoch, tuple(self.as_stored(data, header)), producer)
-            extended = self.model._replace(batches=(*self.model.batches, expected))
-            self.candidates = [Candidate(extended, self.model.end)]
-            self.appended_at[expected.base] = self.clock.monotonic()
-            now = self.clock.wall_ms()
-            if not log.ready_to_append(len(data), now):
-                log.prepare_append(len(data), now)
-                self.flushed(log.flushed_offset)
-                extended = extended._replace(flushed=self.model.flushed)
-            log.append(data, [(0, header)], self.epoch, now)
-            self.model = extended
+            self.write(data, expected)
+
+    def write(self, data: bytearray, expected: WrittenBatch) -> None:
+        log, extended = self.log, self.model._replace(batches=(*self.model.batches, expected))
+        self.candidates = [Candidate(extended, self.model.end)]
+        self.appended_at[expected.base] = self.clock.monotonic()
+        now = self.clock.wall_ms()
+        if not log.ready_to_append(len(data), now):
+            log.prepare_append(len(data), now)
+            self.flushed(log.flushed_offset)
+            extended = extended._replace(flushed=self.model.flushed)
+        log.append(data, [(0, parse_header(data))], self.epoch, now)
+        self.model = extended
 
     def as_stored(self, data: bytearray, header: BatchHeader) -> list[StoredRecord]:
         placed = header._replace(base_offset=self.model.end)
@@ -500,7 +507,7 @@ class CompactionSim:
             if not follower.ready_to_append(len(chunk), 1):
                 follower.prepare_append(len(chunk), 1)
             follower.append_stamped(bytes(chunk), batches, 1)
-        assert follower.log_end_offset == self.model.end
+        self.check_follower(follower)
         leader_state, follower_state = self.log.producers.replicated_state(), follower.producers.replicated_state()
         for pid, replicated_state in leader_state.items():
             if not self.is_live(self.model, pid):
@@ -515,6 +522,9 @@ class CompactionSim:
     def walk(self, log: Log) -> LogContents:
         chunks = list(log.stream_from_offset(log.log_start_offset, chunk_bytes=self.rng.choice((1, 3000, 10**6))))
         return decode_batches(pair for chunk in chunks for pair in split(chunk))
+
+    def check_follower(self, follower: Log) -> None:
+        assert follower.log_end_offset == self.model.end
 
     def check(self, model: CompactedModel) -> None:
         problem = self.problem(model)
@@ -536,10 +546,15 @@ class CompactionSim:
             return f"S4: the high watermark is {log.high_watermark}, but compaction reached {found.compacted_end}"
         return (
             contiguity_problem(found, log.log_end_offset)
-            or compaction_problem(model, found, compacted_to, log.tombstone_horizon, expired)
+            or self.record_problem(model, found, compacted_to, expired)
             or self.producer_problem(model, found)
             or self.index_problem()
         )
+
+    def record_problem(
+        self, model: CompactedModel, found: LogContents, compacted_to: int, expired: dict[int, bool]
+    ) -> str:
+        return compaction_problem(model, found, compacted_to, self.log.tombstone_horizon, expired)
 
     def producer_problem(self, model: CompactedModel, found: LogContents) -> str:
         replicated_state, known = self.log.producers.replicated_state(), model.producers()

@@ -11,13 +11,16 @@ from flyq.cli.common.output import Column
 from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
 from flyq.records.compression import codec_name
+from flyq.records.header import BatchHeader
 from flyq.records.json_form import json_bytes
+from flyq.records.markers import commits, decision_index, is_marker, is_transactional_data
 from flyq.records.message import StoredRecord
 from flyq.secondary.offline import FoundFile
 from flyq.storage.tools.offline import DirectoryStat, FoundBatch, SegmentStat
 
 BATCH_COLUMNS = (
     ("OFFSETS", 21), ("RECORDS", 8), ("BYTES", 9), ("CODEC", 6), ("EPOCH", 5), ("POSITION", 10), ("TIMESTAMP", 24),
+    ("TRANSACTION", 11),
 )  # fmt: skip
 """Column titles and widths. The widths are fixed because batches are printed as they are read."""
 
@@ -42,7 +45,15 @@ def batch_row(batch: FoundBatch) -> dict[str, Any]:
         "producer_id": header.producer_id,
         "producer_epoch": header.producer_epoch,
         "base_sequence": header.base_sequence,
+        "transaction": _transaction_role(header),
+        "decision_index": decision_index(header) if is_marker(header) else None,
     }
+
+
+def _transaction_role(header: BatchHeader) -> str | None:
+    if is_marker(header):
+        return "commit" if commits(header) else "abort"
+    return "records" if is_transactional_data(header) else None
 
 
 def batch_line(row: dict[str, Any]) -> str:
@@ -54,6 +65,7 @@ def batch_line(row: dict[str, Any]) -> str:
         str(row["leader_epoch"]),
         str(row["position"]),
         format_time_ms(row["max_timestamp"]),
+        f"{row['transaction']} {row['producer_id']}/{row['producer_epoch']}" if row["transaction"] else "-",
     )
     return "  ".join(f"{cell:>{width}}" for cell, (_, width) in zip(cells, BATCH_COLUMNS, strict=True))
 

@@ -34,8 +34,8 @@ class DescribeCompactionRequest(Message):
 class HeldBack(Message):
     """Segments that cannot be compacted now, with their size in bytes.
 
-    `reason` is `active-segment`, `above-high-watermark`, `min-compaction-lag` or `not-compacted` (the topic's
-    cleanup.policy does not include compaction).
+    `reason` is `active-segment`, `above-high-watermark`, `open-transaction`, `min-compaction-lag` or `not-compacted`
+    (the topic's cleanup.policy does not include compaction).
     """
 
     reason: str

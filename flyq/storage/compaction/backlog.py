@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from flyq.model.topic_config import TopicConfig
+from flyq.records.transactions import NONE_OPEN
 from flyq.storage.compaction.strategy import CompactionView, segments_to_compact
 from flyq.storage.files.log_types import SegmentInfo
 
 ACTIVE = "active-segment"
 ABOVE_HIGH_WATERMARK = "above-high-watermark"
+OPEN_TRANSACTION = "open-transaction"
 WITHIN_MIN_LAG = "min-compaction-lag"
 BELOW_DIRTY_RATIO = "too-little-dirty"
 NOT_COMPACTED = "not-compacted"
@@ -64,11 +66,16 @@ class CompactionBacklog(NamedTuple):
 
 
 def backlog_of(
-    segments: Sequence[SegmentInfo], view: CompactionView, config: TopicConfig, now_ms: int, high_watermark: int
+    segments: Sequence[SegmentInfo],
+    view: CompactionView,
+    config: TopicConfig,
+    now_ms: int,
+    high_watermark: int,
+    first_open: int = NONE_OPEN,
 ) -> CompactionBacklog:
     """Compute a log's backlog from all its `segments` and its compactable section, `view`.
 
-    Raises `InvalidConfig` if the topic's compaction strategy is unknown.
+    `first_open` is the first offset of the oldest open transaction. Raises `InvalidConfig` for an unknown strategy.
     """
     size = sum(segment.size for segment in segments)
     if not config.compacts:
@@ -77,7 +84,7 @@ def backlog_of(
     compactable_end = view.segments[-1].next_offset if view.segments else segments[0].base_offset
     held_back = [segment for segment in segments if segment.base_offset >= compactable_end]
     sizes: dict[str, list[int]] = {}
-    for reason, segment in _reasons(held_back, config, now_ms, high_watermark):
+    for reason, segment in _reasons(held_back, config, now_ms, high_watermark, first_open):
         sizes.setdefault(reason, []).append(segment.size)
     too_recent = [s.max_timestamp for s in held_back if _is_too_recent(s, config, now_ms)]
     dirty = sum(segment.size for segment in segments if segment.next_offset > view.compacted_to)
@@ -107,7 +114,7 @@ def _is_too_recent(segment: SegmentInfo, config: TopicConfig, now_ms: int) -> bo
 
 
 def _reasons(
-    held_back: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
+    held_back: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int, first_open: int
 ) -> Iterator[tuple[str, SegmentInfo]]:
     """Yield why each segment is held back. A segment that is otherwise eligible gets its predecessor's reason."""
     reason = ACTIVE
@@ -116,6 +123,8 @@ def _reasons(
             reason = ACTIVE
         elif segment.next_offset > high_watermark:
             reason = ABOVE_HIGH_WATERMARK
+        elif segment.next_offset > first_open:
+            reason = OPEN_TRANSACTION
         elif _is_too_recent(segment, config, now_ms):
             reason = WITHIN_MIN_LAG
         yield reason, segment
@@ -139,6 +148,8 @@ def compaction_status(backlog: CompactionBacklog, config: TopicConfig) -> tuple[
             ABOVE_HIGH_WATERMARK,
             "uncompacted records are above the high watermark; waiting for replicas to catch up",
         )
+    if OPEN_TRANSACTION in reasons:
+        return OPEN_TRANSACTION, "uncompacted records follow the start of an open transaction; waiting for it to end"
     if WITHIN_MIN_LAG in reasons:
         return (
             WITHIN_MIN_LAG,

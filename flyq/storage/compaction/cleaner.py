@@ -201,6 +201,7 @@ class CompactionPass:
             source.log_start,
             source.evicted_producers,
             self._is_discarded,
+            source.segments[-1].next_offset,
         )
         writer = SwapWriter(
             source.fs, source.directory, remaining[0], source.new_segment(remaining[0].base_offset), self._on_write

@@ -52,6 +52,7 @@ class CompactionFilter:
         evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too.
             Otherwise a replica that catches up would mistake a retry for a new batch.
         is_aborted: Tells whether a transactional batch is aborted. All others are taken as committed.
+        end: The end offset of the pass's segments. A marker that ends there is kept.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class CompactionFilter:
         log_start: int = 0,
         evicted: Container[int] = (),
         is_aborted: Callable[[BatchHeader], bool] | None = None,
+        end: int = -1,
     ) -> None:
         self.records_before = self.records_after = 0
         self.tombstone_horizon = 0
@@ -75,6 +77,7 @@ class CompactionFilter:
         self._protected_offsets = protected
         self._evicted = evicted
         self._is_aborted = is_aborted
+        self._end = end
         self._log_start = log_start
         self._hole: tuple[int, int, int] | None = None
         """The first offset, next offset and leader epoch of the pending hole, which later batches may still extend."""
@@ -102,11 +105,15 @@ class CompactionFilter:
         """Remove an expired marker. It expires only after a whole pass has resolved the batches before it.
 
         The horizon rises, because a follower that has those batches but not the marker could never decide them.
+
+        The last batch stays, because some Kafka clients stall on a log that ends in holes (T10). It does not count as
+        a tombstone then, or it would make a pass due again and again.
         """
-        if header.base_offset < self._tombstones_expired_below:
+        if header.base_offset >= self._tombstones_expired_below:
+            self.last_tombstone = max(self.last_tombstone, header.base_offset)
+        elif header.next_offset != self._end:
             self.tombstone_horizon = max(self.tombstone_horizon, header.next_offset)
             return self._extend_hole(header)
-        self.last_tombstone = max(self.last_tombstone, header.base_offset)
         return self._emit(header, batch, unchanged=True)
 
     def _resolve(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:

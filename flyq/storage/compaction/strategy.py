@@ -99,11 +99,11 @@ COMPACTION_STRATEGIES.register("eager", Eager())
 
 
 def compactable(
-    segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, high_watermark: int
+    segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, stable_offset: int
 ) -> tuple[SegmentInfo, ...]:
-    """Return the oldest segments that are sealed, below the high watermark and older than min.compaction.lag.ms."""
+    """Return the oldest segments that are sealed, below the LSO (T9) and older than min.compaction.lag.ms."""
     found = []
-    for segment in deletable(segments, high_watermark):
+    for segment in deletable(segments, stable_offset):
         if config.min_compaction_lag_ms and segment.max_timestamp > now_ms - config.min_compaction_lag_ms:
             break
         found.append(segment)

@@ -420,7 +420,9 @@ class Log:
         with self._lock:
             self._status.check_usable()
             try:
-                found = restore(self._fs, self.directory, self._segments.all, start_offset, now_ms, [])
+                found = restore(
+                    self._fs, self.directory, self._segments.all, start_offset, now_ms, [], self._transactions.open
+                )
             except OSError as error:
                 self._status.fail(error, "reading producer snapshots")
         return self.producers.rows_as_of(found, now_ms)
@@ -1244,7 +1246,10 @@ class Log:
         Runs in a worker. Raises `InvalidConfig` or like `compaction_view`.
         """
         segments = self.segments
-        return backlog_of(segments, self.compaction_view(now_ms), self.config, now_ms, self._high_watermark)
+        view = self.compaction_view(now_ms)
+        return backlog_of(
+            segments, view, self.config, now_ms, self._high_watermark, self._transactions.first_open_offset
+        )
 
     def _first_timestamp(self, dirty: list[Segment], now_ms: int) -> int:
         """Return the timestamp of the first uncompacted batch.
@@ -1345,7 +1350,9 @@ class Log:
         now_ms = self._now_ms()
         table: ProducerTable
         try:
-            table = restore(self._fs, self.directory, segments, segments[-1].next_offset, now_ms, [])
+            table = restore(
+                self._fs, self.directory, segments, segments[-1].next_offset, now_ms, [], self._transactions.open
+            )
         except OSError as error:
             self._status.check_usable()  # the partition may have been deleted
             self._status.fail(error, "reading producer snapshots")

@@ -7,6 +7,7 @@ only time. `LogState.transactions_from` tells which segments need that: none, if
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterable, Sequence
 
 import msgspec
@@ -59,6 +60,14 @@ def decode_transactions(data: bytes, path: str) -> SavedTransactions:
         return msgspec.convert(decode_checked(data, _KIND, path), SavedTransactions, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         raise CorruptState(f"{path} is invalid: {error}") from None
+
+
+def read_transactions(fs: FileSystem, path: str, base_offset: int, next_offset: int) -> SavedTransactions:
+    """Read a file that must cover a prefix of [base_offset, next_offset). Raises `OSError`, `CorruptState`."""
+    saved = decode_transactions(fs.read_bytes(path, limit=_MAX_READ_BYTES), path)
+    if not base_offset == saved.base_offset < saved.end_offset <= next_offset:
+        raise CorruptState(f"{path} belongs to another segment, from offset {saved.base_offset} to {saved.end_offset}")
+    return saved
 
 
 class LogTransactions(TransactionFold):
@@ -146,10 +155,8 @@ class TransactionLoader:
         """Apply a segment's file. Return the offset from which batches must be replayed, and why it is invalid."""
         base, path = segment.base_offset, segment.stem + TRANSACTIONS_SUFFIX
         try:
-            saved = decode_transactions(self._fs.read_bytes(path, limit=_MAX_READ_BYTES), path)
+            saved = read_transactions(self._fs, path, base, stop)
             end = saved.end_offset
-            if saved.base_offset != base or not base < end <= stop:
-                return base, f"{path} covers the offsets {saved.base_offset} to {end}"
             # Compaction may have removed the markers of the transactions that were open below `_from` (T9).
             if end <= self._from:
                 return base, ""
@@ -158,6 +165,10 @@ class TransactionLoader:
             self._state.aborted.extend(saved.aborted)
         except FileNotFoundError:
             return base, ""
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return base, f"{path} cannot be read: {error}"
         except (CorruptState, ValueError) as error:
             return base, str(getattr(error, "message", error))
         self._state.resume((row[0], OpenTransaction(*row[1:])) for row in saved.open)

@@ -7,15 +7,16 @@ from collections.abc import Generator, Iterator
 import msgspec
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import CorruptBatch, ForeignFolder, UnsupportedCodec
+from flyq.model.errors import CorruptBatch, CorruptState, ForeignFolder, UnsupportedCodec
 from flyq.records.record_check import check_stored
 from flyq.storage.datadir.checkpoint import read_checkpoint
 from flyq.storage.files.identity import read_identity
 from flyq.storage.files.log_types import RecoveryPoint
+from flyq.storage.log.transactions import read_transactions
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
 from flyq.storage.segment.index_format import OFFSETS, TIMES
 from flyq.storage.segment.scan import Damage
-from flyq.storage.segment.segment import LOG_SUFFIX
+from flyq.storage.segment.segment import LOG_SUFFIX, TRANSACTIONS_SUFFIX
 from flyq.storage.tools.offline import (
     FoundBatch,
     SegmentFile,
@@ -32,7 +33,8 @@ class Problem(msgspec.Struct, frozen=True):
 
     `kind` is `damage` (an invalid batch), `tail` (an invalid batch after the recovery point, which recovery truncates),
     `gap` (missing offsets), `epoch` (leader epochs), `index` (an offset or time index), `body` (undecodable records),
-    `state` (the partition's state or identity file) or `secondary` (a secondary index file).
+    `state` (the partition's state or identity file), `secondary` (a secondary index file) or `transactions` (a
+    segment's transaction file).
     """
 
     kind: str
@@ -95,7 +97,19 @@ def _verify_segment(
         yield Problem(kind, segment.path, damage.position, damage.offset, damage.reason)
         return -1
     yield from _verify_index(fs, segment, expected, positions, dict(timeline), newest)
+    yield from _verify_transactions(fs, segment, expected)
     return expected
+
+
+def _verify_transactions(fs: FileSystem, segment: SegmentFile, next_offset: int) -> Iterator[Problem]:
+    """Check the segment's transaction file. A segment need not have one."""
+    path = segment.path.removesuffix(LOG_SUFFIX) + TRANSACTIONS_SUFFIX
+    try:
+        read_transactions(fs, path, segment.base_offset, next_offset)
+    except FileNotFoundError:
+        return
+    except CorruptState as error:
+        yield Problem("transactions", path, -1, segment.base_offset, f"{error.message}; a broker rebuilds it")
 
 
 def _flushed_to(fs: FileSystem, segment: SegmentFile) -> int:

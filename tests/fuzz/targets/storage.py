@@ -18,6 +18,7 @@ from flyq.storage.files import identity
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log import log_state
+from flyq.storage.log.transactions import SavedTransactions, decode_transactions, encode_transactions
 from flyq.storage.producers.snapshot import decode_snapshot, encode_snapshot
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.details import _scan_headers
@@ -139,6 +140,13 @@ TARGETS = (
         _producers,
         [encode_snapshot(7, [(1, 0, 5, bytes(80)), (2**40, 9, 0, bytes(range(16)))])],
         (FlyqError, ValueError),
+        seal=_seal_checked,
+        tree=_DOCUMENT,
+    ),
+    Target(
+        "segment-transactions",
+        lambda data: decode_transactions(data, "t"),
+        [encode_transactions(SavedTransactions(5, 9, 1, [(7, 6, 0, 1)], bytes(32)))],
         seal=_seal_checked,
         tree=_DOCUMENT,
     ),

@@ -7,7 +7,8 @@ from typing import Any
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
-from flyq.records.header import iter_headers
+from flyq.records.header import TRANSACTIONAL, iter_headers, parse_header, seal
+from flyq.records.markers import marker_batch
 from flyq.records.reader import read_records
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import AppendResult, RecoveryPoint
@@ -44,6 +45,18 @@ def batch(count: int = 1, size: int = 40, timestamp: int = NOW, text: bytes = b"
     """`count` records with values of `size` bytes; timestamps rise by one."""
     values: list[bytes | None] = [(text + b"-%d-" % i).ljust(size, b".") for i in range(count)]
     return encode_batch([timestamp + i for i in range(count)], None, values)
+
+
+def transactional(producer_id: int, value: bytes, *, epoch: int = 0, sequence: int = 0, time: int = NOW) -> bytearray:
+    """A transactional batch of one record, always with the same key."""
+    data = encode_batch([time], [b"key"], [value], producer=(producer_id, epoch, sequence))
+    header = parse_header(data)
+    seal(data, header._replace(attributes=header.attributes | TRANSACTIONAL), header.codec)
+    return data
+
+
+def marker(producer_id: int, *, commit: bool) -> bytearray:
+    return marker_batch(producer_id, 0, commit=commit, index=9, now_ms=NOW + 5)
 
 
 def put(log: Log, *batches: bytearray, now_ms: int = NOW, epoch: int | None = None) -> AppendResult:

@@ -19,6 +19,7 @@ from flyq.records.message import Message
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.log.log import Log
 from tests.support.clock import ManualClock
+from tests.unit.storage.log_helpers import batch, marker, new_log, put, transactional
 
 FS = OsFileSystem()
 
@@ -182,3 +183,20 @@ def test_reindex_refuses_unknown_strategies(directory: Path, capfdbinary: pytest
     code, _, err = flyq(capfdbinary, "log", "reindex", directory, "--index-strategy", "per-bach")
     assert code == 2
     assert "did you mean 'per-batch'" in err
+
+
+def test_dump_shows_transactions(tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    log = new_log(tmp_path)
+    put(log, batch(), transactional(7, b"a"), marker(7, commit=False), marker(8, commit=True))
+    log.close(clean=True)
+    lines = flyq(capfdbinary, "log", "dump", log.directory)[1].splitlines()
+    assert [line.rpartition("  ")[2].strip() for line in lines] == [
+        "TRANSACTION",
+        "-",
+        "records 7/0",
+        "abort 7/0",
+        "commit 8/0",
+    ]
+    out = flyq(capfdbinary, "log", "dump", log.directory, "--print-data", "--format", "json")[1]
+    rows = [(row["transaction"], row["decision_index"], len(row["data"])) for row in map(json.loads, out.splitlines())]
+    assert rows == [(None, None, 1), ("records", None, 1), ("abort", 9, 0), ("commit", 9, 0)]
