@@ -76,6 +76,7 @@ sim: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what log $(ARGS)
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what manager $(ARGS)
+	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what transactions $(ARGS)
 	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)

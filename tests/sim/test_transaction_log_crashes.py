@@ -73,27 +73,32 @@ MUTANTS: dict[str, tuple[str, Any, int]] = {
     "the state file omits transactions": (f"{_LOG}._save_transactions", save_without_state, 0),
     "lost files are not rebuilt": (f"{_FILES}.TransactionLoader._replay", no_op, 0),
     "open transactions are not restored": (f"{_FILES}.LogTransactions.resume", no_op, 0),
-    "an abort is dropped with its first batch": (f"{_FILES}.LogTransactions.forget_below", forget_by_first_offset, 0),
+    "an abort is dropped with its first batch": (f"{_FILES}.LogTransactions.forget_below", forget_by_first_offset, 9),
     "a forgotten abort counts as a commit": (
         f"{_FILES}.LogTransactions.forget_below",
         lambda state, offset: state.aborted.forget_below(offset),
-        0,
+        1,
     ),
-    "aborted batches survive compaction": (f"{_PASS}._is_discarded", no_op, 0),
-    "aborted keys replace committed ones": (f"{_PASS}._map_batch", map_aborted_keys, 0),
+    "aborted batches survive compaction": (f"{_PASS}._is_discarded", no_op, 2),
+    "aborted keys replace committed ones": (f"{_PASS}._map_batch", map_aborted_keys, 7),
     "survivors stay transactional": (
         f"{_FILTER}.CompactionFilter._resolve",
         lambda self, header, batch: self._emit(header, batch, unchanged=True),
-        0,
+        2,
     ),
     "markers expire at once": (
         f"{_FILTER}.CompactionFilter._filter_marker",
         lambda self, header, batch: self._extend_hole(header),
-        0,
+        2,
     ),
-    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 0),
+    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 27),
 }
 """What each mutant replaces, its replacement, and a seed that is known to detect it."""
+
+
+def test_every_mutant_applies_to_the_current_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    for target, replacement, _ in MUTANTS.values():
+        monkeypatch.setattr(target, replacement)  # raises AttributeError if the name no longer exists
 
 
 @pytest.mark.parametrize("name", MUTANTS)
