@@ -1,0 +1,23 @@
+"""Released clients, which know nothing of transactions, read only committed records and reach the end (T10)."""
+
+import json
+from pathlib import Path
+
+import flyq
+from tests.compat.versions import Version
+from tests.support.kafka import kafka_broker
+from tests.support.raw_transactions import COMMITTED, END, transaction_writer
+
+
+async def test_released_clients_read_committed_records(release: Version, tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker, transaction_writer(broker.address, "t") as writer:
+        await writer.write_sample()
+        await writer.write("one", b"open")
+        offsets = [offset for offset, _ in COMMITTED]
+        found = json.loads(await release.run("committed_reader", broker.address))
+        assert found == {"end": END, "forwards": offsets, "backwards": offsets, "lookup": offsets, "lag": 0}
+        printed = await release.run("flyq", "consume", "t", "-o", "start", "-e", "-b", broker.address)
+        assert printed.encode().split() == [value for _, value in COMMITTED]
+        await writer.finish("one", commit=False)
+        async with flyq.connect(broker.address) as client:
+            assert [lag.records for lag in (await client.admin.group_lag("g")).values()] == [0]

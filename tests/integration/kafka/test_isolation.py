@@ -1,0 +1,143 @@
+"""What Kafka consumers see of transactions (T10)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiokafka
+import confluent_kafka
+import kafka
+import pytest
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.kafka.tables import list_offsets as o
+from flyq.records.header import iter_headers
+from flyq.records.markers import is_marker
+from tests.support.cluster import TIMEOUT
+from tests.support.kafka import RawClient, kafka_broker, raw_client
+from tests.support.kafka_requests import fetch_request
+from tests.support.raw_transactions import COMMITTED, END, EVERYTHING, TransactionWriter, transaction_writer
+
+Records = list[tuple[int, bytes]]
+
+
+@pytest.fixture
+async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
+    async with kafka_broker(tmp_path) as broker, asyncio.timeout(TIMEOUT):
+        yield broker
+
+
+@pytest.fixture
+async def writer(broker: Broker) -> AsyncIterator[TransactionWriter]:
+    """The sample, followed by a transaction that stays open."""
+    async with transaction_writer(broker.address, "t") as writer:
+        await writer.write_sample()
+        await writer.write("one", b"open")
+        yield writer
+
+
+async def fetch(raw: RawClient, isolation_level: int, offset: int, size: int = 1 << 20, version: int = 12) -> Any:
+    request = fetch_request(fetch_offset=offset, partition_max_bytes=size)
+    request.isolation_level = isolation_level
+    return (await raw.call(request, version)).responses[0].partitions[0]
+
+
+@pytest.mark.parametrize("version", [4, 12])
+async def test_fetch_and_list_offsets_follow_the_isolation_level(
+    broker: Broker, writer: TransactionWriter, version: int
+) -> None:
+    async with raw_client(broker.kafka_address) as raw:
+        for level, data_offsets, end in ((0, [0, 1, 3, 5, 7, 9, 11, 13], END + 1), (1, [0, 1, 5, 9], END)):
+            result = await fetch(raw, level, 0, version=version)
+            assert (result.error_code, result.last_stable_offset, result.high_watermark) == (0, END, END + 1)
+            assert not result.aborted_transactions
+            headers = [header for _, header in iter_headers(result.records)]
+            assert [h.base_offset for h in headers if is_marker(h)] == [6, 8, 10, 12]
+            assert [h.base_offset for h in headers if not is_marker(h)] == data_offsets
+            for timestamp, offset in ((-1, end), (-3, data_offsets[-1]), (writer.first_timestamp + 3, data_offsets[2])):
+                topic = o.ListOffsetsTopic("t", [o.ListOffsetsPartition(0, timestamp=timestamp)])
+                response = await raw.call(o.ListOffsetsRequest(-1, level, [topic]))
+                assert response.topics[0].partitions[0].offset == offset
+
+
+async def assert_every_fetch_ends_with_a_record(broker: Broker, end: int) -> None:
+    """KafkaJS and old versions of Sarama continue after the last record that they received."""
+    async with raw_client(broker.kafka_address) as raw:
+        for offset in range(end):
+            for size in (1, 1 << 20):
+                headers = [header for _, header in iter_headers((await fetch(raw, 1, offset, size)).records)]
+                assert any(header.record_count and header.last_offset >= offset for header in headers), offset
+
+
+async def test_every_fetch_moves_a_client_that_ignores_empty_batches(broker: Broker, writer: TransactionWriter) -> None:
+    await assert_every_fetch_ends_with_a_record(broker, END)
+
+
+async def test_a_compacted_log_that_has_lost_its_last_marker(broker: Broker) -> None:
+    configs = {"cleanup_policy": "compact", "delete_retention_ms": 0, "segment_ms": 1}
+    async with transaction_writer(broker.address, "t", **configs) as writer, flyq.connect(broker.address) as client:
+        await writer.write_sample()
+        [partition] = [partition for partition in broker.core.partitions.partitions if partition.topic == "t"]
+        while any(is_marker(header) for header in stored_headers(partition.log)):
+            await partition.housekeeping()
+            await client.admin.compact(["t"])
+            await asyncio.sleep(0.02)
+        await assert_every_fetch_ends_with_a_record(broker, END)
+        for read in (confluent_read, python_read):
+            assert await asyncio.to_thread(read, broker.kafka_address, "read_committed", END) == COMMITTED[-1:]
+
+
+def stored_headers(log: Any) -> list[Any]:
+    return [header for batch, _ in log.backwards() for _, header in iter_headers(batch)]
+
+
+def confluent_read(address: str, level: str, end: int, size: int = 1 << 20) -> Records:
+    settings = {"bootstrap.servers": address, "group.id": "g", "enable.auto.commit": False, "check.crcs": True}
+    settings |= {"isolation.level": level, "enable.partition.eof": True, "max.partition.fetch.bytes": size}
+    with confluent_kafka.Consumer(settings | {"fetch.wait.max.ms": 10}) as consumer:
+        consumer.assign([confluent_kafka.TopicPartition("t", 0, confluent_kafka.OFFSET_BEGINNING)])
+        found = []
+        while not (record := consumer.poll(TIMEOUT)).error():
+            found.append((record.offset(), record.value()))
+        assert (record.error().code(), record.offset()) == (confluent_kafka.KafkaError._PARTITION_EOF, end)
+        return found
+
+
+def python_read(address: str, level: str, end: int, size: int = 1 << 20) -> Records:
+    options = {"isolation_level": level, "max_partition_fetch_bytes": size, "fetch_max_wait_ms": 10}
+    partition, found = kafka.TopicPartition("t", 0), []
+    with kafka.KafkaConsumer(bootstrap_servers=address, auto_offset_reset="earliest", **options) as consumer:
+        consumer.assign([partition])
+        assert consumer.end_offsets([partition]) == {partition: end}
+        for _ in range(int(TIMEOUT * 20)):
+            found += [(record.offset, record.value) for record in consumer.poll(50).get(partition, [])]
+            if consumer.position(partition) == end:
+                return found
+    raise TimeoutError(found)
+
+
+async def aiokafka_read(address: str, level: str, end: int, size: int) -> Records:
+    options = {"isolation_level": level, "max_partition_fetch_bytes": size, "fetch_max_wait_ms": 10}
+    partition, found = aiokafka.TopicPartition("t", 0), []
+    async with aiokafka.AIOKafkaConsumer(
+        bootstrap_servers=address, auto_offset_reset="earliest", **options
+    ) as consumer:
+        consumer.assign([partition])
+        assert await consumer.end_offsets([partition]) == {partition: end}
+        while await consumer.position(partition) < end:
+            found += [(r.offset, r.value) for r in (await consumer.getmany(timeout_ms=50)).get(partition, [])]
+    return found
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+async def test_clients_read_to_their_end(broker: Broker, writer: TransactionWriter, size: int) -> None:
+    everything = [*EVERYTHING, (END, b"open")]
+    for level, expected, end in (("read_committed", COMMITTED, END), ("read_uncommitted", everything, END + 1)):
+        arguments = broker.kafka_address, level, end, size
+        assert await asyncio.to_thread(confluent_read, *arguments) == expected
+        assert await asyncio.to_thread(python_read, *arguments) == expected
+        assert await aiokafka_read(*arguments) == expected
