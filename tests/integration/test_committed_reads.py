@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -26,7 +27,7 @@ from flyq.records.reader import read_records
 from flyq.replica.partition import Partition
 from flyq.storage.log.log import Log
 from flyq.testing.helpers import AsyncHelpers
-from tests.support.cluster import TIMEOUT
+from tests.support.cluster import TIMEOUT, ProcessCluster
 from tests.support.kafka import kafka_broker
 from tests.support.raw_transactions import ABORTED, COMMITTED, END, EVERYTHING, TransactionWriter, transaction_writer
 
@@ -172,6 +173,31 @@ async def test_a_read_is_refused_if_its_abort_may_have_been_forgotten(
     assert (response.partitions[0].error, len(payload)) == (NotReady.code, 0)
 
 
+async def test_a_read_is_refused_if_compaction_removes_its_abort(
+    broker: Broker, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read, from_disk = Log.read, Partition._from_disk
+
+    async def read_then_compact(partition: Partition, *arguments: Any) -> Any:
+        result = await from_disk(partition, *arguments)
+        monkeypatch.undo()
+        await client.admin.alter_topics({"t": {"set": {"cleanup.policy": "compact", "segment.ms": 1}}})
+        while partition.log.aborted_ranges(3, 4):
+            await partition.housekeeping()
+            await client.admin.run_compaction(["t"])
+        return result
+
+    async with transaction_writer(broker.address, "t") as writer:
+        await writer.write_sample()
+        monkeypatch.setattr(
+            Log, "read", lambda *arguments, cached_only=False: None if cached_only else read(*arguments)
+        )
+        monkeypatch.setattr(Partition, "_from_disk", read_then_compact)
+        response, payload = await writer.call(apis.FETCH, m.FetchRequest([m.FetchPartition(writer.topic_id, 0, 3)], 0))
+        assert (response.partitions[0].error, len(payload)) == (NotReady.code, 0)
+        assert pairs(read_records((await writer.fetch(3))[1])) == COMMITTED[-1:]
+
+
 @LEVELS
 async def test_lookups_count_only_visible_records(
     writer: TransactionWriter, client: Client, level: Any, expected: list[Any], end: int
@@ -218,7 +244,7 @@ async def test_a_new_group_starts_at_its_own_end(writer: TransactionWriter, clie
 async def test_every_tool_shows_the_same_lag(broker: Broker, writer: TransactionWriter, client: Client) -> None:
     """The group commits its last record plus one, as released and many Kafka clients do."""
     poller, helpers = ClusterPoller(compile_name_filter(".*", "", ".*", "")), AsyncHelpers(lambda: [broker.address])
-    monitor = broker.core.monitoring.lag
+    monitor = broker.core._history._lag
 
     async def check(records: int, next_record: int | None) -> None:
         def is_age(seconds: float | None) -> bool:
@@ -235,7 +261,7 @@ async def test_every_tool_shows_the_same_lag(broker: Broker, writer: Transaction
             assert row["lag"] == records and is_age(row["lag_seconds"])
         group = await get(broker, "/v1/groups/g")
         assert group["lag"] == records and is_age(group["lag_seconds"])
-        assert f'flyq_consumer_group_lag{{group="g",topic="t",partition="0"}} {records}\n' in await get(
+        assert f'flyq_consumer_group_lag{{group="g",partition="0",topic="t"}} {records}\n' in await get(
             broker, "/metrics"
         )
         assert await monitor.lags_of_in_sync_replicas() == {(b"g", "t", 0): records}
@@ -256,3 +282,17 @@ async def test_every_tool_shows_the_same_lag(broker: Broker, writer: Transaction
     await writer.finish("one", commit=False)
     await check(0, None)
     assert pairs(await helpers.read_records("t")) == COMMITTED
+
+
+async def test_forwarded_reads_keep_their_isolation_level(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path) as cluster, transaction_writer(cluster.bootstrap, "t") as writer:
+        await writer.write_sample()
+        await leave_open(writer)
+        async with (await cluster.client()).consumer(partitions=[TP], group_id="g", enable_auto_commit=False) as group:
+            await group.commit({TP: 10})
+        follower = cluster.others(await cluster.leader("t"))[0]
+        for level, expected in (("read_committed", COMMITTED), ("read_uncommitted", EVERYTHING + OPEN)):
+            for path in ("records?", "lookup?field=key&value=k&order=oldest&"):
+                _, body = await follower.get(f"/v1/topics/t/{path}isolation_level={level}", TIMEOUT)
+                assert [(r["offset"], r["value"].encode()) for r in json.loads(body)["records"]] == expected
+        assert json.loads((await follower.get("/v1/groups/g", TIMEOUT))[1])["lag"] == len(OPEN)

@@ -109,10 +109,11 @@ async def transaction_writer(address: str, topic: str, **configs: Any) -> AsyncI
     settings: Any = {"index.secondary": "key"} | {name.replace("_", "."): value for name, value in configs.items()}
     async with flyq.connect(address) as client:
         await client.admin.create_topics({topic: {"configs": settings}})
-        topic_id = (await client.admin.describe_topics([topic]))[topic].topic_id
-    host, _, port = address.rpartition(":")
-    connection = await ClientConnection.open(host, int(port), client_id="test")
+        described = (await client.admin.describe_topics([topic]))[topic]
+        brokers = (await client.admin.describe_cluster()).brokers
+    [leader] = [broker for broker in brokers if broker.broker_id == described.partitions[0].leader]
+    connection = await ClientConnection.open(leader.host, leader.port, client_id="test")
     try:
-        yield TransactionWriter(connection, topic, topic_id)
+        yield TransactionWriter(connection, topic, described.topic_id)
     finally:
         connection.close()

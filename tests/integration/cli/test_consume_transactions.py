@@ -40,7 +40,7 @@ def test_consume_and_tail(flyq: Flyq, uncommitted: bool) -> None:
 def test_a_reset_to_latest_does_not_skip_an_open_transaction(flyq: Flyq) -> None:
     result = flyq("admin", "groups", "reset-offsets", "reset", "t", "--to-latest", "-y", "--format", "json")
     assert json.loads(result.out)["results"][0]["after"] == END
-    offsets = json.loads(flyq("admin", "partitions", "offsets", "t", "--format", "json").out)
+    offsets = json.loads(flyq("admin", "partitions", "list-offsets", "t", "--format", "json").out)
     assert offsets["partitions"][0]["high_watermark"] == END + 1
 
 

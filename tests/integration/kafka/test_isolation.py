@@ -81,10 +81,10 @@ async def test_a_compacted_log_that_has_lost_its_last_marker(broker: Broker) -> 
     configs = {"cleanup_policy": "compact", "delete_retention_ms": 0, "segment_ms": 1}
     async with transaction_writer(broker.address, "t", **configs) as writer, flyq.connect(broker.address) as client:
         await writer.write_sample()
-        [partition] = [partition for partition in broker.core.partitions.partitions if partition.topic == "t"]
+        [partition] = [partition for partition in broker.core._partitions.partitions if partition.topic == "t"]
         while any(is_marker(header) for header in stored_headers(partition.log)):
             await partition.housekeeping()
-            await client.admin.compact(["t"])
+            await client.admin.run_compaction(["t"])
             await asyncio.sleep(0.02)
         await assert_every_fetch_ends_with_a_record(broker, END)
         for read in (confluent_read, python_read):
