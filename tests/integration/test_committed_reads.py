@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -261,9 +262,9 @@ async def test_every_tool_shows_the_same_lag(broker: Broker, writer: Transaction
             assert row["lag"] == records and is_age(row["lag_seconds"])
         group = await get(broker, "/v1/groups/g")
         assert group["lag"] == records and is_age(group["lag_seconds"])
-        assert f'flyq_consumer_group_lag{{group="g",partition="0",topic="t"}} {records}\n' in await get(
-            broker, "/metrics"
-        )
+        assert re.findall(r"^flyq_consumer_group_lag\{.* (\S+)$", await get(broker, "/metrics"), re.M) == [
+            f"{records}.0"
+        ]
         assert await monitor.lags_of_in_sync_replicas() == {(b"g", "t", 0): records}
         assert (await _Watch(SampleRequest(), "name", None).poll(client, None))["groups"][0]["lag_records"] == records
         if records:
