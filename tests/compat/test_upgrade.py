@@ -12,9 +12,11 @@ from typing import Any
 
 import pytest
 
+from flyq.model.errors import NotAvailable
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, Version
 from tests.support.cluster import ProcessCluster
+from tests.support.raw_transactions import RawProducer
 
 
 async def dump(client: Version, cluster: ProcessCluster) -> dict[str, Any]:
@@ -140,7 +142,17 @@ async def test_three_versions_in_one_cluster(extract: Callable[[str], Version], 
         await replace(cluster, CURRENT, cluster.nodes[3])
         assert await doctor_on_versions(cluster) == ("warning", f"0.1.0: 1; 0.2.0: 2; {CURRENT.name}: 3")
         await change_metadata(cluster, 3)
+        await assert_transactions_are_refused(cluster)
         await assert_healthy(cluster)
+
+
+async def assert_transactions_are_refused(cluster: ProcessCluster) -> None:
+    connection = await cluster.open(cluster.nodes[3], 30)
+    try:
+        with pytest.raises(NotAvailable, match=r"transactions need feature level 7: upgrade these brokers first: 1, 2"):
+            await RawProducer(connection).init()
+    finally:
+        connection.close()
 
 
 async def change_metadata(cluster: ProcessCluster, controller: int) -> None:

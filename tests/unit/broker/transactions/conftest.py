@@ -26,7 +26,7 @@ from tests.support.transaction_metadata import TransactionCluster
 
 
 class Rig:
-    """With `holding` set, each transaction command waits for its future in `held`: None applies it, an error fails it."""
+    """With `holding` set, each command waits for its future in `held`: None applies it, and an error fails it."""
 
     def __init__(self, world: Any, metadata: Any) -> None:
         self.metadata = metadata

@@ -74,9 +74,7 @@ def test_only_the_coordinator_proposes_and_its_successor_starts_the_timeout_agai
 def test_restarts_cannot_keep_a_transaction_open() -> None:
     cluster = TransactionCluster()
     cluster.begin()
-    proposed = [
-        age for age in range(0, 150, 10) if started(cluster).due(cluster.image, 0, cluster.now_ms + 1000 * age)
-    ]
+    proposed = [age for age in range(0, 150, 10) if started(cluster).due(cluster.image, 0, cluster.now_ms + 1000 * age)]
     assert proposed == [120, 130, 140]
 
 
