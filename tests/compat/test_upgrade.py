@@ -16,7 +16,7 @@ from flyq.model.errors import NotAvailable
 from tests.compat.deployment import deploy, replace, start
 from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, Version
 from tests.support.cluster import ProcessCluster
-from tests.support.raw_transactions import RawProducer
+from tests.support.raw_producer import RawProducer
 
 
 async def dump(client: Version, cluster: ProcessCluster) -> dict[str, Any]:

@@ -43,7 +43,7 @@ from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 
 CREATE_OFFSETS_TOPIC_SECONDS = 10.0
-STABLE_WAIT_SECONDS = 1.0
+STABLE_WAIT_SECONDS = 0.5
 """How long a read waits for the transactions that hold its offsets, before the client is told to retry (T6)."""
 SHORT_METADATA_BYTES = 1_024
 """The size limit, in bytes, of a committed offset's metadata until the cluster's feature level reaches `KAFKA_LEVEL`,

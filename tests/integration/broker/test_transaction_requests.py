@@ -23,7 +23,7 @@ from flyq.model.request import Peer, ServiceRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.integration.broker.conftest import Rig
-from tests.support.raw_transactions import TIMEOUT, RawProducer, call, committed_values
+from tests.support.raw_producer import TIMEOUT, RawProducer, call, committed_values
 from tests.support.scripted_members import ScriptedMember, fetch_offsets, settle
 from tests.support.sim_filesystem import SimFileSystem
 

@@ -16,7 +16,7 @@ from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.support.cluster import Node, ProcessCluster
-from tests.support.raw_transactions import RawProducer, call, committed_values
+from tests.support.raw_producer import RawProducer, call, committed_values
 
 USER = Login("billing", "password of billing")
 
