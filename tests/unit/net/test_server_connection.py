@@ -256,7 +256,7 @@ async def test_shutdown_completes_requests_in_flight() -> None:
 
 
 async def test_a_connection_that_has_piled_up_requests_lets_others_in_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.server.TURN_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.server.TURN_SECONDS", -1.0)  # uvloop's clock moves only once per millisecond
     async with served() as (broker, client, port):
         request = pack_frame(Kind.REQUEST, apis.PRODUCE.key, 1, 1, b"\xa1\x6apartitions\x80")
         _, writer = await raw(port, request * 200)
