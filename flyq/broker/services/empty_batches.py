@@ -17,7 +17,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.rewrite import emptied_batch
-from flyq.records.visibility import MAX_SPAN, control_batch
+from flyq.records.visibility import MAX_SPAN
 
 _SCAN_BYTES = 64 * KIB
 _MAX_SCANS = 64
@@ -62,15 +62,6 @@ async def read_to_records(
     except FlyqError:
         pass
     return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
-
-
-def end_with_control(read: Read) -> Read:
-    """Replace the last batch of a read that has only empty batches with a Kafka control batch.
-
-    A log ends with such batches once compaction has removed its last transaction marker.
-    """
-    *_, (position, last) = iter_headers(read.data)
-    return ConvertedRead(b"".join((read.data[:position], control_batch(last))), read.next_offset, 0)
 
 
 def _append(empty: list[BatchHeader], header: BatchHeader) -> None:

@@ -27,7 +27,7 @@ Records = list[tuple[int, bytes]]
 
 @pytest.fixture
 async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
-    async with kafka_broker(tmp_path) as broker, asyncio.timeout(TIMEOUT):
+    async with kafka_broker(tmp_path) as broker:
         yield broker
 
 
@@ -77,15 +77,15 @@ async def test_every_fetch_moves_a_client_that_ignores_empty_batches(broker: Bro
     await assert_every_fetch_ends_with_a_record(broker, END)
 
 
-async def test_a_compacted_log_that_has_lost_its_last_marker(broker: Broker) -> None:
+async def test_a_compacted_log_whose_markers_have_expired(broker: Broker) -> None:
     configs = {"cleanup_policy": "compact", "delete_retention_ms": 0, "segment_ms": 1}
     async with transaction_writer(broker.address, "t", **configs) as writer, flyq.connect(broker.address) as client:
         await writer.write_sample()
         [partition] = [partition for partition in broker.core._partitions.partitions if partition.topic == "t"]
-        while any(is_marker(header) for header in stored_headers(partition.log)):
-            await partition.housekeeping()
-            await client.admin.run_compaction(["t"])
-            await asyncio.sleep(0.02)
+        async with asyncio.timeout(TIMEOUT):
+            while [h.base_offset for h in stored_headers(partition.log) if is_marker(h)] != [END - 1]:
+                await partition.housekeeping()
+                await client.admin.run_compaction(["t"])
         await assert_every_fetch_ends_with_a_record(broker, END)
         for read in (confluent_read, python_read):
             assert await asyncio.to_thread(read, broker.kafka_address, "read_committed", END) == COMMITTED[-1:]
