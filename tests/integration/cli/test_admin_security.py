@@ -115,6 +115,14 @@ def test_acls(flyq: Flyq, user: str, topic: str) -> None:
     assert (wrong.code, "not a pattern" in wrong.err) == (2, True)
 
 
+def test_acls_on_transactional_ids(flyq: Flyq, user: str) -> None:
+    rule = (f"User:{user}", "-o", "write", "--transactional-id", "billing-*")
+    assert flyq("admin", "acls", "create", *rule).code == 0
+    assert [row["name"] for row in rows(flyq, "acls") if row["principal"] == rule[0]] == ["billing-*"]
+    assert "read does not apply" in flyq("admin", "acls", "create", rule[0], "-o", "read", *rule[3:]).err
+    assert flyq("admin", "acls", "delete", *rule, "-y").code == 0
+
+
 def test_dry_runs_report_changes_without_applying_them(flyq: Flyq, user: str) -> None:
     subject, unknown_user = f"User:{user}", f"{user}-2"
     token_id = flyq("admin", "tokens", "create", user).out.decode().split("_")[1]
