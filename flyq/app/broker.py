@@ -247,6 +247,7 @@ class Broker:
             advertise_local,
             self._config.broker.data_dir,
             self._config.log.cleanup_policy,
+            self._config.limits.max_transaction_timeout_ms,
         )
         tls = None if self._tls is None else self._tls.get_current
         self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)

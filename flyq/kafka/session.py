@@ -16,6 +16,7 @@ from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
+from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
@@ -50,6 +51,7 @@ class KafkaSettings(NamedTuple):
     advertise_local: bool = False
     data_dir: str = ""
     default_cleanup_policy: str = "delete"
+    max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
 
 
 class Node(NamedTuple):

@@ -23,7 +23,8 @@ from tests.kafka_compat.results import HERE, Results, parse_results
 
 TIMEOUT = 300
 QUIX_VERSION = "3.28.1"
-RAW = ("data", "groups", "admin")
+PYTHON_CLIENTS = ("confluent-kafka", "aiokafka", "kafka-python")
+RAW = ("data", "groups", "admin", "transactions")
 
 
 class ScenarioFailed(Exception):
@@ -74,10 +75,21 @@ def quix() -> list[str]:
     return [str(cached(f"quixstreams-{QUIX_VERSION}", fetch) / "bin/python"), *python("python.with_quix")[1:]]
 
 
+def readers() -> dict[str, list[str]]:
+    in_python = {client: [*python("python.read"), client] for client in PYTHON_CLIENTS}
+    return in_python | {"java-client": java("Read"), "franz-go": go("read"), "kafkajs": node("read.mjs")}
+
+
 def compacted() -> list[str]:
-    readers = {client: [*python("python.read"), client] for client in ("confluent-kafka", "aiokafka", "kafka-python")}
-    readers |= {"java-client": java("Read"), "franz-go": go("read"), "kafkajs": node("read.mjs")}
-    return [*python("python.compacted"), json.dumps(readers)]
+    return [*python("python.compacted"), json.dumps(readers())]
+
+
+def transaction_readers() -> list[str]:
+    return [*python("python.transaction_readers"), json.dumps(readers() | {"sarama": [*go("sarama"), "read"]})]
+
+
+def python_transactions(client: str) -> list[str]:
+    return [*python("python.transactions"), client]
 
 
 SCENARIOS: dict[str, Callable[[], list[str]]] = {
@@ -92,6 +104,12 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "franz-go": partial(go, "kafkacompat"),
     "kafkajs": partial(node, "scenario.mjs"),
     "quix-streams": quix,
+    **{f"{client}-transactions": partial(python_transactions, client) for client in PYTHON_CLIENTS},
+    "java-transactions": partial(java, "Transactions"),
+    "franz-go-transactions": partial(go, "transactions"),
+    "sarama-transactions": lambda: [*go("sarama"), "write"],
+    "kafkajs-transactions": partial(node, "transactions.mjs"),
+    "transaction-readers": transaction_readers,
     "compacted": compacted,
     "quotas": partial(python, "python.quotas"),
 }

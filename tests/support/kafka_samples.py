@@ -7,7 +7,18 @@ from typing import Any
 
 from flyq.kafka.api import Api
 from flyq.kafka.codec import Message, fields
-from flyq.kafka.handlers import acls, cluster, configs, quorum, quotas, replicas, topics, users
+from flyq.kafka.handlers import (
+    acls,
+    cluster,
+    configs,
+    quorum,
+    quotas,
+    replicas,
+    topics,
+    transaction_admin,
+    transactions,
+    users,
+)
 
 ADMIN_APIS = (
     *topics.APIS,
@@ -18,6 +29,8 @@ ADMIN_APIS = (
     *acls.APIS,
     *users.APIS,
     *quotas.APIS,
+    *transactions.APIS,
+    *transaction_admin.APIS,
 )
 
 

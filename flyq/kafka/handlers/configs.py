@@ -24,7 +24,7 @@ from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
 from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, FOLLOWER_REPLICAS, LEADER_REPLICAS
-from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_CONFIG_VALUE
+from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_CONFIG_VALUE, MAX_TRANSACTION_TIMEOUT_MS
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import kafka_admin as ka
@@ -34,8 +34,12 @@ from flyq.model.security import CLUSTER, ResourceKind
 from flyq.model.topic_config import RESTORE_INCOMPLETE, TOPIC_CONFIG_KEYS
 
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
-# The defaults of two read-only broker settings. Any other value is reported with the origin "broker".
-_READ_ONLY_DEFAULTS = {"auto.create.topics.enable": "true", "num.partitions": 1}
+# The defaults of some read-only broker settings. Any other value is reported with the origin "broker".
+_READ_ONLY_DEFAULTS = {
+    "auto.create.topics.enable": "true",
+    "num.partitions": 1,
+    "transaction.max.timeout.ms": MAX_TRANSACTION_TIMEOUT_MS,
+}
 _KINDS = {TOPIC: ResourceKind.TOPIC, BROKER: ResourceKind.CLUSTER, GROUP: ResourceKind.GROUP}
 _ERRORS: dict[int, Overrides] = {
     TOPIC: RETRY_ERRORS,
@@ -99,6 +103,7 @@ def _read_only_configs(call: Call) -> dict[str, m.ConfigValue]:
         "log.dirs": broker.settings.data_dir,
         "node.id": broker.broker_id,
         "num.partitions": broker.settings.num_partitions,
+        "transaction.max.timeout.ms": broker.settings.max_transaction_timeout_ms,
         "unclean.leader.election.enable": "false",
     }
     configured = {"broker.id", "node.id", "log.dirs"} | {

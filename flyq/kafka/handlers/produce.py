@@ -10,7 +10,7 @@ import msgspec
 
 from flyq.kafka.api import Api, Body, Result, when_replied
 from flyq.kafka.errors import Code, Overrides, kafka_code
-from flyq.kafka.handlers.transaction_common import transactional_id
+from flyq.kafka.handlers.transaction_common import may_use, transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
@@ -97,6 +97,8 @@ def produce(call: Call, reader: Reader) -> Result:
                 write.code = Code.INVALID_REQUIRED_ACKS
             elif topic_id is None or (write.code and call.missing_topic_error(name) == Code.TOPIC_AUTHORIZATION_FAILED):
                 write.code, write.message = call.missing_topic_error(name), ""
+                if transaction and write.is_transactional and not may_use(call, transaction):
+                    write.code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             elif not write.code:
                 writes.append(write)
                 wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.may_resume))
@@ -168,7 +170,7 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
             write.code, write.message = _error_code(call, write, result), result.message
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
                 write.invalid_records = _invalid_records(result)
-            elif write.code == Code.TOPIC_AUTHORIZATION_FAILED:
+            elif result.error == e.NotAuthorized.code:
                 # Omit the message, so that an unauthorized client cannot tell whether the topic exists.
                 write.message = ""
             continue

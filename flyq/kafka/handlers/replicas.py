@@ -48,7 +48,12 @@ async def describe_producers(call: Call, request: t.DescribeProducersRequest) ->
         results = [kc.ReplicaProducers(**error_fields(error))] * len(wanted)
     topics: dict[str, list[t.PartitionProducers]] = {}
     for partition, result in zip(wanted, results, strict=True):
-        producers = [t.ActiveProducer(*producer) for producer in result.producers]
+        producers = [
+            t.ActiveProducer(
+                p.producer_id, p.producer_epoch, p.last_sequence, p.last_timestamp, -1, p.transaction_start_offset
+            )
+            for p in result.producers
+        ]
         described = t.PartitionProducers(partition.partition, active_producers=producers)
         report(described, result)  # copies the error of `result`, if any, to `described`
         topics.setdefault(partition.topic, []).append(described)

@@ -7,7 +7,7 @@ from flyq.kafka.handlers.group_common import GROUP_ERRORS
 from flyq.kafka.session import Call
 from flyq.model import errors as e
 from flyq.model.limits import MAX_TRANSACTIONAL_ID
-from flyq.model.security import ResourceKind
+from flyq.model.security import Operation, ResourceKind, resource_name
 
 _RETRY = Code.COORDINATOR_LOAD_IN_PROGRESS
 """Every client retries this code in every transaction API, on the same connection (T1)."""
@@ -29,6 +29,11 @@ def transactional_id(name: str) -> bytes:
     if not 0 < len(data) <= MAX_TRANSACTIONAL_ID:
         raise e.InvalidRequest(f"a transactional id must have 1 to {MAX_TRANSACTIONAL_ID} bytes, not {len(data)}")
     return data
+
+
+def may_use(call: Call, name: str) -> bool:
+    """Return whether the client may write with a transactional id. That denial precedes any other error."""
+    return call.allows(Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, resource_name(name.encode()))
 
 
 def transaction_code(call: Call, error: e.FlyqError, *, knows_producer_fenced: bool = False) -> Code:

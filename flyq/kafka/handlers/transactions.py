@@ -11,7 +11,7 @@ from flyq.kafka.api import api
 from flyq.kafka.errors import Code
 from flyq.kafka.handlers.group_common import by_topic, group_id, optional_bytes
 from flyq.kafka.handlers.group_offsets import commit_results, named_offsets
-from flyq.kafka.handlers.transaction_common import transaction_code, transactional_id
+from flyq.kafka.handlers.transaction_common import may_use, transaction_code, transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.produce import InitProducerIdRequest, InitProducerIdResponse
@@ -21,7 +21,6 @@ from flyq.model.messages import producer as p
 from flyq.model.messages import transaction as m
 from flyq.model.messages.core import PartitionRef
 from flyq.model.messages.kafka_group import NamedOffsetsResponse
-from flyq.model.messages.offset import FindCoordinatorResponse
 from flyq.model.security import Operation, ResourceKind
 
 _Partition = tuple[str, int]
@@ -80,11 +79,9 @@ async def _add(call: Call, request: t.AddPartitionsToTxnRequest, wanted: Collect
     partitions = [partition for partition in found if partition is not None]
     try:
         producer = transactional_id(name), request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
-        if len(partitions) < len(wanted):
-            # This request changes nothing, but reports and audits a denial of the transactional id first.
-            await call.run(m.FindTransactionCoordinatorRequest(producer[0]), FindCoordinatorResponse)
+        if len(partitions) < len(wanted) and may_use(call, name):
             return Code.UNKNOWN_TOPIC_OR_PARTITION
-        for start in range(0, len(partitions), MAX_PARTITIONS_PER_REQUEST):
+        for start in range(0, len(partitions) or 1, MAX_PARTITIONS_PER_REQUEST):
             chunk = partitions[start : start + MAX_PARTITIONS_PER_REQUEST]
             await call.run(m.AddPartitionsToTransactionRequest(*producer, chunk), m.TransactionResponse)
     except e.FlyqError as error:
@@ -148,6 +145,8 @@ async def end_transaction(call: Call, request: t.EndTxnRequest) -> t.EndTxnRespo
         message = m.EndTransactionRequest(*_producer(request), request.committed, version_2=call.version >= 5)
         ended = await call.run(message, m.TransactionResponse)
     except e.FlyqError as error:
+        if call.version >= 5 and request.committed and error.details.get("cause") in ("timeout", "recovery"):
+            return t.EndTxnResponse(0, Code.INVALID_TXN_STATE)  # the producer has no successor, and may abort
         return t.EndTxnResponse(0, transaction_code(call, error, knows_producer_fenced=call.version >= 2))
     return t.EndTxnResponse(0, 0, ended.producer_id, ended.producer_epoch)
 

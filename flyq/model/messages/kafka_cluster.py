@@ -6,6 +6,7 @@ from msgspec import field
 
 from flyq.model.messages.core import Configs, Message, Names, Result
 from flyq.model.messages.kafka_admin import ConfigResource
+from flyq.model.messages.transaction import ProducerInfo
 from flyq.model.security import ResourceKind
 
 
@@ -85,9 +86,9 @@ class DescribeProducersRequest(Message):
 
 
 class ReplicaProducers(Result):
-    """Each entry of `producers` is (producer id, epoch, last sequence number, time of the last append)."""
+    """The producers of one replica, by id."""
 
-    producers: list[tuple[int, int, int, int]] = field(default_factory=list)
+    producers: list[ProducerInfo] = field(default_factory=list)
 
 
 class DescribeProducersResponse(Message):

@@ -21,8 +21,10 @@ from flyq.model.errors import FlyqError
 from flyq.model.messages import core as m
 from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.messages.cluster import AlterConfigsResponse, ElectLeadersResponse
+from flyq.model.messages.producer import InitProducerIdResponse
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 from flyq.protocol.budget import RECEIVE_BUFFER, ByteBudget
@@ -90,6 +92,8 @@ _RESPONSES = {
         DescribeBrokerResponse(1, "c", "1"),
         AlterConfigsResponse({}),
         ElectLeadersResponse([]),
+        InitProducerIdResponse(1, 0),
+        t.TransactionResponse(1, 0),
         kc.ListConfigResourcesResponse({kind: ["é"] for kind in ResourceKind}),
         kc.DescribeQuorumResponse(1, 1, 1, [kc.QuorumMember(1, 1, 0, 0), kc.QuorumMember(2)], [kc.QuorumMember(4)]),
     )
@@ -98,6 +102,10 @@ _RESPONSES = {
 
 def _succeed(request: ServiceRequest) -> Reply:
     operation = OPERATIONS[type(request.message)]
+    if isinstance(request.message, t.DescribeTransactionsRequest):
+        names = request.message.transactional_ids or [b"\xff"]
+        found = [t.TransactionInfo(transactional_id=name, state="open", partitions=[("é", 0)]) for name in names]
+        return Reply(t.DescribeTransactionsResponse(found))
     if each := operation.permission.each:
         results = [each.refused(item, {}) for item in getattr(request.message, each.items)]  # without error fields
         return Reply(operation.response(**{each.results: results}))
@@ -134,6 +142,8 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
         request = sample(api.request, version, itertools.cycle(range(1, 4)), False)
         if api.title == "Produce":
             request = ProduceRequest(topic_data=[ProduceTopic("t", _PARTITIONS)])
+        elif api.title == "ListTransactions":
+            request.transactional_id_pattern = None  # a pattern would start a process for most mutations
         elif api.title == "Fetch":
             request.session_epoch = -1
         seeds.append(index.to_bytes(2) + encode(request, version, api.is_flexible(version)))

@@ -194,6 +194,6 @@ def extreme(kind: Any, version: int, rng: random.Random, nullable: bool = False)
 async def test_boundary_values_get_a_specific_response(raw: RawClient) -> None:
     rng = random.Random(1)
     for api in sorted(ADMIN_APIS, key=lambda api: api.title == "DeleteTopics"):
-        for _ in range(100):
+        for _ in range(15 if api.title == "ListTransactions" else 100):  # each pattern starts a process
             version = rng.choice(served_versions(api))
             assert "error_code=-1" not in repr(await raw.call(extreme(api.request, version, rng), version))

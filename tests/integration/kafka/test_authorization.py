@@ -106,10 +106,10 @@ def group_rows(name: str) -> list[Row]:
     ]
 
 
-def transaction_rows(name: str) -> list[Row]:
+def transaction_rows(name: str, producer_id: int) -> list[Row]:
     t, a, needs = transactions, transaction_admin, "write transactional_id"
     commit = t.TxnCommitTopic(name, [t.TxnCommitPartition(0, 1)])
-    records = batch(b"v", producer=(7, 0, 0), transactional=True)
+    records = batch(b"v", producer=(producer_id, 0, 0), transactional=True)
     marker = a.Marker(7, 0, topics=[group_offsets.TopicQuery(name, [0])])
     return [
         Row(groups.FindCoordinatorRequest(name, 1, [name]), "describe transactional_id"),
@@ -158,8 +158,8 @@ def admin_rows(name: str) -> list[Row]:
     ]
 
 
-def rows(name: str = NAME) -> list[Row]:
-    return data_rows(name) + group_rows(name) + transaction_rows(name) + admin_rows(name)
+def rows(name: str = NAME, producer_id: int = 7) -> list[Row]:
+    return data_rows(name) + group_rows(name) + transaction_rows(name, producer_id) + admin_rows(name)
 
 
 LISTINGS = [
@@ -187,7 +187,7 @@ def insufficient(rule: Acl) -> list[Acl]:
 
 
 def denials(response: Message) -> set[int]:
-    return set(map(int, re.findall(r"error_code=(29|30|31|53)\b", repr(response))))
+    return set(map(int, re.findall(r"\b(?:partition_)?error_code=(29|30|31|53)\b", repr(response))))
 
 
 class Secured(NamedTuple):
@@ -257,7 +257,9 @@ async def test_nothing_is_served_before_authentication(secured: Secured) -> None
 
 
 async def test_every_request_needs_exactly_its_acls_and_is_audited(secured: Secured) -> None:
-    for row in rows():
+    async with secured.granted(rules("write topic")):
+        issued = await secured.raw.call(produce.InitProducerIdRequest())
+    for row in rows(producer_id=issued.producer_id):
         needed = rules(row.needs)
         for missing in needed:
             async with secured.granted([rule for rule in needed if rule != missing] + insufficient(missing)):

@@ -56,6 +56,7 @@ class Tools extends Scenario {
         tool("elect leader", "LeaderElectionCommand", "--election-type preferred --topic @t --partition 0");
         reassign();
         describeCluster();
+        transactions();
         tool("delete", TOPICS, "--delete --topic @t");
         tool("list deleted", TOPICS, "--list --topic @t");
         System.exit(0);
@@ -116,6 +117,43 @@ class Tools extends Scenario {
         }
         String producers = run("TransactionsCommand", "describe-producers --topic @t --partition 0");
         report("producers", producers.replaceAll("(?m)^\\d+|\\d{13}", "N").replaceAll("\\s+", " ").strip());
+    }
+
+    static void transactions() throws Exception {
+        String topic = topic("x", 1), id = " --transactional-id @x";
+        try (var producer = producer("transactional.id", topic)) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            producer.send(new org.apache.kafka.clients.producer.ProducerRecord<>(topic, "v")).get();
+            transactionTool("list transactions", "list --transactional-id-pattern @x");
+            transactionTool("list old transactions", "list --transactional-id-pattern @x --duration-filter 3600000");
+            transactionTool("describe transaction", "describe" + id);
+            transactionTool("transactional producers", "describe-producers --topic @x --partition 0");
+            transactionTool("find hanging", "find-hanging --topic @x --max-transaction-timeout 0");
+            transactionTool("force terminate", "forceTerminateTransaction --transactionalId @x");
+            attempt("commit after termination", () -> {
+                producer.commitTransaction();
+                return "ok";
+            });
+        }
+        try (var producer = producer("transactional.id", topic); var consumer = consumer("isolation.level", "read_committed")) {
+            producer.initTransactions();
+            producer.beginTransaction();
+            long offset = producer.send(new org.apache.kafka.clients.producer.ProducerRecord<>(topic, "v")).get().offset();
+            transactionTool("abort transaction", "abort --topic @x --partition 0 --start-offset " + offset);
+            var partition = new org.apache.kafka.common.TopicPartition(topic, 0);
+            consumer.assign(List.of(partition));
+            int records = 0;
+            while (consumer.position(partition) < offset + 2) records += consumer.poll(POLL).count();
+            report("read after the abort", records);
+        }
+    }
+
+    /** Reports the output without producer ids, times and durations, which differ between runs. */
+    static void transactionTool(String step, String options) throws Exception {
+        String output = run("TransactionsCommand", options).replaceAll("\\s+", " ").strip();
+        String masked = output.replaceAll("\\d{13}( \\d+(?= \\S+-0))?", "TIME");
+        report(step, masked.replaceAll("(?<=x 1 )\\d+(?= Ongoing exit)|(?<=Offset )\\d+|(?<=x )\\d+(?= \\d+ Ongoing 6)", "ID"));
     }
 
     static List<String> matches(String pattern, String text) {

@@ -1,9 +1,10 @@
-// KafkaJS as a reader for the `compacted` scenario.
+// KafkaJS as a reader for the `compacted` and `transaction-readers` scenarios.
 import kafkajs from "kafkajs";
 
-const [address, topic] = process.argv.slice(2);
+const [address, topic, isolation] = process.argv.slice(2);
 const kafka = new kafkajs.Kafka({ brokers: [address], logLevel: kafkajs.logLevel.NOTHING, connectionTimeout: 30000 });
-const consumer = kafka.consumer({ groupId: `${topic}-kafkajs`, maxWaitTimeInMs: 100 });
+const readUncommitted = isolation === "read_uncommitted";
+const consumer = kafka.consumer({ groupId: `${topic}-kafkajs-${isolation}`, maxWaitTimeInMs: 100, readUncommitted });
 await consumer.subscribe({ topic, fromBeginning: true });
 const lines = [];
 await new Promise((resolve) => consumer.run({

@@ -1,7 +1,7 @@
 """Every client reads a compacted topic whose gaps are larger than a fetch.
 
-A reader takes the broker's address and the topic. It prints `offset key size` for each record, with the size -1 for a
-tombstone, and exits after the key `end`. The results do not depend on how far compaction has progressed.
+A reader takes the broker's address, the topic and the isolation level. It prints `offset key size` for each record,
+with the size -1 for a tombstone, and exits after the key `end`. The results do not depend on compaction's progress.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ def fill() -> None:
 
 
 def read(client: str) -> list[Entry]:
-    output = subprocess.check_output([*READERS[client], ADDRESS, TOPIC], text=True, timeout=READ_SECONDS)
+    command = [*READERS[client], ADDRESS, TOPIC, "read_committed"]
+    output = subprocess.check_output(command, text=True, timeout=READ_SECONDS)
     return [(int(offset), key, int(size)) for offset, key, size in map(str.split, output.splitlines())]
 
 

@@ -1,11 +1,12 @@
-"""The Python clients as readers for the `compacted` scenario."""
+"""The Python clients as readers for the `compacted` and `transaction-readers` scenarios."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 
-CLIENT, ADDRESS, TOPIC = sys.argv[1:]
+CLIENT, ADDRESS, TOPIC, ISOLATION = sys.argv[1:]
+SETTINGS = {"bootstrap_servers": ADDRESS, "auto_offset_reset": "earliest", "isolation_level": ISOLATION}
 
 
 def show(offset: int, key: bytes, value: bytes | None) -> bool:
@@ -17,7 +18,8 @@ def show(offset: int, key: bytes, value: bytes | None) -> bool:
 def with_confluent() -> None:
     from confluent_kafka import Consumer, TopicPartition
 
-    with Consumer({"bootstrap.servers": ADDRESS, "group.id": TOPIC, "enable.auto.commit": False}) as consumer:
+    settings = {"bootstrap.servers": ADDRESS, "group.id": TOPIC, "enable.auto.commit": False}
+    with Consumer(settings | {"isolation.level": ISOLATION}) as consumer:
         consumer.assign([TopicPartition(TOPIC, 0, 0)])
         while show((record := consumer.poll()).offset(), record.key(), record.value()):
             pass
@@ -26,7 +28,7 @@ def with_confluent() -> None:
 def with_kafka_python() -> None:
     from kafka import KafkaConsumer
 
-    with KafkaConsumer(TOPIC, bootstrap_servers=ADDRESS, auto_offset_reset="earliest") as consumer:
+    with KafkaConsumer(TOPIC, **SETTINGS) as consumer:
         for record in consumer:
             if not show(record.offset, record.key, record.value):
                 break
@@ -35,7 +37,7 @@ def with_kafka_python() -> None:
 async def with_aiokafka() -> None:
     from aiokafka import AIOKafkaConsumer
 
-    async with AIOKafkaConsumer(TOPIC, bootstrap_servers=ADDRESS, auto_offset_reset="earliest") as consumer:
+    async with AIOKafkaConsumer(TOPIC, **SETTINGS) as consumer:
         async for record in consumer:
             if not show(record.offset, record.key, record.value):
                 break

@@ -70,10 +70,10 @@ class Probe:
         )
         return response
 
-    async def until(self, request: Message, ready: Callable[[Any], object]) -> Any:
+    async def until(self, request: Message, ready: Callable[[Any], object], version: int | None = None) -> Any:
         async with asyncio.timeout(TIMEOUT):
             while True:
-                if ready(response := await self.call(request)):
+                if ready(response := await self.call(request, version)):
                     return response
                 await asyncio.sleep(0.01)
 

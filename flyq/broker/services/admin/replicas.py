@@ -49,7 +49,7 @@ class ReplicaHandlers:
                 if total + len(log.producers) > MAX_DESCRIBED_PRODUCERS:
                     raise InvalidRequest(f"more than {MAX_DESCRIBED_PRODUCERS} producers; request fewer partitions")
                 total += len(log.producers)
-                results.append(kc.ReplicaProducers(producers=log.active_producers()))
+                results.append(kc.ReplicaProducers(producers=_producers_of(log)))
             except FlyqError as error:
                 results.append(kc.ReplicaProducers(**error_fields(error)))
             await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-// franz-go as a reader for the `compacted` scenario.
+// franz-go as a reader for the `compacted` and `transaction-readers` scenarios.
 package main
 
 import (
@@ -10,7 +10,11 @@ import (
 )
 
 func main() {
-	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]))
+	level := kgo.ReadUncommitted()
+	if os.Args[3] == "read_committed" {
+		level = kgo.ReadCommitted()
+	}
+	client, err := kgo.NewClient(kgo.SeedBrokers(os.Args[1]), kgo.ConsumeTopics(os.Args[2]), kgo.FetchIsolationLevel(level))
 	if err != nil {
 		panic(err)
 	}

@@ -1,0 +1,234 @@
+"""Transactions of Kafka clients. `tests/kafka_compat` compares the error codes of single requests with Kafka's."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import confluent_kafka
+import pytest
+from msgspec.structs import replace
+
+import flyq
+from flyq.app.broker import Broker
+from flyq.broker.transactions.timeouts import TransactionTimeouts
+from flyq.kafka.codec import Message
+from flyq.kafka.session import KafkaBroker
+from flyq.kafka.tables import transaction_admin as a
+from flyq.kafka.tables import transactions as t
+from flyq.kafka.tables.group_offsets import TopicQuery
+from flyq.kafka.tables.handshake import ApiVersionsRequest
+from flyq.kafka.tables.produce import InitProducerIdRequest
+from flyq.model.errors import OutcomeUnknown
+from flyq.model.security import Acl, Operation, ResourceKind
+from tests.kafka_compat.results import load_recording
+from tests.kafka_compat.scenarios import SCENARIOS, run_scenario
+from tests.support.cluster import TIMEOUT
+from tests.support.kafka import KafkaCluster, RawClient, kafka_broker, raw_client
+from tests.support.kafka_requests import batch, produce_request, produced
+from tests.support.kafka_transactions import CLIENTS, Confluent, create_topic
+
+PASSWORD = "a long password"
+
+
+@pytest.fixture
+async def broker(tmp_path: Path) -> AsyncIterator[Broker]:
+    async with kafka_broker(tmp_path) as broker:
+        await create_topic(broker.kafka_address, "t")
+        yield broker
+
+
+@pytest.fixture
+async def raw(broker: Broker) -> AsyncIterator[RawClient]:
+    async with raw_client(broker.kafka_address) as raw:
+        yield raw
+
+
+async def retried(raw: RawClient, request: Message, version: int | None = None) -> Any:
+    async with asyncio.timeout(TIMEOUT):
+        while (response := await raw.call(request, version)).error_code in (14, 15, 16):
+            pass
+    return response
+
+
+async def init(raw: RawClient, name: str = "t") -> tuple[int, int]:
+    response = await retried(raw, InitProducerIdRequest(name, 600_000))
+    assert not response.error_code
+    return response.producer_id, response.producer_epoch
+
+
+def write_request(producer: tuple[int, int], sequence: int) -> Message:
+    records = batch(b"%d" % sequence, producer=(*producer, sequence), transactional=True)
+    return produce_request(records, transactional_id="t")
+
+
+async def write(raw: RawClient, producer: tuple[int, int], *sequences: int, version: int = 12) -> list[int]:
+    """Send the batches without waiting in between, and return their error codes."""
+    for sequence in sequences:
+        raw.send(write_request(producer, sequence), version)
+    return [produced(await raw.receive())[0] for _ in sequences]
+
+
+async def add(raw: RawClient, producer: tuple[int, int]) -> None:
+    request = t.AddPartitionsToTxnRequest("t", *producer, [t.AddedTopic("t", [0])])
+    while "error_code=51" in (response := repr(await raw.call(request))):
+        pass
+    assert "error_code=0" in response
+
+
+async def committed_values(address: str, end: int) -> list[bytes]:
+    async with asyncio.timeout(TIMEOUT):
+        return (await Confluent(address, "t").read("read_committed", end))[0]
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+async def test_commit_abort_offsets_and_fencing_match_kafka(broker: Broker, client: str) -> None:
+    """In another process, because kafka-python leaks sockets."""
+    scenario = f"{client}-transactions"
+    assert await run_scenario(SCENARIOS[scenario](), "FlyQ", broker.kafka_address) == load_recording(scenario)
+
+
+async def test_a_timeout_releases_readers_and_fails_the_commit(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    client = Confluent(broker.kafka_address, "t")
+    await client.start()
+    await client.write(b"abandoned", 5)
+    due, hours = TransactionTimeouts.due, itertools.count(3600, 3600)
+    monkeypatch.setattr(
+        TransactionTimeouts, "due", lambda self, image, now, ms: due(self, image, now + next(hours), ms)
+    )
+    async with asyncio.timeout(TIMEOUT):
+        assert await client.read("read_committed", 2) == ([], confluent_kafka.OFFSET_INVALID)
+    with pytest.raises(confluent_kafka.KafkaException, match="FENCED"):
+        await client.end(True)
+
+
+@pytest.mark.parametrize("version", [3, 5], ids=["original", "KIP-890"])
+async def test_another_process_commits_after_a_restart(broker: Broker, raw: RawClient, version: int) -> None:
+    """Flink saves the producer id and epoch in a checkpoint, and repeats the commit after each recovery."""
+    producer = await init(raw)
+    if version < 5:
+        await add(raw, producer)
+    assert await write(raw, producer, 0, 1, version=12 if version == 5 else 11) == [0, 0]
+    for _ in range(2):
+        await broker.stop()
+        await broker.start()
+        async with raw_client(broker.kafka_address) as other:
+            assert (await retried(other, t.EndTxnRequest("t", *producer, True), version)).error_code == 0
+    assert await committed_values(broker.kafka_address, 3) == [b"0", b"1"]
+
+
+async def test_a_delayed_request_does_not_end_the_next_transaction(broker: Broker, raw: RawClient) -> None:
+    producer = await init(raw)
+    await add(raw, producer)
+    async with raw_client(broker.kafka_address) as abandoned:
+        await abandoned.call(ApiVersionsRequest())
+        commit = t.EndTxnRequest("t", *producer, True)
+        assert (await raw.call(commit, 3)).error_code == 0
+        await add(raw, producer)
+        assert await write(raw, producer, 0, version=11) == [0]
+        assert (await abandoned.call(commit, 3)).error_code == 14
+    assert (await raw.call(replace(commit, committed=False), 3)).error_code == 0
+    assert await committed_values(broker.kafka_address, 3) == []
+
+
+async def test_five_requests_in_flight_keep_their_order_in_every_epoch(broker: Broker, raw: RawClient) -> None:
+    producer = await init(raw)
+    for commit in (True, False, True):
+        async with asyncio.timeout(TIMEOUT):
+            while any(codes := await write(raw, producer, *range(5))):
+                assert set(codes) <= {0, 19}
+        ended = await raw.call(t.EndTxnRequest("t", *producer, commit))
+        assert (ended.error_code, ended.producer_epoch) == (0, producer[1] + 1)
+        producer = ended.producer_id, ended.producer_epoch
+    assert await committed_values(broker.kafka_address, 18) == [b"0", b"1", b"2", b"3", b"4"] * 2
+
+
+async def test_only_the_original_protocol_resumes_a_sequence(raw: RawClient) -> None:
+    """Its sequence spans transactions, so it can outlive the partition's state (P6)."""
+    producer = await init(raw)
+    await add(raw, producer)
+    assert [await write(raw, producer, 7, 8) for _ in range(2)] == [[19, 19], [45, 19]]
+    assert await write(raw, producer, 7, 8, version=11) == [0, 0]
+
+
+async def test_write_txn_markers_only_aborts_the_named_transaction(broker: Broker, raw: RawClient) -> None:
+    producer = await init(raw)
+    assert await write(raw, producer, 0) == [0]
+    abort = a.Marker(*producer, False, [TopicQuery("t", [0])])
+    changes = {"transaction_result": True, "producer_id": 99, "producer_epoch": 9, "topics": [TopicQuery("t", [1])]}
+    markers = [*(replace(abort, **{name: value}) for name, value in changes.items()), abort]
+    results = (await raw.call(a.WriteTxnMarkersRequest(markers))).markers
+    assert [result.topics[0].partitions[0].error_code for result in results] == [42, 49, 47, 48, 0]
+    assert (await raw.call(t.EndTxnRequest("t", *producer, True))).error_code == 90
+    assert await committed_values(broker.kafka_address, 2) == []
+
+
+async def test_an_isolated_broker_sends_the_producer_elsewhere(raw: RawClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    def unknown(*_: object) -> None:
+        raise OutcomeUnknown
+
+    commit = t.EndTxnRequest("t", *await init(raw), True)
+    monkeypatch.setattr("flyq.kafka.session.Call.execute", unknown)
+    assert (await raw.call(commit)).error_code == 14
+    monkeypatch.setattr(KafkaBroker, "is_isolated", lambda _: True)
+    assert (await raw.call(commit)).error_code == 16
+
+
+async def test_kip_890_is_finalized_once_every_broker_has_transactions(
+    raw: RawClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def finalized() -> dict[str, int]:
+        return {f.name: f.max_version_level for f in (await raw.call(ApiVersionsRequest())).finalized_features}
+
+    assert (await finalized())["transaction.version"] == 2
+    monkeypatch.setattr("flyq.kafka.apis.TRANSACTIONS_LEVEL", sys.maxsize)
+    assert "transaction.version" not in await finalized()
+
+
+async def test_a_client_needs_an_acl_on_its_transactional_id(broker: Broker) -> None:
+    async with flyq.connect(broker.address) as client:
+        for user in ("admin", "ann"):
+            await client.admin.create_user(user, PASSWORD)
+        await client.admin.alter_acls([
+            Acl("User:admin", Operation.ALL, ResourceKind.ALL, "*"),
+            Acl("User:ann", Operation.WRITE, ResourceKind.TOPIC, "t"),
+            Acl("User:ann", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "ann-", prefix=True),
+        ])  # fmt: skip
+    async with flyq.connect(broker.address, user="admin", password=PASSWORD) as client:
+        await client.admin.enforce_acls(True)
+    login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "ann"}
+    settings = {"bootstrap.servers": broker.kafka_address, "sasl.password": PASSWORD, "log_level": 0, **login}
+
+    def commit(name: str) -> None:
+        producer = confluent_kafka.Producer(settings | {"transactional.id": name})
+        producer.init_transactions(TIMEOUT)
+        producer.begin_transaction()
+        producer.produce("t", b"v")
+        producer.commit_transaction(TIMEOUT)
+
+    await asyncio.to_thread(commit, "ann-1")
+    with pytest.raises(confluent_kafka.KafkaException, match="TRANSACTIONAL_ID_AUTHORIZATION_FAILED"):
+        await asyncio.to_thread(commit, "bob-1")
+
+
+async def test_an_open_transaction_survives_the_loss_of_its_leader(tmp_path: Path) -> None:
+    async with KafkaCluster(tmp_path) as cluster:
+        await (await cluster.client()).admin.create_topics(["t"])
+        await cluster.in_sync()
+        client, listed = Confluent(cluster.kafka_bootstrap, "t"), []
+        await client.start()
+        await client.write(b"aborted", 1)
+        await client.end(False)
+        await client.write(b"committed", 2)
+        for node in cluster.nodes.values():
+            async with raw_client(cluster.kafka_address(node)) as raw:
+                listed += (await retried(raw, a.ListTransactionsRequest())).transaction_states
+        assert {(one.transactional_id, one.transaction_state) for one in listed} == {("t", "Ongoing")}
+        await (await cluster.leader("t")).kill()
+        await client.end(True)
+        async with asyncio.timeout(TIMEOUT):
+            assert await client.read("read_committed", 4) == ([b"committed"], 2)
