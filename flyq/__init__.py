@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from flyq.client.producer.batch import Delivery as Delivery
     from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
+    from flyq.client.producer.transaction import Transaction as Transaction
     from flyq.client.records import ConsumerBatch as ConsumerBatch
     from flyq.client.records import ConsumerRecord as ConsumerRecord
     from flyq.client.records import OffsetAndMetadata as OffsetAndMetadata
@@ -81,6 +82,7 @@ _EXPORTS = {
 # or `Compression`.
 _TYPE_EXPORTS = {
     "GroupConsumer": "flyq.client.group.consumer",
+    "Transaction": "flyq.client.producer.transaction",
     "ConsumerBatch": "flyq.client.records",
     "EventKind": "flyq.client.events",
     "StateEvent": "flyq.client.events",

@@ -28,6 +28,7 @@ from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.serializing import SerializingProducer
+from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
 from flyq.client.settings import (
@@ -141,6 +142,8 @@ class Client:
         compression: Compression = "none",
         delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
+        transactional_id: str | bytes | None = None,
+        transaction_timeout_ms: int | timedelta = 60_000,
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
@@ -158,6 +161,8 @@ class Client:
             compression: `"none"`, `"gzip"`, `"zstd"`, `"lz4"` or `"snappy"`.
             delivery_timeout_ms: The time limit from sending to acknowledgement, including retries.
             partitioner: A partitioner name. The default is the topic's.
+            transactional_id: Makes the producer transactional, and fences earlier producers with this id.
+            transaction_timeout_ms: The time from a transaction's first write until the brokers abort it.
             key_serializer: A codec, or a function that converts a key to bytes. It is not called for None.
             value_serializer: The same for values.
 
@@ -182,12 +187,21 @@ class Client:
             compression=compression,
             delivery_timeout_ms=to_ms(delivery_timeout_ms),
             partitioner=partitioner,
+            transactional_id=None if transactional_id is None else id_bytes("transactional_id", transactional_id),
+            transaction_timeout_ms=to_ms(transaction_timeout_ms),
         )
-        serializer = RecordSerializer(key_serializer, value_serializer)
-        producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings)
+        return self._producer(settings, RecordSerializer(key_serializer, value_serializer))
+
+    def _producer(self, settings: ProducerSettings, serializer: RecordSerializer) -> Producer[Any, Any]:
+        cluster = self._require_open_cluster()
+        producer: Producer[Any, Any]
+        if settings.transactional_id is None:
+            producer = Producer(cluster, settings)
+        else:
+            producer = TransactionalProducer(cluster, settings, serializer if serializer.is_active else None)
         self._producers = [p for p in self._producers if not p._has_ended]
         self._producers.append(producer)
-        if key_serializer is None and value_serializer is None:
+        if settings.transactional_id is not None or not serializer.is_active:
             return producer
         return SerializingProducer(producer, serializer)
 

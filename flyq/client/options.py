@@ -177,6 +177,8 @@ class ProducerOptions(TypedDict, total=False):
     compression: Compression
     delivery_timeout_ms: int | timedelta
     partitioner: str
+    transactional_id: str | bytes | None
+    transaction_timeout_ms: int | timedelta
 
 
 class ConsumerOptions(TypedDict, total=False):

@@ -69,6 +69,7 @@ class RecordSerializer:
     def __init__(self, key: Serializer[Any] | None, value: Serializer[Any] | None) -> None:
         self.key = _serializer("key_serializer", key)
         self.value = _serializer("value_serializer", value)
+        self.is_active = key is not None or value is not None
         self._has_typed_values = value is not None
 
     def serialize_many(self, records: Iterable[Any]) -> list[Any]:

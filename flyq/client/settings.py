@@ -15,6 +15,7 @@ from flyq.model.limits import (
     MAX_IDEMPOTENT_DELIVERY_MS,
     MAX_INSTANCE_ID,
     MAX_PAYLOAD,
+    MAX_TRANSACTIONAL_ID,
     MIB,
 )
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_COMMITTED, READ_UNCOMMITTED
@@ -78,6 +79,8 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
     compression: str = "none"
     delivery_timeout_ms: int = 120_000
     partitioner: str = ""
+    transactional_id: bytes | None = None
+    transaction_timeout_ms: int = 60_000
 
     def __post_init__(self) -> None:
         if not isinstance(self.acks, (int, str)) or isinstance(self.acks, bool) or self.acks not in ACKS:
@@ -90,7 +93,22 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
         if self.linger_ms > self.delivery_timeout_ms:
             raise UsageError("linger_ms must not exceed delivery_timeout_ms")
         codec_number(self.compression)  # raises if the codec is unknown
+        self._check_transactions()
         self._check_idempotence()
+
+    def _check_transactions(self) -> None:
+        if type(self.transaction_timeout_ms) is not int or not 1 <= self.transaction_timeout_ms < 2**31:
+            raise UsageError(
+                f"transaction_timeout_ms must be an integer from 1 to {2**31 - 1}, not {self.transaction_timeout_ms!r}"
+            )
+        if self.transactional_id is None:
+            return
+        if not 1 <= (length := len(self.transactional_id)) <= MAX_TRANSACTIONAL_ID:
+            raise UsageError(f"transactional_id must be 1 to {MAX_TRANSACTIONAL_ID} bytes long, not {length}")
+        if self.acks_number != -1:
+            raise UsageError(f"transactional_id needs acks='all', not {self.acks!r}")
+        if self.enable_idempotence is False:
+            raise UsageError("transactional_id cannot be combined with enable_idempotence=False")
 
     def _check_idempotence(self) -> None:
         if self.enable_idempotence not in (None, True, False):

@@ -16,7 +16,8 @@ from flyq.sync.consumer import Consumer, ConsumerBatch
 from flyq.sync.deadline import timeout
 from flyq.sync.delivery import Delivery
 from flyq.sync.producer import Producer
+from flyq.sync.transaction import Transaction
 
-__all__ = ["Admin", "Client", "Consumer", "ConsumerBatch", "Delivery", "Producer", "connect", "timeout"]
+__all__ = ["Admin", "Client", "Consumer", "ConsumerBatch", "Delivery", "Producer", "Transaction", "connect", "timeout"]
 
 forward_released_names(__name__)  # keeps the attribute names of earlier releases working

@@ -36,6 +36,7 @@ from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
 from flyq.sync.serializing import SerializingProducer
+from flyq.sync.transactional import TransactionalProducer
 from flyq.sync.wrappers import same_doc
 
 _RECORDS_PER_CALL = 500
@@ -149,6 +150,8 @@ class Client:
         compression: Compression = "none",
         delivery_timeout_ms: int | timedelta = 120_000,
         partitioner: str = "",
+        transactional_id: str | bytes | None = None,
+        transaction_timeout_ms: int | timedelta = 60_000,
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
@@ -164,7 +167,11 @@ class Client:
             compression=compression,
             delivery_timeout_ms=delivery_timeout_ms,
             partitioner=partitioner,
+            transactional_id=transactional_id,
+            transaction_timeout_ms=transaction_timeout_ms,
         )
+        if transactional_id is not None:
+            return TransactionalProducer(self, factory, RecordSerializer(key_serializer, value_serializer))
         if key_serializer is None and value_serializer is None:
             return Producer(self, factory)
         return SerializingProducer(self, factory, RecordSerializer(key_serializer, value_serializer))

@@ -21,6 +21,7 @@ from flyq.client.arguments import check_listener, checked
 from flyq.client.consumer.consumer import Consumer as AsyncConsumer
 from flyq.client.group.consumer import GroupConsumer
 from flyq.client.options import Ordering
+from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.records import AnyRecord, ConsumerRecord, Handler, Offsets
 from flyq.client.retry import Retry
 from flyq.client.settings import ConsumerSettings
@@ -29,6 +30,8 @@ from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
 from flyq.sync.executor import DaemonExecutor
+from flyq.sync.producer import Producer
+from flyq.sync.transactional import TransactionalProducer
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 P = ParamSpec("P")
@@ -246,6 +249,7 @@ class Consumer(Generic[K, V]):
         shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
+        exactly_once: Producer[Any, Any] | None = None,
     ) -> None:
         """Call `handler(record)` in worker threads for every record until `close()` or SIGTERM.
 
@@ -263,17 +267,24 @@ class Consumer(Generic[K, V]):
             shutdown_timeout_ms: How long records in flight may take once the run is stopping.
             handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
             executor: A pool to use instead of `concurrency` new threads. The caller shuts it down.
+            exactly_once: A producer with a `transactional_id`. What handlers send with it, dead letters and offsets are
+                committed together, every 100 ms.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or the consumer has no group.
+            FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
+            TransactionAborted: With `exactly_once`: the brokers rejected a record or an offset for good.
+            OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """
         self._background.check()
         if type(concurrency) is not int or concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
         require_plain_function(handler, "handler of run()")
+        if exactly_once is not None and not isinstance(exactly_once, TransactionalProducer):
+            raise UsageError(f"exactly_once: {NOT_TRANSACTIONAL}")
         pool = DaemonExecutor(concurrency, "flyq-handler")
         try:
             with self._poll_lock(), on_sigterm(self._stop_running, active=handle_sigterm):
@@ -287,6 +298,7 @@ class Consumer(Generic[K, V]):
                     shutdown_timeout_ms=shutdown_timeout_ms,
                     handle_sigterm=False,
                     executor=pool if executor is None else executor,
+                    exactly_once=None if exactly_once is None else exactly_once._claim(),
                 )
         finally:
             pool.shutdown()

@@ -18,18 +18,20 @@ from flyq.client.api import Client as AsyncClient
 from flyq.client.arguments import checked, to_ms
 from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
+from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
 from flyq.client.settings import ProducerSettings
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError
+from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError, UsageError
 from flyq.model.limits import MIB
 from flyq.records.builder import check_timestamp, record_size
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Delivery, Inbox
+from flyq.sync.transaction import Transaction
 from flyq.sync.wrappers import same_doc
 
 _wall_ms = SystemClock().wall_ms
@@ -91,6 +93,22 @@ class Producer(Generic[K, V]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def transaction(self) -> Transaction:
+        """Create a transaction, for `with`. Every record sent until the block ends is part of it, from any thread.
+
+        Returns:
+            The transaction. Entering and leaving its block raise the errors below.
+
+        Raises:
+            TransactionAborted: Nothing was committed, and the consumers were rewound. The producer can continue.
+            OutcomeUnknown: The commit is not confirmed. No transaction begins until its outcome is known.
+            FencedProducer: A newer producer has the same `transactional_id`, or an operator aborted the transaction.
+            RequestTimedOut: No transaction could begin within `request_timeout_ms`.
+            UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
+            TimeoutError: An enclosing `flyq.sync.timeout` expired. The transaction's `state` gives the outcome.
+        """
+        raise UsageError(NOT_TRANSACTIONAL)
 
     # -- one record ---------------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from numbers import Real
 from types import TracebackType
-from typing import Generic, NamedTuple
+from typing import Any, Generic, NamedTuple
 
 from flyq.client.arguments import checked, is_partition, to_ms, to_timestamp, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -33,6 +33,8 @@ from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.lag import Lag, lag_of
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.options import Ordering
+from flyq.client.producer.producer import Producer
+from flyq.client.producer.transaction import OffsetSource
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, OffsetAndTimestamp
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -642,6 +644,7 @@ class Consumer(Generic[K, V]):
         shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
+        exactly_once: Producer[Any, Any] | None = None,
     ) -> None:
         """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
 
@@ -660,14 +663,23 @@ class Consumer(Generic[K, V]):
             shutdown_timeout_ms: How long records in flight may take once the run is stopping.
             handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
             executor: A thread or process pool in which to call a plain function. The caller shuts it down.
+            exactly_once: A producer with a `transactional_id`. What handlers send with it, dead letters and offsets are
+                committed together, every 100 ms.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or `run` is already active.
+            FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
+            TransactionAborted: With `exactly_once`: the brokers rejected a record or an offset for good.
+            OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """
         raise _group_required("run")
+
+    def _offset_source(self, cluster: Cluster) -> OffsetSource:
+        """Return this consumer's side of the transactions of a producer that uses `cluster`."""
+        raise _group_required("add_offsets")
 
     def _on_poll(self) -> None:
         """Subclass hook: the application is polling, so the previous records count as processed."""

@@ -71,6 +71,8 @@ class AssignedPartition:
         highest_started: The highest offset for which a handler has started.
         ready: Whether records may be delivered.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
+        has_uncommitted: Whether the application has received records that no commit covers.
+        rewind_offset: Where those records start, or -1 before there is a position.
         is_removed: Whether the partition has been released or lost.
     """
 
@@ -78,6 +80,7 @@ class AssignedPartition:
         "_delivered",
         "_done",
         "committed",
+        "has_uncommitted",
         "highest_started",
         "index",
         "is_removed",
@@ -85,6 +88,7 @@ class AssignedPartition:
         "ready",
         "reset_offset",
         "revoked",
+        "rewind_offset",
         "running_count",
         "serial",
         "state",
@@ -106,6 +110,8 @@ class AssignedPartition:
         self.highest_started = -1
         self.ready = False
         self.reset_offset: int | None = None
+        self.has_uncommitted = False
+        self.rewind_offset = -1
         self.revoked = False
         self.is_removed = False
 
@@ -148,11 +154,34 @@ class AssignedPartition:
         """Start from the group's committed offset."""
         self.committed = self.done = committed
         self.index = index
+        self.rewind_offset = -1 if committed is None else committed.offset
+
+    def mark_committed(self, offset: OffsetAndMetadata, index: int) -> None:
+        """Record that `offset` was committed at this Raft index."""
+        self.committed, self.index, self.rewind_offset = offset, index, offset.offset
+        if self.tracker is not None:
+            self.has_uncommitted = self.tracker.last >= offset.offset
+        else:
+            latest = self.delivered or self.done
+            self.has_uncommitted = latest is not None and latest.offset > offset.offset
+
+    def rewind(self) -> int | None:
+        """Forget the uncommitted records after an abort. Return the offset to seek to, or None if there were none."""
+        if not self.has_uncommitted:
+            self.sync_with_tracker()
+            self.finish()
+            self.tracker = None
+            return None
+        self.record_seek(self.rewind_offset)
+        self.has_uncommitted = False
+        if self.committed is not None and self.committed.offset == self.rewind_offset:
+            self.done = self.committed
+        return self.rewind_offset
 
     def set_default_start(self, offset: int) -> None:
         """Use the starting position as `done`, unless there is a committed or processed offset."""
         if self.done is None and offset >= 0:
-            self.done = OffsetAndMetadata(offset)
+            self.done, self.rewind_offset = OffsetAndMetadata(offset), offset
 
     def sync_with_position(self) -> None:
         """Set `done` from the starting position or an offset reset, and advance it past compacted offsets.
@@ -165,8 +194,14 @@ class AssignedPartition:
             self._record_reset(self.state)
             self._apply_reset_if_idle()
             self.set_default_start(self.state.moved_to)
-            if self.done is not None and self.done.offset in self.state.compacted_offsets:
-                self.done = OffsetAndMetadata(self.state.compacted_offsets.stop, self.done.metadata)
+            if self.done is not None:
+                self.done = self.skip_gap(self.done)
+
+    def skip_gap(self, offset: OffsetAndMetadata) -> OffsetAndMetadata:
+        """Advance `offset` past the offsets after it that are known to have no record."""
+        if self.state is not None and offset.offset in self.state.compacted_offsets:
+            return OffsetAndMetadata(self.state.compacted_offsets.stop, offset.metadata)
+        return offset
 
     def _record_reset(self, state: PartitionState) -> None:
         if state.was_reset and state.moved_to >= 0:
@@ -190,6 +225,7 @@ class AssignedPartition:
         self.resolve_pending_reset()
         self.set_default_start(first_offset)
         self.delivered = OffsetAndMetadata(next_offset, "", leader_epoch)
+        self.has_uncommitted = True
 
     def finish(self) -> None:
         """Mark the delivered records as processed."""
@@ -204,6 +240,8 @@ class AssignedPartition:
             self.state.was_reset = False
         self.highest_started = -1
         self.done = OffsetAndMetadata(offset)
+        if not self.has_uncommitted:
+            self.rewind_offset = offset
 
     def sync_with_tracker(self) -> None:
         """Advance `done` to the progress of the handlers of `consumer.run`."""
@@ -232,6 +270,8 @@ class AssignmentState:
         """An ordered set of the partitions whose delivered records the application is still processing."""
         self.lost_uncommitted: dict[TopicPartition, None] = {}
         """Partitions that were lost while they had records being processed, or processed but uncommitted."""
+        self.removed_uncommitted: set[TopicPartition] = set()
+        """Partitions that were lost or released with uncommitted records, whose output a transaction may hold."""
         self.topics_read: set[str] = set()
         """The topics of all current and former partitions."""
 
@@ -265,6 +305,8 @@ class AssignmentState:
                 del self.by_key[owned.key]
             if owned.tp is not None and self.by_tp.get(owned.tp) is owned:
                 del self.by_tp[owned.tp]
+                if owned.has_uncommitted:
+                    self.removed_uncommitted.add(owned.tp)
                 if lost and (owned.delivered is not None or owned.done != owned.committed):
                     self.lost_uncommitted[owned.tp] = None
             self.processing.pop(owned, None)
@@ -298,3 +340,11 @@ class AssignmentState:
             if owned.done is not None and owned.done != owned.committed:
                 offsets_to_commit[owned] = owned.done
         return offsets_to_commit
+
+    def offsets_after_delivered(self) -> dict[AssignedPartition, OffsetAndMetadata]:
+        """Like `offsets_to_commit`, but include the records that the application is still processing."""
+        offsets = self.offsets_to_commit()
+        for owned in self.processing:
+            if owned.delivered is not None and (offset := owned.skip_gap(owned.delivered)) != owned.committed:
+                offsets[owned] = offset
+        return offsets

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.assignment import AssignedPartition
@@ -48,6 +48,10 @@ class Committer:
         *,
         is_member: bool,
     ) -> None:
+        self.redirect: Callable[[], Awaitable[None]] | None = None
+        """During an exactly-once run, this replaces every commit, because only transactions may commit offsets."""
+        self.refusal: FlyqError | None = None
+        """The error for every commit while a transaction with this consumer's offsets is undecided."""
         self._cluster = cluster
         self._group = group
         self._get_identity = get_identity
@@ -64,6 +68,11 @@ class Committer:
         Offsets submitted while a commit is in flight are coalesced; the last for each partition wins. A request takes
         at most `request_timeout_ms` once it is sent. Cancelling the call is safe.
         """
+        if self.redirect is not None:
+            await self.redirect()
+            return {}
+        if self.refusal is not None:
+            return dict.fromkeys(offsets, self.refusal)
         for owned, offset in offsets.items():
             as_commit_partition(owned.key, offset, None)  # validate now, so that the caller gets any error
         self._next_offsets.update(offsets)
@@ -75,6 +84,22 @@ class Committer:
             self._task.add_done_callback(self._on_task_done)
         outcome = await asyncio.shield(future)
         return {owned: outcome.get(owned) for owned in offsets}
+
+    async def wait_until_idle(self) -> None:
+        """Wait until the commits submitted so far have ended."""
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    def identity(self, partitions: Iterable[AssignedPartition]) -> CommitIdentity:
+        """Return the identity for a new commit of these partitions."""
+        return self._get_identity({owned.key: owned.serial for owned in partitions})
+
+    def request(self, identity: CommitIdentity, offsets: CommitOffsets) -> OffsetCommitRequest:
+        parts = [
+            as_commit_partition(owned.key, offset, None if self._is_member else owned.index)
+            for owned, offset in offsets.items()
+        ]
+        return OffsetCommitRequest(self._group, identity.member, identity.epoch, identity.seq, parts)
 
     def stop(self) -> None:
         """Send no more commits. Waiting callers get `ClientClosed`."""
@@ -107,7 +132,7 @@ class Committer:
         self._next_offsets, self._next_outcome = {}, None
 
     async def _send(self, batch: CommitOffsets) -> Outcome:
-        identity = self._get_identity({owned.key: owned.serial for owned in batch})
+        identity = self.identity(batch)
         still_owned = {
             owned: offset
             for owned, offset in batch.items()
@@ -149,12 +174,7 @@ class Committer:
         return results | await self._request_commit(identity, retries, deadline) if retries else results
 
     async def _request_commit(self, identity: CommitIdentity, offsets: CommitOffsets, deadline: float) -> Results:
-        parts = [
-            as_commit_partition(owned.key, offset, None if self._is_member else owned.index)
-            for owned, offset in offsets.items()
-        ]
-        request = OffsetCommitRequest(self._group, identity.member, identity.epoch, identity.seq, parts)
-        return await send_commit(self._cluster, request, deadline)
+        return await send_commit(self._cluster, self.request(identity, offsets), deadline)
 
 
 def _commit_error(
@@ -170,8 +190,7 @@ def _commit_error(
         )
     if isinstance(result, FlyqError):
         return type(result)(f"{owned.tp}: {result.message}", result.details)
-    owned.committed = offset
-    owned.index = result.index
+    owned.mark_committed(offset, result.index)
     return None
 
 

@@ -23,6 +23,7 @@ from flyq.client.consumer.fetch_state import Reset
 from flyq.client.consumer.fetcher import Fetcher
 from flyq.client.consumer.pending_records import Chunk, PollBuffer
 from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.exactly_once import ExactlyOnceRunner
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.group.offsets import (
     as_offset,
@@ -34,7 +35,10 @@ from flyq.client.group.offsets import (
 )
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
+from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.options import Ordering
+from flyq.client.producer.producer import NOT_TRANSACTIONAL, Producer
+from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -114,6 +118,9 @@ class GroupConsumer(Consumer[K, V]):
             self._cluster, self._fetcher, self.settings, self.group, self._heartbeats, self._listener
         )
         self._group_session.should_store_start_offsets &= self.stores_start_offsets
+        self._offsets_for_transactions = TransactionOffsets(
+            self._cluster, self._group_session, self._seek_for_rewind, self.end_offsets
+        )
         try:
             if self._discovery is not None:
                 await self._group_session.join(await self._discovery.initial_topics())
@@ -245,6 +252,8 @@ class GroupConsumer(Consumer[K, V]):
     async def commit(self, offsets: Mapping[TopicPartition, int | OffsetAndMetadata] | None = None) -> None:
         self._cluster.check_loop()
         session = self._session
+        if session.committer.redirect is not None:
+            raise UsageError("commit() cannot be used while run(exactly_once=...) is active, which commits the offsets")
         to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:
@@ -312,6 +321,7 @@ class GroupConsumer(Consumer[K, V]):
         shutdown_timeout_ms: int | timedelta = 5_000,
         handle_sigterm: bool = True,
         executor: Executor | None = None,
+        exactly_once: Producer[Any, Any] | None = None,
     ) -> None:
         self._require_fetcher()
         if self._runner is not None:
@@ -327,7 +337,8 @@ class GroupConsumer(Consumer[K, V]):
             self._deserializer,
         )
         self._session.finish()
-        self._runner = Runner(self._cluster, self._session, self._poll, handler, settings)
+        self._runner = self._new_runner(handler, settings, exactly_once)
+        self._offsets_for_transactions.in_run = True
         if dead_letter_topic is not None and self._discovery is not None and self._discovery.pattern is not None:
             self._discovery.excluded.add(dead_letter_topic)
         self._set_skip_deserialization(True)
@@ -335,8 +346,32 @@ class GroupConsumer(Consumer[K, V]):
             await self._runner.run()
         finally:
             self._runner = None
+            self._offsets_for_transactions.in_run = False
             self._set_skip_deserialization(False)
             self._rewind_to_unfinished()
+
+    def _new_runner(self, handler: Handler[K, V], settings: RunSettings, producer: Producer[Any, Any] | None) -> Runner:
+        if producer is None:
+            return Runner(self._cluster, self._session, self._poll, handler, settings)
+        if not isinstance(producer, TransactionalProducer):
+            raise UsageError(f"exactly_once: {NOT_TRANSACTIONAL}")
+        offsets = self._offset_source(producer._cluster)
+        return ExactlyOnceRunner(self._cluster, self._session, self._poll, handler, settings, producer, offsets)
+
+    def _offset_source(self, cluster: Cluster) -> TransactionOffsets:
+        self._require_fetcher()
+        cluster.check_open()
+        ours, theirs = self._cluster.cache.cluster_id, cluster.cache.cluster_id
+        if ours != theirs:
+            raise UsageError(
+                f"the consumer reads from cluster {ours}, but the producer writes to cluster {theirs}; a transaction "
+                "cannot span clusters"
+            )
+        return self._offsets_for_transactions
+
+    def _seek_for_rewind(self, owned: AssignedPartition, offset: int) -> None:
+        if not self._closed and not owned.revoked and owned.tp is not None:
+            super().seek(owned.tp, offset)
 
     def _set_skip_deserialization(self, skip: bool) -> None:
         """Turn deserialization in polls off or on, and refetch any records that were decoded the other way.
@@ -418,6 +453,7 @@ class GroupConsumer(Consumer[K, V]):
         if self._runner is not None:
             raise UsageError("cannot read records while run() is active")
         self._session.finish()
+        self._offsets_for_transactions.rewound = False
         if self._session.conflict is not None:
             self._session.check()
 
@@ -495,6 +531,8 @@ class GroupConsumer(Consumer[K, V]):
                     owned = session.assignments.of(chunk.state)
                     if owned is not None and session.may_deliver(owned):
                         return chunk
+                if session.undecided_for_good:
+                    session.check()
                 if deadline is not None and deadline <= self._loop.time():
                     return None
                 await session.changed(_RECHECK_SECONDS)

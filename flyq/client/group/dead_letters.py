@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 
@@ -13,6 +14,9 @@ from flyq.model.errors import FlyqError, RecordTooLarge, UnknownTopic
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
 
 _MAX_ERROR_LENGTH = 1_000
+
+Write = Callable[..., Awaitable[RecordMetadata]]
+"""A function like `Producer.send_and_wait`."""
 
 
 class DeadLetters:
@@ -39,8 +43,8 @@ class DeadLetters:
         if error is not None and not error.retriable:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
 
-    async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
-        """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
+    async def send(self, record: ConsumerRecord, attempts: int, error: Exception, write: Write | None = None) -> None:
+        """Write the record to the dead-letter topic, and wait until all in-sync replicas have it, or call `write`.
 
         Raises `error` if no topic is configured, or the producer's error. The record then stays unprocessed.
         """
@@ -54,23 +58,27 @@ class DeadLetters:
             ("flyq-attempts", b"%d" % attempts),
             ("flyq-error", f"{type(error).__name__}: {error}"[:_MAX_ERROR_LENGTH].encode("utf-8", "replace")),
         ]
-        sent, count = await self._write(self._topic, record, added)
+        sent, count = await self._write(write or self._send_and_wait(), self._topic, record, added)
         omitted = ", ".join(name for name, _ in added[count:])
+        target = sent.topic if sent.partition < 0 else f"{sent.topic}-{sent.partition} offset {sent.offset}"
         self._cluster.events.emit(
             "dead_letter",
             (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
-f"{sent.topic}-{sent.partition} offset {sent.offset}: {error!r}")
+             f"{target}: {error!r}")
             + (f"; headers that did not fit: {omitted}" if omitted else ""),
             topic=record.topic, partition=record.partition, offset=record.offset, attempts=attempts,
         )  # fmt: skip
 
-    async def _write(
-        self, topic: str, record: ConsumerRecord, added: list[tuple[str, bytes]]
-    ) -> tuple[RecordMetadata, int]:
-        """Write the record with as many of the `added` headers as fit. Return its metadata and the number that fit."""
+    def _send_and_wait(self) -> Write:
         if self._producer is None:
             self._producer = Producer(self._cluster, ProducerSettings())
-        send = partial(self._producer.send_and_wait, topic, record.value, key=record.key)
+        return self._producer.send_and_wait
+
+    async def _write(
+        self, write: Write, topic: str, record: ConsumerRecord, added: list[tuple[str, bytes]]
+    ) -> tuple[RecordMetadata, int]:
+        """Write the record with as many of the `added` headers as fit. Return its metadata and the number that fit."""
+        send = partial(write, topic, record.value, key=record.key)
         for count in range(min(len(added), MAX_HEADERS_PER_RECORD - len(record.headers)), 0, -1):
             with suppress(RecordTooLarge):
                 return await send(headers=[*record.headers, *added[:count]]), count

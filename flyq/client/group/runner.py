@@ -148,10 +148,7 @@ class Runner:
 
     async def run(self) -> None:
         """Handle records until the run is stopped, is cancelled or fails."""
-        self._session.auto_commits = True
-        if self._session.rebalance is not None:
-            self._session.rebalance.auto_commits = True
-        self._session.start_committing()
+        self._start_committing()
         remove_sigterm_handler = self._on_sigterm() if self._settings.handle_sigterm else None
         poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
         stopping = self._loop.create_task(self._stopping.wait())
@@ -172,6 +169,15 @@ class Runner:
                     remove_sigterm_handler()
         if self._error is not None:
             raise self._error
+
+    def _start_committing(self) -> None:
+        self._set_auto_commits(True)
+        self._session.start_committing()
+
+    def _set_auto_commits(self, enabled: bool) -> None:
+        self._session.auto_commits = enabled
+        if self._session.rebalance is not None:
+            self._session.rebalance.auto_commits = enabled
 
     async def stop(self, deadline: float) -> None:
         """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
@@ -218,11 +224,7 @@ class Runner:
         self._abort()
         if self._tasks:
             await asyncio.wait(self._tasks)
-        try:
-            async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
-                await self._session.commit_processed()
-        except (TimeoutError, ClientClosed):
-            pass  # the commit is retried when the consumer closes, and any failure is reported then
+        await self._commit_at_end()
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
             owned.sync_with_tracker()
@@ -231,6 +233,26 @@ class Runner:
             self._session.rebalance.notify_changed()
         self._report_progress()
         self._ended.set()
+
+    async def _commit_at_end(self) -> None:
+        try:
+            async with asyncio.timeout(min(_COMMIT_SECONDS, self._cluster.settings.close_timeout_ms / 1000)):
+                await self._session.commit_processed()
+        except (TimeoutError, ClientClosed):
+            pass  # the commit is retried when the consumer closes, and any failure is reported then
+
+    # -- hooks for exactly-once runs -------------------------------------------------------------------------
+
+    def _new_tracker(self, owned: AssignedPartition) -> CommitTracker:
+        return CommitTracker()
+
+    def _handler_for(self, tracker: CommitTracker) -> Handler[Any, Any]:
+        return self._handler
+
+    async def _send_dead_letter(
+        self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
+    ) -> None:
+        await self._dead_letters.send(record, attempts, error)
 
     # -- records ---------------------------------------------------------------------------------------------
 
@@ -257,8 +279,9 @@ class Runner:
         tracker = owned.tracker
         if tracker is None or tracker.last >= records[0].offset:  # first poll, or the position moved back
             owned.set_default_start(records[0].offset)
-            tracker = owned.tracker = CommitTracker()
+            tracker = owned.tracker = self._new_tracker(owned)
             owned.highest_started = -1
+        owned.has_uncommitted = True
         tracker.added(*[record.offset for record in records])
         self._backlog.append(_Polled(owned, tracker, deque(records)))
 
@@ -291,7 +314,7 @@ class Runner:
         self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
     ) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
-        handler, session, scheduler = self._handler, self._session, self._scheduler
+        handler, session, scheduler = self._handler_for(tracker), self._session, self._scheduler
         others_running, task = scheduler.running_count, asyncio.current_task()
         assert task is not None
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
@@ -445,7 +468,7 @@ class Runner:
         while True:
             if replay is None:
                 await self._before_attempt(item)
-            handler, replay = replay or self._handler, None
+            handler, replay = replay or self._handler_for(item.tracker), None
             attempt += 1
             try:
                 if not await user_code.call(handler, item.record) and self._warn_if_not_async:
@@ -458,7 +481,7 @@ class Runner:
                     raise _Stopped from error  # the partition's next owner gets the record
                 undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
                 if undecodable or not self._settings.retry.may_follow(attempt, error):
-                    await self._dead_letters.send(item.record, attempt, error)
+                    await self._send_dead_letter(item.tracker, item.record, attempt, error)
                     return
                 self._handler_start_times.pop(item, None)
                 self._report_progress()

@@ -53,6 +53,10 @@ class GroupSession:
         self.rebalance: Rebalance | None = None
         self.conflict: FlyqError | None = None
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
+        self.undecided: FlyqError | None = None
+        """Set while it is unknown whether a transaction has committed this consumer's offsets."""
+        self.undecided_for_good = False
+        self.group_id = group.group_id
         self.auto_commits = group.enable_auto_commit
         # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
         fetcher.resolver.resumes_at_log_start = not group.has_explicit_offset_reset
@@ -239,7 +243,7 @@ class GroupSession:
 
     def may_deliver(self, owned: AssignedPartition) -> bool:
         """Whether a record of this partition may be delivered now (O3)."""
-        if not owned.ready or owned.is_removed or owned.revoked:
+        if not owned.ready or owned.is_removed or owned.revoked or self.undecided is not None:
             return False
         return self.membership is None or self.membership.may_deliver(owned.key, owned.serial)
 
@@ -266,6 +270,8 @@ class GroupSession:
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
+        if self.undecided_for_good and self.undecided is not None:
+            raise type(self.undecided)(self.undecided.message, self.undecided.details)
         if self.rebalance is not None and self.rebalance.fatal_error is not None and not self.assignments.by_key:
             raise self.rebalance.fatal_error
 
@@ -278,6 +284,15 @@ class GroupSession:
 
     # -- commits ---------------------------------------------------------------------------------------------
 
+    def set_undecided(self, error: FlyqError | None, *, for_good: bool = False) -> None:
+        """Stop delivering records and fail commits with `error`, or resume both. With `for_good`, polls raise it."""
+        self.undecided = self.committer.refusal = error
+        self.undecided_for_good = for_good
+        for owned in list(self.assignments.processing):
+            owned.close_cursor()
+        if for_good:
+            self._fetcher.changed()
+
     def start_committing(self) -> None:
         if self._timer is None and self.auto_commits:
             self._timer = self._cluster.spawn(self._auto_commit_loop(), "flyq-auto-commit")
@@ -285,6 +300,8 @@ class GroupSession:
     async def _auto_commit_loop(self) -> None:
         while True:
             await asyncio.sleep(self._group.auto_commit_interval_ms / 1000)
+            if self.committer.redirect is not None:
+                continue
             try:
                 await self.commit_processed()
             except FlyqError as error:

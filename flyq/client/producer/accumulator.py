@@ -213,6 +213,12 @@ class Accumulator:
 
     def check(self, topic: TopicQueues, key: bytes | None, value: bytes | None, headers: HeadersLike | None) -> int:
         """Return the buffer space that the record needs, in bytes. Raises `InvalidRecord` or `RecordTooLarge`."""
+        return self.check_size(topic.name, topic.record_limit, key, value, headers)
+
+    def check_size(
+        self, topic: str, record_limit: int, key: bytes | None, value: bytes | None, headers: HeadersLike | None
+    ) -> int:
+        """Like `check`, for a topic that has no queues."""
         size = size_of(key, value, headers)
         if size + EMPTY_SIZE > self._max_batch_bytes:
             setting = "buffer_memory" if self.buffer_memory < self._max_request else "max_request_bytes"
@@ -220,15 +226,15 @@ class Accumulator:
                 f"a record of {size} bytes exceeds the producer's {setting}={self._max_batch_bytes}",
                 {"size": size, "limit": self._max_batch_bytes - EMPTY_SIZE},
             )
-        if size + EMPTY_SIZE > topic.record_limit:  # `size` is an upper bound; the broker checks the encoded size
+        if size + EMPTY_SIZE > record_limit:  # `size` is an upper bound; the broker checks the encoded size
             encoded = len(
                 encode_batch([0], [key], [value], [copy_headers(headers)] if headers else None, checksum=False)
             )
-            if encoded > topic.record_limit:
+            if encoded > record_limit:
                 raise RecordTooLarge(
                     f"a record of {encoded} bytes, including its batch header, exceeds "
-                    f"max.message.bytes={topic.record_limit} of topic {topic.name}",
-                    {"size": encoded, "limit": topic.record_limit},
+                    f"max.message.bytes={record_limit} of topic {topic}",
+                    {"size": encoded, "limit": record_limit},
                 )
         return size + EMPTY_SIZE
 
@@ -374,7 +380,7 @@ class Accumulator:
         queue.in_flight = []
         failed: list[Batch] = []
         sequence_error = None
-        if self.sequencer is not None and isinstance(error, _SEQUENCE_ERRORS):
+        if self.sequencer is not None and self.sequencer.can_restart and isinstance(error, _SEQUENCE_ERRORS):
             sequence_error = error
             self.postpone(queue, error, now)
             queue.batches.extendleft(reversed(batches))

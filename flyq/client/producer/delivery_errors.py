@@ -27,11 +27,11 @@ def warn_of_duplicates(events: Notifier, queue: PartitionQueue) -> None:
         )
 
 
-def report_failed_batches(events: Notifier, failed: Iterable[Batch]) -> None:
+def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_transaction: bool = False) -> None:
     """Emit a `delivery_failed` event for each failed batch.
 
     An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that
-    resending its records may duplicate them.
+    resending its records may duplicate them. That does not apply in a transaction, which the failure aborts.
     """
     for batch in failed:
         error = batch.error
@@ -44,7 +44,7 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch]) -> None:
             records=batch.count,
             error=type(error).__name__,
         )
-        if batch.sequence >= 0 and error is not None and error.details.get("outcome") == "unknown":
+        if not in_transaction and batch.sequence >= 0 and error and error.details.get("outcome") == "unknown":
             events.emit(
                 "possible_duplicate",
                 f"{batch.count} failed records for {batch.topic}-{batch.partition} may have been written; resending "

@@ -25,6 +25,7 @@ from flyq.client.producer.queues import PartitionQueue, TopicQueues
 from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
 from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
 from flyq.client.settings import ProducerSettings
@@ -60,6 +61,8 @@ Otherwise all those batches linger, so that other calls can fill them."""
 _STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
 """Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
 
+NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
+
 
 class Producer(Generic[K, V]):
     """Writes records to topics. Create one with `client.producer()` and use it as a context manager.
@@ -67,7 +70,14 @@ class Producer(Generic[K, V]):
     A producer may be shared by concurrent callers. Records of a partition are written in call order.
     """
 
-    def __init__(self, cluster: Cluster, settings: ProducerSettings, *, clock: Clock | None = None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ProducerSettings,
+        *,
+        clock: Clock | None = None,
+        sequencer: Sequencer | None = None,
+    ) -> None:
         self.settings = settings
         self._cluster = cluster
         self._wall_ms = (clock or SystemClock()).wall_ms
@@ -79,7 +89,7 @@ class Producer(Generic[K, V]):
             delivery_timeout=settings.delivery_timeout_ms / 1000,
             backoff=cluster.backoff,
             codec=codec_number(settings.compression),
-            sequencer=Sequencer() if settings.idempotent else None,
+            sequencer=sequencer or (Sequencer() if settings.idempotent else None),
         )
         if settings.partitioner:
             PARTITIONERS.get(settings.partitioner)
@@ -112,6 +122,21 @@ class Producer(Generic[K, V]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.aclose()
+
+    def transaction(self) -> Transaction:
+        """Create a transaction, for `async with`. Every record sent until the block ends is part of it, from any task.
+
+        Returns:
+            The transaction. Entering and leaving its block raise the errors below.
+
+        Raises:
+            TransactionAborted: Nothing was committed, and the consumers were rewound. The producer can continue.
+            OutcomeUnknown: The commit is not confirmed. No transaction begins until its outcome is known.
+            FencedProducer: A newer producer has the same `transactional_id`, or an operator aborted the transaction.
+            RequestTimedOut: No transaction could begin within `request_timeout_ms`.
+            UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
+        """
+        raise UsageError(NOT_TRANSACTIONAL)
 
     # -- one record ---------------------------------------------------------------------------------------
 
@@ -623,6 +648,7 @@ class Producer(Generic[K, V]):
         """Flush and close the producer. Repeated calls wait for the same shutdown, and cancellation does not stop it.
 
         Calls waiting for buffer space, and records still unacknowledged at the timeout, fail with `ClientClosed`.
+        An open transaction is aborted.
 
         Args:
             timeout_ms: The maximum wait in milliseconds. The default is the client's `close_timeout_ms`.
@@ -631,16 +657,25 @@ class Producer(Generic[K, V]):
             return
         check_loop(self._loop)
         if self._close_task is None:
-            self._closing = True
-            self._topics = {}
-            self._appender = self._send_appender = None
-            for _, future in self._space_waiters:
-                if not future.done():
-                    future.set_exception(ClientClosed("the producer is closed"))
-            self._space_waiters.clear()
+            self._refuse_sends()
             limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
             self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
         await asyncio.wait([self._close_task])
+
+    def _refuse_sends(self) -> None:
+        self._closing = True
+        self._topics = {}
+        self._appender = self._send_appender = None
+        for _, future in self._space_waiters:
+            if not future.done():
+                future.set_exception(ClientClosed("the producer is closed"))
+        self._space_waiters.clear()
+
+    def _discard(self, error: FlyqError) -> None:
+        """Close at once, and fail the undelivered records with `error`."""
+        self._refuse_sends()
+        self._unrouted.stop(error)
+        self._sender.stop(error)
 
     async def _close(self, limit: int) -> None:
         try:

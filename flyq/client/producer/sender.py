@@ -82,6 +82,9 @@ class Sender:
         self.load_check_interval = 0.0
         """While the producer is busy, adaptive batching checks the send rate at this interval, in seconds. 0 means in
         every loop iteration."""
+        self.on_failure: Callable[[FlyqError], None] | None = None
+        """Called when records fail, whether or not anyone waits for their delivery."""
+        self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster
         self._accumulator = accumulator
@@ -92,7 +95,7 @@ class Sender:
         self._on_done = on_done
         sequencer = accumulator.sequencer
         self._identity = IdentitySource(cluster, sequencer, self._on_identity) if sequencer is not None else None
-        self._failover = Failover(cluster.watch, accumulator, self._report_failed_batches, self._resume_sending)
+        self._failover = Failover(cluster.watch, accumulator, self.report_failed, self._resume_sending)
         self._requests_by_broker: dict[int, InFlightRequests] = {}
         self._requests = self._failover.requests
         self._acks0_connections: dict[int, Connection] = {}
@@ -152,7 +155,7 @@ class Sender:
             if handle is not None:
                 handle.cancel()
         self.next_send_at = _NEVER
-        self._report_failed_batches(self._accumulator.abandon(error))
+        self.report_failed(self._accumulator.abandon(error))
         self._on_done()
 
     def _send_ready(self) -> None:
@@ -166,10 +169,10 @@ class Sender:
             if self._failover.check_overdue(now):
                 self._resume_paused_queues()
         if self._accumulator.recreated:  # topics that were deleted and created again while records were buffered
-            self._report_failed_batches(self._accumulator.reroute())
+            self.report_failed(self._accumulator.reroute())
             self._on_done()
         if expired := self._accumulator.expire(now):
-            self._report_failed_batches(expired)
+            self.report_failed(expired)
             self._on_done()
         if self._identity is not None and self._accumulator.lacks_identity:
             self._identity.fetch_soon()
@@ -213,13 +216,13 @@ class Sender:
         if self._stopped:
             return
         if error is not None:
-            self._report_failed_batches(self._accumulator.fail_waiting_for_identity(error))
+            self.report_failed(self._accumulator.fail_waiting_for_identity(error))
             self._on_done()
         self._send_ready()
 
     def _cluster_replaced(self, error: FlyqError) -> None:
         """Handle the client reaching a different cluster: fail the batches of partitions with no request in flight."""
-        self._report_failed_batches(self._accumulator.drop_waiting(error))
+        self.report_failed(self._accumulator.drop_waiting(error))
         self._on_done()
 
     def _abort_timed_out(self, now: float) -> None:
@@ -263,7 +266,7 @@ class Sender:
         return view.partitions[queue.partition]
 
     def _drop(self, queue: PartitionQueue, error: FlyqError) -> None:
-        self._report_failed_batches(self._accumulator.drop_queue(queue, error))
+        self.report_failed(self._accumulator.drop_queue(queue, error))
         self._on_done()
 
     # -- sending ------------------------------------------------------------------------------------------
@@ -336,8 +339,15 @@ class Sender:
             suspect_at = now + self._cluster.watch.suspect_seconds
             deadline = now + self._timeout_ms / 1000 + _RESPONSE_GRACE_SECONDS
             request = InFlightProduce(connection, included, epochs, now, suspect_at, deadline)
-            self._start(broker_requests, request, ProduceRequest(partitions, self._acks, self._timeout_ms), payload)
+            self._start(broker_requests, request, self._message(partitions), payload)
         return index
+
+    def _message(self, partitions: list[ProducePartition]) -> ProduceRequest:
+        if self._transactional_id is None:
+            return ProduceRequest(partitions, self._acks, self._timeout_ms)
+        return ProduceRequest(
+            partitions, self._acks, self._timeout_ms, transactional_id=self._transactional_id, add_partitions=True
+        )
 
     def _start(
         self,
@@ -389,9 +399,7 @@ class Sender:
             else:  # the data may have arrived, and acks=0 does not retry
                 failure = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
-                self._report_failed_batches(
-                    self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False)
-                )
+                self.report_failed(self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False))
         self._complete_request(broker_requests)
 
     def _on_response(
@@ -428,14 +436,14 @@ class Sender:
                 self._cluster.apply_leader_hint(queue.tp, queue.topic_id, error)
             elif isinstance(error, RecordTooLarge) and not self._stopped:
                 self._cluster.refresh_soon((queue.topic.name,))  # max.message.bytes has changed
-            self._report_failed_batches(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
+            self.report_failed(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _apply_failure(self, request: InFlightProduce, error: FlyqError) -> None:
         """Apply the failure of a whole request to each of its partitions."""
         now = self._loop.time()
         for _, queue, epoch in request.waiting():
-            self._report_failed_batches(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
+            self.report_failed(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
     def _complete_request(self, broker_requests: InFlightRequests) -> None:
@@ -446,5 +454,7 @@ class Sender:
             if not self._accumulator.is_idle:
                 self._send_ready()
 
-    def _report_failed_batches(self, failed: list[Batch]) -> None:
-        report_failed_batches(self._cluster.events, failed)
+    def report_failed(self, failed: list[Batch]) -> None:
+        if self.on_failure is not None and failed and failed[0].error is not None:
+            self.on_failure(failed[0].error)
+        report_failed_batches(self._cluster.events, failed, in_transaction=self._transactional_id is not None)

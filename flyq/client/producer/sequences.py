@@ -16,12 +16,13 @@ from typing import NamedTuple
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
 from flyq.model.errors import DeliveryUnknown, FencedProducer, FlyqError
-from flyq.records.header import stamp_producer
+from flyq.records.header import TRANSACTIONAL, stamp_producer
 
 MAX_UNACKNOWLEDGED_BATCHES = 5
 """The limit on a partition's numbered, unacknowledged batches. Brokers remember this many per producer (P3, P4)."""
 _SEQUENCE_MASK = 2**31 - 1
 _MAX_EPOCH = 2**15 - 1
+_ATTRIBUTES_LOW_BYTE = 22
 
 
 class Identity(NamedTuple):
@@ -38,6 +39,9 @@ class Sequencer:
     While `needs_identity` is set, the `Sender` must fetch a new identity and pass it to `set_identity`.
     While `_closed_to_new_partitions` is set, only partitions that already use the current identity may keep using it.
     """
+
+    can_restart = True
+    """Whether a partition's sequence may restart after the broker has rejected it."""
 
     def __init__(self) -> None:
         self.identity: Identity | None = None
@@ -125,6 +129,60 @@ class Sequencer:
             queue.batches.remove(batch)
         for batch in queue.batches:
             batch.sequence = -1
+        return failed
+
+
+class TransactionSequencer(Sequencer):
+    """Numbers the batches of transactions. Each transaction has its own epoch, in which every sequence starts at 0.
+
+    It never asks for another identity: records sent under that one would not be part of the transaction. A broken
+    sequence fails its batches instead, which aborts the transaction.
+    """
+
+    can_restart = False
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.needs_identity = False
+        self._broken = False
+        self._queues: dict[tuple[int, int], PartitionQueue] = {}
+
+    def begin(self, identity: Identity) -> None:
+        """Start a transaction. No batch may be pending."""
+        self.identity = identity
+        self._queues.clear()
+
+    @property
+    def has_numbered(self) -> bool:
+        """Whether a batch of this transaction may have been sent."""
+        return bool(self._queues)
+
+    def release(self) -> None:
+        """The producer ID belongs to the transactional id, so no other producer may reuse it."""
+
+    def require_new_producer_id(self) -> None:
+        """Nothing is needed, because `_queues` keeps the sequence numbers of discarded queues."""
+
+    def blocked(self, queue: PartitionQueue) -> bool:
+        return self._broken or self.identity is None
+
+    def number(self, queue: PartitionQueue, batches: Sequence[Batch]) -> None:
+        if not batches:
+            return
+        previous = self._queues.get((queue.topic_id, queue.partition))
+        if previous is not queue:
+            self._queues[queue.topic_id, queue.partition] = queue
+            queue.identity, queue.next_sequence = self.identity, 0 if previous is None else previous.next_sequence
+        for batch in batches:
+            assert batch.sealed is not None
+            batch.sealed[_ATTRIBUTES_LOW_BYTE] |= TRANSACTIONAL
+        super().number(queue, batches)
+
+    def restart_sequence(self, queue: PartitionQueue, error: FlyqError | None = None) -> list[Batch]:
+        self._broken = True
+        failed = list(queue.batches)
+        queue.batches.clear()
+        queue.open = None
         return failed
 
 

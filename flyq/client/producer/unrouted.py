@@ -13,7 +13,6 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
-from flyq.client.producer.delivery_errors import report_failed_batches
 from flyq.client.producer.queues import TopicQueues
 from flyq.client.producer.sender import Sender
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
@@ -100,9 +99,9 @@ class Unrouted:
         """Return a future per topic that is done when the records added so far are routed or have failed."""
         return {self.queues(topic) for topic in self._pending}
 
-    def stop(self) -> None:
+    def stop(self, error: FlyqError | None = None) -> None:
         """Fail all waiting records, because the producer is closing."""
-        self._stopped = ClientClosed("the producer closed before the topic's metadata arrived")
+        self._stopped = error or ClientClosed("the producer closed before the topic's metadata arrived")
         for topic, task in list(self._tasks.items()):
             task.cancel()
             self._finish(topic, self._stopped)
@@ -151,7 +150,7 @@ class Unrouted:
         if isinstance(outcome, FlyqError):
             entry.placeholder.count = len(entry.records)
             entry.placeholder.finish(-1, outcome)
-            report_failed_batches(self._cluster.events, [entry.placeholder])
+            self._sender.report_failed([entry.placeholder])
         else:
             self._append(entry, outcome)
         self._on_done()
@@ -181,5 +180,5 @@ class Unrouted:
         waiters, entry.placeholder.waiters = entry.placeholder.waiters, []
         for waiter in waiters:
             waiter()
-        report_failed_batches(self._cluster.events, failed)
+        self._sender.report_failed(failed)
         self._sender.schedule_send(now)

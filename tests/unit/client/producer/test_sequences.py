@@ -13,7 +13,7 @@ from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Identity, Sequencer
+from flyq.client.producer.sequences import MAX_UNACKNOWLEDGED_BATCHES, Identity, Sequencer, TransactionSequencer
 from flyq.client.retry import Backoff
 from flyq.model.errors import (
     ConnectionLost,
@@ -62,16 +62,17 @@ class Rig:
         return [self.acc.append(self.topic, None, v.ljust(100, b"."), None, 1, 0, now) for v in values]
 
     def take(self, now: float = 0.0, room: int = 10**5) -> list[Numbers]:
-        return [numbers(batch) for batch in self.acc.take(self.queue, room, now)]
+        transactional = isinstance(self.acc.sequencer, TransactionSequencer)
+        return [numbers(batch, transactional) for batch in self.acc.take(self.queue, room, now)]
 
     def fail(self, error: FlyqError, *, unknown: bool = False, now: float = 0.0) -> list[Batch]:
         return self.acc.failed(self.queue, error, unknown=unknown, now=now)
 
 
-def numbers(batch: Batch) -> Numbers:
+def numbers(batch: Batch, transactional: bool = False) -> Numbers:
     assert batch.sealed is not None
     header = parse_header(batch.sealed)
-    check_produced(bytes(batch.sealed))
+    check_produced(bytes(batch.sealed), transactional=transactional)
     assert (batch.identity, batch.sequence) == ((header.producer_id, header.producer_epoch), header.base_sequence)
     return header.producer_id, header.producer_epoch, header.base_sequence
 

@@ -1,0 +1,175 @@
+"""A group consumer's side of transactions: the offsets that a commit carries (T6), and rewinding after an abort."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+
+from flyq.client.arguments import is_partition, wrong_type
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.group.assignment import AssignedPartition
+from flyq.client.group.offsets import (
+    as_commit_partition,
+    check_not_past_end,
+    checked_offset,
+    fetch_committed,
+    offsets_to_verify,
+    raise_if_lost,
+)
+from flyq.client.group.session import GroupSession
+from flyq.client.producer.transaction import ChosenOffsets
+from flyq.client.records import OffsetAndMetadata
+from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionLimitReached, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.model.messages.offset import OffsetCommitRequest
+
+Offsets = dict[AssignedPartition, OffsetAndMetadata]
+EndOffsets = Callable[[Iterable[TopicPartition]], Awaitable[dict[TopicPartition, int]]]
+
+
+class OffsetCommit:
+    """The offsets of one consumer in one commit. Raises `CommitFailed` if a `required` partition was lost.
+
+    The member's identity is taken once, so that the brokers refuse the commit if a partition moves afterwards (O1).
+    With `finish`, the records that the application has received count as processed once they are committed.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        session: GroupSession,
+        offsets: Offsets,
+        required: Collection[AssignedPartition],
+        *,
+        finish: bool = False,
+    ) -> None:
+        self._cluster = cluster
+        self._session = session
+        self._finish = finish
+        self._identity = session.committer.identity({*offsets, *required})
+        lost = {o for o in (*offsets, *required) if o.is_removed or o.key not in self._identity.still_owned}
+        raise_if_lost([owned.tp for owned in required if owned in lost and owned.tp is not None])
+        self._offsets = {owned: offset for owned, offset in offsets.items() if owned not in lost}
+        if len(self._offsets) > MAX_COMMIT_ENTRIES:
+            raise TransactionLimitReached(f"a transaction can commit at most {MAX_COMMIT_ENTRIES} offsets")
+
+    def request(self) -> OffsetCommitRequest | None:
+        return self._session.committer.request(self._identity, self._offsets) if self._offsets else None
+
+    async def resolve_conflict(self) -> bool:
+        """Learn the index of this consumer's own previous commit, which a repeated `end` does not return."""
+        if self._session.membership is not None:
+            return False
+        stored = await fetch_committed(self._cluster, self._session.group_id, [o.key for o in self._offsets])
+        own = [
+            owned
+            for owned in self._offsets
+            if owned.index != stored[owned.key].index
+            and (stored[owned.key].initial or stored[owned.key].offset == getattr(owned.committed, "offset", None))
+        ]
+        for owned in own:
+            owned.index = stored[owned.key].index
+        return bool(own)
+
+    def committed(self, index: int) -> None:
+        if self._finish:
+            self._session.finish()
+        for owned, offset in self._offsets.items():
+            owned.mark_committed(offset, index)
+            if owned.tp is not None:
+                self._session.assignments.removed_uncommitted.discard(owned.tp)
+
+
+class TransactionOffsets:
+    """Implements `OffsetSource` for one consumer. `seek` moves the position of a partition that is being fetched."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        session: GroupSession,
+        seek: Callable[[AssignedPartition, int], None],
+        end_offsets: EndOffsets,
+    ) -> None:
+        self.started_at = asyncio.get_running_loop().time()
+        self.in_run = False
+        """Whether `consumer.run` is active, which leaves no offsets to other transactions."""
+        self.rewound = False
+        """Whether the application has not polled since a rewind."""
+        self._cluster = cluster
+        self._session = session
+        self._seek = seek
+        self._end_offsets = end_offsets
+
+    def check(self, offsets: ChosenOffsets | None) -> None:
+        if self.in_run:
+            raise UsageError("add_offsets() cannot be used while run() is active; pass exactly_once=producer to run()")
+        if self._session.auto_commits:
+            raise UsageError(
+                "the consumer commits automatically, outside the transaction; create it with enable_auto_commit=False"
+            )
+        if offsets is not None and not (isinstance(offsets, Mapping) and all(map(is_partition, offsets))):
+            raise wrong_type("offsets", "Mapping[TopicPartition, int | OffsetAndMetadata] | None", offsets)
+        for offset in (offsets or {}).values():
+            as_commit_partition((0, 0), checked_offset(offset), None)
+
+    async def prepare(self, offsets: ChosenOffsets | None, *, has_records: bool) -> OffsetCommit:
+        session, assignments = self._session, self._session.assignments
+        if session.undecided is not None:
+            raise UsageError("another transaction is committing this consumer's offsets, or its outcome is unknown")
+        if self.rewound and has_records and not any(owned.has_uncommitted for owned in assignments.by_key.values()):
+            raise UsageError(
+                "an aborted transaction has rewound the consumer, which will return the same records again; read them "
+                "from the consumer instead of repeating the transaction"
+            )
+        if offsets is None:
+            raise_if_lost(sorted(assignments.removed_uncommitted))
+            # The records are not marked as processed yet, so that a revocation waits for the commit.
+            chosen = assignments.offsets_after_delivered()
+            required = [owned for owned in chosen if owned.has_uncommitted]
+        else:
+            chosen = await self._verified(offsets)
+            required = list(chosen)
+        commit = OffsetCommit(self._cluster, session, chosen, required, finish=offsets is None)
+        self.suspend()
+        return commit
+
+    async def _verified(self, offsets: ChosenOffsets) -> Offsets:
+        assignments = self._session.assignments
+        named = {TopicPartition(*tp): checked_offset(offset) for tp, offset in offsets.items()}
+        raise_if_lost([tp for tp in named if tp not in assignments.by_tp or tp in assignments.removed_uncommitted])
+        chosen = {assignments.by_tp[tp]: offset for tp, offset in named.items()}
+        if unverified := offsets_to_verify(chosen):
+            check_not_past_end(unverified, await self._end_offsets(unverified))
+        return chosen
+
+    def suspend(self) -> None:
+        """Deliver no records and accept no commits until it is known whether a commit was applied."""
+        self._session.set_undecided(OutcomeUnknown("a transaction that commits these offsets is still undecided"))
+
+    def resume(self) -> None:
+        self._session.set_undecided(None)
+
+    def give_up(self, error: FlyqError) -> None:
+        self._session.set_undecided(error, for_good=True)
+
+    def rewind(self) -> bool:
+        if self.in_run or self._session.undecided is not None:
+            return False
+        rewound = self.rewind_partitions()
+        self.rewound |= rewound
+        return rewound
+
+    def rewind_partitions(self) -> bool:
+        """Move each partition back to its first uncommitted record. Return whether any record was uncommitted."""
+        assignments = self._session.assignments
+        rewound = bool(assignments.removed_uncommitted)
+        for owned in assignments.by_key.values():
+            if (offset := owned.rewind()) is not None:
+                self._seek(owned, offset)
+                rewound = True
+        assignments.processing.clear()
+        assignments.removed_uncommitted.clear()
+        if self._session.rebalance is not None:
+            self._session.rebalance.notify_changed()
+        return rewound

@@ -1,0 +1,137 @@
+"""Holds the records that a handler sends under `run(exactly_once=...)`, until it is known that the attempt succeeded.
+
+A record is validated when it is held, so that an invalid one fails its handler instead of a whole transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from datetime import datetime
+from typing import Any, NamedTuple, TypeAlias
+
+from flyq.client.arguments import check_destination, wrong_type
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.metadata import TopicView
+from flyq.client.producer.accumulator import PER_RECORD
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
+from flyq.client.producer.columns import size_of
+from flyq.client.settings import ProducerSettings
+from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
+from flyq.records.builder import check_timestamp
+from flyq.records.message import Headers, HeadersLike, copy_headers
+
+Send: TypeAlias = tuple[str, bytes | None, bytes | None, Headers | None, int | None, int | None]
+"""The topic, value, key, headers, partition and timestamp of a record."""
+CheckSize: TypeAlias = Callable[[str, int, bytes | None, bytes | None, HeadersLike | None], int]
+
+_OVERHEAD = 100 + PER_RECORD
+"""The approximate memory of a held record, apart from its key, value and headers."""
+
+
+class Attempt:
+    """One call of a handler.
+
+    Attributes:
+        sends: The records sent so far, or None once the call has ended.
+        unchecked: The records whose validation needs a metadata request.
+        error: The first failed send, which fails the attempt even if the handler catches it.
+    """
+
+    __slots__ = ("error", "holder", "sends", "size", "unchecked")
+
+    def __init__(self, holder: SendHolder) -> None:
+        self.holder = holder
+        self.sends: list[Send] | None = []
+        self.size = 0
+        self.unchecked: list[Send] = []
+        self.error: FlyqError | None = None
+
+
+current_attempt: ContextVar[Attempt | None] = ContextVar("flyq_attempt", default=None)
+"""The attempt to which the caller belongs. Tasks that a handler starts inherit it."""
+
+
+class _Topic(NamedTuple):
+    """`limit` is the largest `record_size` that needs no exact check, or -1 if the topic's metadata is not cached."""
+
+    limit: int
+    partitions: int
+    delivery: Delivery
+
+
+class SendHolder:
+    """Validates and holds the sends of one producer's attempts. Any thread may call `hold`."""
+
+    def __init__(self, cluster: Cluster, settings: ProducerSettings, check_size: CheckSize) -> None:
+        self._cluster = cluster
+        self._max_bytes = min(settings.max_record_bytes, settings.buffer_memory)
+        self._lookup_seconds = settings.delivery_timeout_ms / 1000
+        self._check_size = check_size
+        self._topics: dict[str, _Topic] = {}
+
+    def forget_metadata(self) -> None:
+        """Read the topics' limits from the client's metadata again."""
+        self._topics = {}
+
+    def hold(
+        self,
+        attempt: Attempt,
+        topic: str,
+        value: Any,
+        key: Any,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> Delivery:
+        """Add a record to the attempt. Its delivery is already done, because waiting for the write would deadlock."""
+        sends = attempt.sends
+        if sends is None:
+            raise UsageError("the handler that started this task has returned; await its sends before it returns")
+        if type(value) is bytes and not headers and (key is None or type(key) is bytes):
+            size, copied = PER_RECORD + len(value) + (len(key) if key else 0), None
+        else:
+            size, copied = size_of(key, value, headers), copy_headers(headers) if headers else None
+        if type(topic) is not str:
+            check_destination(topic, partition)
+        if partition is not None and type(partition) is not int:
+            raise wrong_type("partition", "int | None", partition)
+        limit, partitions, delivery = self._topics.get(topic) or self._describe(topic)
+        send = (topic, value, key, copied, partition, None if timestamp is None else check_timestamp(timestamp))
+        if size > limit or (partition is not None and not 0 <= partition < partitions):
+            attempt.unchecked.append(send)
+        sends.append(send)
+        attempt.size += size + _OVERHEAD
+        return delivery
+
+    def _describe(self, name: str) -> _Topic:
+        batch = Batch(name, -1, 0.0, 0.0)
+        batch.replace_timestamps(-1)
+        batch.finish(-1, None)
+        view = self._cluster.cache.topics.get(name)
+        if view is None:
+            return _Topic(-1, 0, Delivery(batch, 0))
+        topic = self._topics[name] = _Topic(self._limit(view) - EMPTY_SIZE, len(view.partitions), Delivery(batch, 0))
+        return topic
+
+    def _limit(self, view: TopicView) -> int:
+        return min(self._max_bytes, view.max_message_bytes or self._max_bytes)
+
+    async def check(self, attempt: Attempt) -> None:
+        """Validate the attempt's `unchecked` records. Raises `UnknownTopic`, `RecordTooLarge` or `UsageError`."""
+        sends, attempt.unchecked = attempt.unchecked, []
+        for send in sends:
+            try:
+                await self._check(send)
+            except (RecordTooLarge, UsageError):  # the cached metadata may be out of date
+                with suppress(FlyqError):
+                    await self._cluster.refresh((send[0],))
+                await self._check(send)
+
+    async def _check(self, send: Send) -> None:
+        topic, value, key, headers, partition, _ = send
+        view = await self._cluster.topic(topic, timeout=self._lookup_seconds)
+        self._check_size(topic, self._limit(view), key, value, headers)
+        if partition is not None and not 0 <= partition < len(view.partitions):
+            raise UsageError(f"topic {topic} has partitions 0 to {len(view.partitions) - 1}, not {partition!r}")

@@ -1,0 +1,258 @@
+"""One transaction of a producer: the block that it spans, and what it does to consumers when it ends."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from types import TracebackType
+from typing import Literal, Protocol
+
+from flyq.client.arguments import wrong_type
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.transaction_driver import PendingOffsets, TransactionDriver
+from flyq.client.producer.transaction_state import Outcome
+from flyq.client.records import OffsetAndMetadata
+from flyq.model.errors import ClientClosed, FencedProducer, FlyqError, TransactionAborted, UsageError
+from flyq.model.ids import TopicPartition
+from flyq.model.limits import MAX_GROUPS_PER_TRANSACTION
+
+ChosenOffsets = Mapping[TopicPartition, int | OffsetAndMetadata]
+
+
+class OffsetSource(Protocol):
+    """The part of a group consumer that transactions use."""
+
+    started_at: float
+
+    def check(self, offsets: ChosenOffsets | None) -> None:
+        """Raise `UsageError` if the consumer's offsets, or the given ones, cannot join a transaction."""
+
+    async def prepare(self, offsets: ChosenOffsets | None, *, has_records: bool) -> PendingOffsets:
+        """Return the offsets to commit. The consumer delivers no records until `resume`."""
+
+    def resume(self) -> None:
+        """Deliver records and accept commits again."""
+
+    def rewind(self) -> bool:
+        """Go back to the first uncommitted records. Return whether there were any."""
+
+    def give_up(self, error: FlyqError) -> None:
+        """Raise `error` from every poll, because it is unknown which offsets are committed."""
+
+
+class TransactionalConsumer(Protocol):
+    """A `flyq.Consumer`."""
+
+    def _offset_source(self, cluster: Cluster) -> OffsetSource: ...
+
+
+class TransactionOwner(Protocol):
+    """The part of a transactional producer that its transactions use."""
+
+    _cluster: Cluster
+    _driver: TransactionDriver
+
+    async def _begin(self, transaction: Transaction) -> None: ...
+    async def _flush_transaction(self) -> None: ...
+    def _discard_records(self, error: FlyqError) -> None: ...
+    def _add_consumer(self, source: OffsetSource) -> bool: ...
+    def _release(self, *, aborted: bool) -> None: ...
+    @property
+    def _has_written(self) -> bool: ...
+
+
+class Transaction:
+    """Records and offsets that are committed together. Create one with `producer.transaction()`, in `async with`.
+
+    Leaving the block flushes and commits. An exception, a cancellation or a failed send aborts the transaction and
+    rewinds its consumers to their first uncommitted records.
+    """
+
+    def __init__(self, owner: TransactionOwner) -> None:
+        self._owner = owner
+        self._driver = owner._driver
+        self._phase: Literal["new", "open", "flushing", "ended"] = "new"
+        self._outcome: Outcome | None = None
+        self._error: Exception | None = None
+        self._sources: dict[OffsetSource, ChosenOffsets | None] = {}
+        self._suspended: list[OffsetSource] = []
+        self._calls = 0
+        """The send calls in progress."""
+        self._calls_ended: asyncio.Event | None = None
+        self._on_outcome: Callable[[], None] | None = None
+
+    @property
+    def state(self) -> Literal["open", "committed", "aborted", "unknown"]:
+        """The outcome so far. `"unknown"` changes if the producer later learns the outcome of the commit."""
+        return self._outcome or ("unknown" if self._phase == "ended" else "open")
+
+    def add_offsets(self, consumer: TransactionalConsumer, offsets: ChosenOffsets | None = None) -> None:
+        """Commit a consumer's offsets with this transaction, and rewind the consumer if it aborts.
+
+        Args:
+            consumer: A consumer with a `group_id` and `enable_auto_commit=False`.
+            offsets: The next offset to read in each partition. The default commits all records that the consumer has
+                returned when the block ends.
+
+        Raises:
+            UsageError: The transaction is not open, or the consumer has no group, commits automatically, is in `run`
+                or belongs to another cluster.
+        """
+        self._owner._cluster.check_loop()
+        if self._phase != "open":
+            raise UsageError("add_offsets() must be called inside the transaction's `with` block")
+        if not hasattr(consumer, "_offset_source"):
+            raise wrong_type("consumer", "a flyq.Consumer", consumer)
+        source = consumer._offset_source(self._owner._cluster)
+        source.check(offsets)
+        if source not in self._sources and len(self._sources) >= MAX_GROUPS_PER_TRANSACTION:
+            raise UsageError(f"a transaction can commit the offsets of at most {MAX_GROUPS_PER_TRANSACTION} consumers")
+        earlier = self._sources.get(source, {})
+        self._sources[source] = None if earlier is None or offsets is None else {**earlier, **offsets}
+        if self._owner._add_consumer(source) and source.rewind():
+            reason = "an earlier transaction aborted before its add_offsets(), so the consumer was rewound only now"
+            self._fail(TransactionAborted(reason))
+
+    async def __aenter__(self) -> Transaction:
+        if self._phase != "new":
+            raise UsageError("a transaction can be entered only once; call producer.transaction() again")
+        await self._owner._begin(self)
+        self._phase = "open"
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None:
+            await self._commit()
+            return
+        self._abort(error)
+        if isinstance(error, Exception):  # a cancellation does not wait for the brokers
+            await self._wait_for_abort()
+            # Only the response to the abort shows whether the producer can continue.
+            if isinstance(error, FencedProducer | TransactionAborted):
+                raise self._abort_error() from error
+
+    # -- sends --------------------------------------------------------------------------------------------
+
+    def _fail(self, error: BaseException) -> None:
+        """Record a failed send. The transaction can then only abort, so its other records are not sent."""
+        if self._error is None and self._phase != "ended":
+            self._error = _as_exception(error)
+            asyncio.get_running_loop().call_soon(self._discard_records)  # the sender may be the caller
+
+    def _send_failed(self, error: BaseException) -> None:
+        """Like `_fail`, for an error that a send call is about to raise."""
+        if isinstance(error, ClientClosed) and self._error is not None:  # it was waiting for a discarded writer
+            raise self._abort_error() from None
+        self._fail(error)
+
+    def _discard_records(self) -> None:
+        if self._phase != "ended":
+            self._owner._discard_records(self._abort_error())
+
+    def _call_ended(self) -> None:
+        self._calls -= 1
+        if not self._calls and self._calls_ended is not None:
+            self._calls_ended.set()
+
+    # -- ending -------------------------------------------------------------------------------------------
+
+    async def _commit(self, offsets: Callable[[], PendingOffsets] | None = None) -> None:
+        """Flush and commit. `offsets` is called after the flush, for offsets in addition to those of `add_offsets`."""
+        try:
+            await self._flush()
+            pending = [] if offsets is None else [offsets()]
+            for source, chosen in self._sources.items():
+                pending.append(await source.prepare(chosen, has_records=self._owner._has_written))
+                self._suspended.append(source)
+            if self._error is not None:
+                raise self._error
+        except BaseException as error:
+            failed_send = self._error
+            self._resume_consumers()
+            self._abort(error)
+            if not isinstance(error, Exception):
+                raise
+            await self._wait_for_abort()
+            if isinstance(error, UsageError) and self._error is not failed_send:
+                raise
+            raise self._abort_error() from self._error
+        self._end(commit=True, offsets=pending)
+        await self._driver.wait(self._owner._cluster.settings.request_timeout_ms / 1000)
+        if self._outcome is None:
+            raise self._driver.unconfirmed()
+        if self._outcome != "committed":
+            raise self._abort_error() from self._error
+
+    async def _flush(self) -> None:
+        await asyncio.sleep(0)  # let the sends start that the block has only scheduled as tasks
+        if self._phase == "open":
+            self._phase = "flushing"
+        if self._calls:
+            self._calls_ended = asyncio.Event()
+            await self._calls_ended.wait()
+        if self._error is None:
+            await self._owner._flush_transaction()
+        if self._error is not None:
+            raise self._error
+
+    def _abort(self, error: BaseException) -> None:
+        """Abort in the background, unless the transaction has ended."""
+        if self._phase in ("open", "flushing"):
+            self._error = self._error or _as_exception(error)
+            self._discard_records()
+            self._end(commit=False, offsets=[])
+
+    def _end(self, *, commit: bool, offsets: list[PendingOffsets]) -> None:
+        self._phase = "ended"
+        if self._owner._has_written or any(pending.request() is not None for pending in offsets):
+            self._driver.end(commit=commit, offsets=offsets, on_outcome=self._decided)
+            return
+        for pending in offsets:
+            pending.committed(0)
+        self._finish("committed" if commit else "aborted")  # the brokers know nothing of this transaction
+
+    def _decided(self) -> None:
+        state = self._driver.state
+        assert state.outcome is not None
+        if state.outcome != "committed":
+            self._error = self._error or state.cause
+        self._finish(state.outcome)
+
+    def _finish(self, outcome: Outcome) -> None:
+        self._outcome = outcome
+        if outcome == "unknown" and (fatal := self._driver.state.fatal) is not None:
+            for source in self._suspended:
+                source.give_up(fatal)
+        else:
+            self._resume_consumers()
+        self._owner._release(aborted=outcome == "aborted")
+        if self._on_outcome is not None:
+            self._on_outcome()
+
+    def _resume_consumers(self) -> None:
+        while self._suspended:
+            self._suspended.pop().resume()
+
+    async def _wait_for_abort(self) -> None:
+        await self._driver.wait(self._owner._cluster.settings.close_timeout_ms / 1000)
+
+    def _abort_error(self) -> FlyqError:
+        """Return the error for a transaction that did not commit: `TransactionAborted` if the producer can continue."""
+        state = self._driver.state
+        if state.fatal is not None:
+            return type(state.fatal)(state.fatal.message, state.fatal.details)
+        # The brokers' reason, such as a timeout, explains a failed send better than that send's own error.
+        cause = state.cause if self._phase == "ended" and self._owner._has_written and state.cause else self._error
+        reason = cause.message if isinstance(cause, FlyqError) else repr(cause)
+        details = cause.details if isinstance(cause, FlyqError) else {}
+        return TransactionAborted(
+            f"the transaction of {self._driver.name} was aborted: {reason}",
+            {"error": type(cause).__name__} | {name: value for name, value in details.items() if name == "cause"},
+        )
+
+
+def _as_exception(error: BaseException) -> Exception:
+    """Replace a cancellation or an interrupt with a description, so that it is never raised a second time."""
+    return error if isinstance(error, Exception) else TransactionAborted(f"interrupted by {type(error).__name__}")

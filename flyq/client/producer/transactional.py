@@ -1,0 +1,375 @@
+"""A producer with a transactional id. It is a separate class so that other producers need no extra check.
+
+An ordinary producer, the *writer*, sends the records. A commit leaves it empty, and an abort replaces it, so that a
+batch of one transaction is never sent in the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import datetime, timedelta
+from typing import Any, TypeVar
+
+from flyq.client.arguments import check_records, checked, to_ms
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.attempt import Attempt, Send, SendHolder, current_attempt
+from flyq.client.producer.batch import Delivery
+from flyq.client.producer.producer import Producer, as_message
+from flyq.client.producer.queues import Span
+from flyq.client.producer.results import Part, SendResults
+from flyq.client.producer.sequences import TransactionSequencer
+from flyq.client.producer.transaction import OffsetSource, Transaction
+from flyq.client.producer.transaction_driver import TransactionDriver
+from flyq.client.records import RecordMetadata
+from flyq.client.serialization import RecordSerializer
+from flyq.client.settings import ProducerSettings
+from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
+from flyq.records.message import HeadersLike
+
+T = TypeVar("T")
+
+_RECORDS_PER_STEP = 5_000
+"""How many held records are passed to the writer before the event loop runs again."""
+
+NO_TRANSACTION = (
+    "a producer with a transactional_id sends only inside `with producer.transaction()` or from a handler of "
+    "consumer.run(exactly_once=producer)"
+)
+ALREADY_OPEN = "the producer already has an open transaction; transactions cannot be nested or concurrent"
+
+
+class TransactionalProducer(Producer[Any, Any]):
+    """Passes sends to the open transaction, or to the handler attempt of an exactly-once run."""
+
+    def __init__(self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
+        assert settings.transactional_id is not None
+        self.settings = settings
+        self._cluster = cluster
+        self._loop = asyncio.get_running_loop()
+        self._serializer = serializer
+        self._driver = TransactionDriver(cluster, settings.transactional_id, settings.transaction_timeout_ms)
+        self._appender = None
+        self._closing = False
+        self._close_task = None
+        self._transaction: Transaction | None = None
+        self._has_written_before_discard = False
+        self._consumers: weakref.WeakSet[OffsetSource] = weakref.WeakSet()
+        self._aborted_at = float("-inf")
+        self._stop_run: Callable[[float], Awaitable[None]] | None = None
+        """Set while `consumer.run` owns this producer."""
+        self._new_writer()
+        self._holder = SendHolder(cluster, settings, self._accumulator.check_size)
+
+    def _new_writer(self) -> None:
+        self._sequencer = TransactionSequencer()
+        self._writer: Producer[Any, Any] = Producer(self._cluster, self.settings, sequencer=self._sequencer)
+        self._accumulator, self._sender = self._writer._accumulator, self._writer._sender
+
+    async def __aenter__(self) -> Producer[Any, Any]:
+        try:
+            await self._ready()
+        except BaseException:
+            await self.aclose(0)
+            raise
+        return self
+
+    # -- transactions -------------------------------------------------------------------------------------
+
+    def transaction(self) -> Transaction:
+        if self._stop_run is not None:
+            raise UsageError("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
+        return Transaction(self)
+
+    async def _ready(self) -> None:
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        self._cluster.check_open()
+        self._sequencer.begin(await self._driver.ready(self._cluster.settings.request_timeout_ms / 1000))
+
+    async def _begin(self, transaction: Transaction) -> None:
+        self._check_idle()
+        self._transaction = transaction
+        try:
+            await self._ready()
+            if self._closing:
+                raise ClientClosed("the producer is closed")
+        except BaseException:
+            self._transaction = None
+            raise
+        self._has_written_before_discard = False
+        self._sender.on_failure = transaction._fail
+
+    def _check_idle(self) -> None:
+        if self._transaction is not None and self._transaction._phase != "ended":
+            raise UsageError(ALREADY_OPEN)
+
+    @property
+    def _has_written(self) -> bool:
+        """Whether a batch of the latest transaction may have reached a broker."""
+        return self._has_written_before_discard or self._sequencer.has_numbered
+
+    async def _flush_transaction(self) -> None:
+        await self._writer.flush()
+
+    def _discard_records(self, error: FlyqError) -> None:
+        """Fail the undelivered records with `error`, and continue with a new writer."""
+        writer = self._writer
+        self._has_written_before_discard = self._has_written
+        writer._sender.on_failure = None
+        self._new_writer()
+        self._sender.load_check_interval = writer._sender.load_check_interval
+        writer._discard(error)
+
+    def _add_consumer(self, source: OffsetSource) -> bool:
+        """Rewind this consumer after every abort from now on. Return whether it has missed one."""
+        missed = source not in self._consumers and source.started_at <= self._aborted_at
+        self._consumers.add(source)
+        return missed
+
+    def _release(self, *, aborted: bool) -> None:
+        # The consumers of earlier transactions count too, because a block can fail before it reaches `add_offsets`.
+        if aborted and self._stop_run is None:
+            self._aborted_at = self._loop.time()
+            for source in list(self._consumers):
+                source.rewind()
+
+    def _open_transaction(self) -> Transaction:
+        """Return the transaction that a send joins."""
+        transaction = self._transaction
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        if transaction is None or transaction._phase != "open" or self._stop_run is not None:
+            raise UsageError(NO_TRANSACTION)
+        if transaction._error is not None:
+            raise transaction._abort_error()
+        return transaction
+
+    # -- sending ------------------------------------------------------------------------------------------
+
+    def send_nowait(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> Delivery:
+        attempt = current_attempt.get()
+        if attempt is not None and attempt.holder is self._holder:
+            return self._hold(attempt, topic, value, key, headers, partition, timestamp)
+        transaction = self._open_transaction()
+        try:
+            if self._serializer is not None:
+                key, value = self._serializer.key(key), self._serializer.value(value)
+            return self._writer.send_nowait(
+                topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
+            )
+        except BufferFull:
+            raise
+        except Exception as error:
+            if asyncio._get_running_loop() is self._loop:
+                transaction._fail(error)
+            raise
+
+    async def send(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> Delivery:
+        attempt = current_attempt.get()
+        if attempt is None or attempt.holder is not self._holder:
+            return await self._send_one(self._writer.send, topic, value, key, headers, partition, timestamp)
+        delivery = self._hold(attempt, topic, value, key, headers, partition, timestamp)
+        if attempt.unchecked:
+            await self._check_held(attempt)
+        return delivery
+
+    async def send_and_wait(
+        self,
+        topic: str,
+        value: Any = None,
+        *,
+        key: Any = None,
+        headers: HeadersLike | None = None,
+        partition: int | None = None,
+        timestamp: int | datetime | None = None,
+    ) -> RecordMetadata:
+        if self._attempt() is None:
+            return await self._send_one(self._writer.send_and_wait, topic, value, key, headers, partition, timestamp)
+        delivery = await self.send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        return delivery.result()
+
+    async def _send_one(
+        self,
+        send: Callable[..., Awaitable[T]],
+        topic: str,
+        value: Any,
+        key: Any,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> T:
+        transaction = self._open_transaction()
+        transaction._calls += 1
+        try:
+            if self._serializer is not None:
+                key, value = self._serializer.key(key), self._serializer.value(value)
+            return await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+        except BaseException as error:
+            transaction._send_failed(error)
+            raise
+        finally:
+            transaction._call_ended()
+
+    async def send_many(self, topic: str, records: Sequence[Any], *, partition: int | None = None) -> SendResults:
+        if (attempt := self._attempt()) is not None:
+            results = self._hold_many(attempt, topic, records, partition)
+            await self._check_held(attempt)
+            return results
+        transaction = self._open_transaction()
+        transaction._calls += 1
+        try:
+            if self._serializer is not None:
+                records = self._serializer.serialize_many(records)
+            results = await self._writer.send_many(topic, records, partition=partition)
+            if (failure := results.first_error) is not None:
+                transaction._fail(failure)
+        except BaseException as error:
+            transaction._send_failed(error)
+            raise
+        finally:
+            transaction._call_ended()
+        return results
+
+    def _send_or_defer(
+        self, topic: str, value: Any, key: Any, encoded: bytes, size: int, partition: int | None, timestamp: int
+    ) -> Delivery:
+        if self._transaction is not None and self._transaction._error is not None:
+            raise self._transaction._abort_error()  # the record was still in the inbox when the transaction failed
+        transaction = self._open_transaction()
+        try:
+            return self._writer._send_or_defer(topic, value, key, encoded, size, partition, timestamp)
+        except BufferFull:
+            raise
+        except Exception as error:
+            transaction._fail(error)
+            raise
+
+    # -- exactly-once runs --------------------------------------------------------------------------------
+
+    def _attempt(self) -> Attempt | None:
+        """Return the caller's handler attempt, if it belongs to a run with this producer."""
+        attempt = current_attempt.get()
+        return attempt if attempt is not None and attempt.holder is self._holder else None
+
+    def _hold(
+        self,
+        attempt: Attempt,
+        topic: str,
+        value: Any,
+        key: Any,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> Delivery:
+        try:
+            if self._serializer is not None:
+                key, value = self._serializer.key(key), self._serializer.value(value)
+            return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp)
+        except FlyqError as error:
+            attempt.error = attempt.error or error
+            raise
+
+    def _hold_many(self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None) -> SendResults:
+        try:
+            check_records(records)
+            records = list(records) if self._serializer is None else self._serializer.serialize_many(records)
+            deliveries = [
+                self._holder.hold(attempt, topic, m.value, m.key, m.headers, partition, m.timestamp)
+                for m in map(as_message, records)
+            ]
+        except FlyqError as error:
+            attempt.error = attempt.error or error
+            raise
+        count = len(deliveries)
+        parts: list[Part] = [(range(count), [Span(deliveries[0]._batch, 0, count)])] if count else []
+        return SendResults(count, parts)
+
+    async def _check_held(self, attempt: Attempt) -> None:
+        try:
+            await self._holder.check(attempt)
+        except FlyqError as error:
+            attempt.error = attempt.error or error
+            raise
+
+    async def _write(self, sends: Sequence[Send]) -> None:
+        """Add held records to the open transaction."""
+        writer = self._writer
+        send_nowait = writer.send_nowait
+        for start in range(0, len(sends), _RECORDS_PER_STEP):
+            for topic, value, key, headers, partition, stamp in sends[start : start + _RECORDS_PER_STEP]:
+                try:
+                    if topic not in writer._topics:  # buffering every record until the lookup ends would be slower
+                        await writer._queues(topic)
+                        await asyncio.sleep(0)  # the lookup opens the topic after its callers have resumed
+                    send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=stamp)
+                except (BufferFull, RecordTooLarge, UsageError):  # wait for space or for new metadata
+                    await writer.send(topic, value, key=key, headers=headers, partition=partition, timestamp=stamp)
+            if start + _RECORDS_PER_STEP < len(sends):
+                await asyncio.sleep(0)
+
+    # -- buffer space, flush, close -----------------------------------------------------------------------
+
+    async def room(self, size: int = 1) -> None:
+        while True:
+            try:
+                return await self._writer.room(size)
+            except ClientClosed:
+                if self._closing:  # otherwise an abort has replaced the writer
+                    raise
+
+    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+        await self._writer.flush(timeout_ms)
+
+    @checked
+    async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
+        if self._has_ended:
+            return
+        self._cluster.check_loop()
+        if self._close_task is None:
+            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
+            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
+        await asyncio.wait([self._close_task])
+
+    async def _close(self, limit: int) -> None:
+        """Let an exactly-once run commit, abort any other open transaction, and wait for the brokers to confirm."""
+        deadline = self._loop.time() + limit / 1000
+        closed = ClientClosed("the producer is closed")
+        try:
+            if self._stop_run is not None:
+                await self._stop_run(deadline)
+            self._closing = True
+            if self._transaction is not None:
+                self._transaction._abort(closed)
+            await self._driver.wait(max(0.0, deadline - self._loop.time()))
+        finally:
+            self._closing = True
+            self._driver.stop()
+            self._writer._discard(closed)
+
+    @property
+    def is_closed(self) -> bool:
+        return self._close_task is not None
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._writer.buffered_bytes

@@ -1,0 +1,133 @@
+"""A transaction of a synchronous producer."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from functools import partial
+from types import TracebackType
+from typing import Literal
+
+from flyq.client.arguments import wrong_type
+from flyq.client.producer.transaction import ChosenOffsets
+from flyq.client.producer.transaction import Transaction as AsyncTransaction
+from flyq.client.producer.transactional import ALREADY_OPEN, NO_TRANSACTION
+from flyq.model.errors import BufferFull, UsageError
+from flyq.sync.deadline import seconds_left
+from flyq.sync.delivery import Inbox
+from flyq.sync.wrappers import same_doc
+
+
+class SendGate:
+    """Admits the sends of all threads while a transaction is open, and counts those in progress.
+
+    A record passes through the inbox, so it could otherwise reach the producer in a later transaction.
+    """
+
+    def __init__(self) -> None:
+        self.in_use = threading.Lock()
+        """Held from the start of a transaction's block to its end."""
+        self._changed = threading.Condition()
+        self._on_failure: Callable[[BaseException], None] | None = None
+        self._is_open = False
+        self._calls = 0
+
+    def open(self, on_failure: Callable[[BaseException], None]) -> None:
+        self._on_failure, self._is_open = on_failure, True
+
+    def close(self) -> None:
+        with self._changed:
+            self._is_open = False
+
+    def wait_for_sends(self) -> None:
+        limit = seconds_left()
+        with self._changed:
+            if not self._changed.wait_for(lambda: not self._calls, None if limit < 0 else limit):
+                raise TimeoutError("another thread's send did not return within the flyq.sync.timeout")
+
+    def __enter__(self) -> None:
+        with self._changed:
+            if not self._is_open:
+                raise UsageError(NO_TRANSACTION)
+            self._calls += 1
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            if error is not None and not isinstance(error, BufferFull) and self._on_failure is not None:
+                self._on_failure(error)
+        finally:
+            with self._changed:
+                self._calls -= 1
+                if not self._is_open:
+                    self._changed.notify_all()
+
+
+class Transaction:
+    """Records and offsets that are committed together. Create one with `producer.transaction()`, in `with`.
+
+    Leaving the block flushes and commits. An exception or a failed send, in any thread, aborts the transaction and
+    rewinds its consumers to their first uncommitted records.
+    """
+
+    def __init__(self, inner: AsyncTransaction, inbox: Inbox, gate: SendGate) -> None:
+        self._inner = inner
+        self._inbox = inbox
+        self._background = inbox.background
+        self._gate = gate
+
+    @property
+    def state(self) -> Literal["open", "committed", "aborted", "unknown"]:
+        """The outcome so far. `"unknown"` changes if the producer later learns the outcome of the commit."""
+        return self._inner.state
+
+    @same_doc(AsyncTransaction.add_offsets)
+    def add_offsets(self, consumer: object, offsets: ChosenOffsets | None = None) -> None:
+        inner, start = getattr(consumer, "_inner", None), getattr(consumer, "start", None)
+        if inner is None or start is None or not hasattr(inner, "_offset_source"):
+            raise wrong_type("consumer", "a flyq.sync.Consumer", consumer)
+        start()
+        self._background.run_function(self._inner.add_offsets, inner, offsets)
+
+    def __enter__(self) -> Transaction:
+        if not self._gate.in_use.acquire(blocking=False):
+            raise UsageError(ALREADY_OPEN)
+        try:
+            self._gate.wait_for_sends()  # of an aborted transaction
+            self._background.run_cancellable(self._begin, lambda _: self._inner._abort(TimeoutError()))
+        except BaseException:
+            self._gate.in_use.release()
+            raise
+        self._gate.open(lambda error: self._background.call_soon(partial(self._inner._fail, error)))
+        return self
+
+    async def _begin(self) -> None:
+        await self._inbox.drain()
+        await self._inner.__aenter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._gate.close()
+        try:
+            if error is None:
+                self._gate.wait_for_sends()
+                self._background.run(self._commit)
+            elif isinstance(error, Exception):
+                self._background.run(self._inner.__aexit__, kind, error, trace)
+            else:
+                self._abort_soon(error)
+        except BaseException as failure:
+            self._abort_soon(failure)  # an interrupted call may not have started
+            raise
+        finally:
+            self._gate.in_use.release()
+
+    async def _commit(self) -> None:
+        await self._inbox.drain()
+        await self._inner.__aexit__(None, None, None)
+
+    def _abort_soon(self, error: BaseException) -> None:
+        if not self._background.forked:
+            self._background.call_soon(partial(self._inner._abort, error))

@@ -1,0 +1,48 @@
+"""Helpers for tests of the native client's transactions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from flyq import Client
+from flyq.model.errors import ConnectionLost
+from flyq.protocol import apis
+from flyq.testing import FlyqBroker
+from tests.support.timeouts import HANG_SECONDS
+
+
+class EndRequests:
+    """Records a client's `end_transaction` requests. While `lose` is set, it loses each "request" or "response"."""
+
+    def __init__(self, client: Client) -> None:
+        assert client._cluster is not None
+        self.sent: list[Any] = []
+        self.lost = 0
+        self.lose: str | None = None
+        self._request = client._cluster.request
+        client._cluster.request = self  # type: ignore[method-assign, assignment]
+
+    async def __call__(self, connection: Any, api: Any, message: Any, *args: Any, **kwargs: Any) -> Any:
+        if api is not apis.END_TRANSACTION:
+            return await self._request(connection, api, message, *args, **kwargs)
+        self.sent.append(message)
+        lose = self.lose
+        if lose != "request":
+            response = await self._request(connection, api, message, *args, timeout=HANG_SECONDS)
+            if lose is None:
+                return response
+        self.lost += 1
+        raise ConnectionLost(f"the {lose} was lost")
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(HANG_SECONDS):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+
+
+async def values(broker: FlyqBroker, topic: str, count: int) -> list[Any]:
+    """Wait for at least `count` committed records, and return the values of all."""
+    return [record.value for record in await broker.aio.read_records(topic, count, timeout=HANG_SECONDS)]

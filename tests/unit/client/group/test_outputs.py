@@ -1,0 +1,81 @@
+"""Each transaction of an exactly-once run holds the output of exactly the records that its offsets cover."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from flyq.client.group.assignment import AssignedPartition, AssignmentState
+from flyq.client.group.outputs import Outputs, OutputTracker
+from flyq.client.records import OffsetAndMetadata
+
+
+class Run:
+    def __init__(self) -> None:
+        self.assignments = AssignmentState()
+        self.owned = AssignedPartition((1, 0), 1)
+        self.owned.start_from_committed(OffsetAndMetadata(0), 1)
+        self.assignments.add(self.owned)
+        self.outputs = Outputs(self.assignments)
+
+    def poll(self, offsets: range) -> OutputTracker:
+        if not isinstance(self.owned.tracker, OutputTracker):
+            self.owned.tracker = self.outputs.new_tracker(self.owned)
+        self.owned.has_uncommitted = True
+        self.owned.tracker.added(*offsets)
+        return self.owned.tracker
+
+    def finish(self, tracker: OutputTracker, offset: int) -> None:
+        self.outputs.add(tracker, offset, [("out", None, None, None, None, offset)], 10)
+        tracker.finished(offset, 0)
+
+    def take(self) -> tuple[list[int | None], OffsetAndMetadata | None]:
+        output = self.outputs.take()
+        assert output.sources == ({self.owned} if output.sends else set())
+        return [send[-1] for send in output.sends], output.offsets.get(self.owned)
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_output_and_offsets_agree_in_any_order_of_finishes_and_aborts(seed: int) -> None:
+    random, run = Random(seed), Run()
+    running: list[tuple[OutputTracker, int]] = []
+    written: list[int | None] = []
+    position = 0
+    while len(written) < 100:
+        if len(running) < 5:
+            polled = range(position, position + random.randint(1, 8))
+            tracker, position = run.poll(polled), polled.stop
+            running += [(tracker, offset) for offset in polled]
+        run.finish(*running.pop(random.randrange(min(4, len(running)))))
+        if random.random() < 0.2:
+            sends, offset = run.take()
+            for _ in range(random.randint(0, min(3, len(running)))):  # handlers continue during the commit
+                run.finish(*running.pop(0))
+            if random.random() < 0.2:
+                run.outputs.discard()
+                rewound = run.owned.rewind()
+                position = position if rewound is None else rewound
+            elif offset is not None:
+                written += sends
+                run.owned.mark_committed(offset, 1)
+            assert run.owned.committed is not None and written == list(range(run.owned.committed.offset))
+
+
+def test_the_output_of_a_lost_partition_is_dropped() -> None:
+    run = Run()
+    tracker = run.poll(range(3))
+    run.finish(tracker, 0)
+    run.finish(tracker, 2)
+    run.assignments.remove([run.owned], lost=True)
+    assert run.outputs.size == 20 and run.take() == ([], None) and run.outputs.size == 0
+
+
+def test_a_seek_keeps_the_output_of_finished_records() -> None:
+    run = Run()
+    tracker = run.poll(range(3))
+    run.finish(tracker, 0)
+    run.finish(tracker, 2)
+    run.owned.record_seek(50)
+    assert run.take() == ([0, 2], OffsetAndMetadata(50))
+    assert run.owned.rewind() == 0, "an abort also undoes the seek, which would skip those records"
