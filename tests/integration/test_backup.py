@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import shutil
 import sys
@@ -13,40 +12,22 @@ from pathlib import Path
 import pytest
 
 from flyq import errors
-from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
 from flyq.client.api import connect
 from flyq.client.backup import partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
 from flyq.client.backup.remote import Remote
 from flyq.host import private_directory
-from flyq.model.ids import TopicPartition
 from flyq.model.messages.backup import RestoreRecordsRequest, RestoreRecordsResponse
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
 from flyq.replica import step_runner
-from tests.support.backups import back_up, contents, produce, restore
+from tests.support.backups import COMPACTED, ORDERS, back_up, broker, compact, contents, files, produce, restore
 from tests.support.commands import environment
 from tests.support.kafka_batches import fetch_batches, kafka_batch, produce_batch, sample
 
 GOLDEN = Path(__file__).parents[1] / "formats" / "backup_v1"
-ORDERS = TopicPartition("orders", 0)
-COMPACTED = {
-    "cleanup.policy": "compact",
-    "segment.bytes": 4096,
-    "delete.retention.ms": 0,
-    "min.compaction.lag.ms": "1d",
-}
-
-
-@contextlib.asynccontextmanager
-async def broker(path: Path):
-    config = BrokerConfig(broker=BrokerSection(data_dir=str(path)), listen=ListenSection(port=0))
-    async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
-        client.address, client.broker = f"127.0.0.1:{running.port}", running
-        yield client
 
 
 @pytest.fixture
@@ -68,19 +49,6 @@ def path(tmp_path, monkeypatch):
     monkeypatch.setattr(partition_copy, "CHUNK_BYTES", 1)
     monkeypatch.setattr(partition_copy, "FILE_BYTES", 4000)
     return tmp_path / "backup"
-
-
-def files(path: Path) -> dict[str, bytes]:
-    return {file.name: file.read_bytes() for file in path.iterdir()}
-
-
-async def compact(client, *removed: int) -> None:
-    """Compact until these offsets are removed."""
-    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": 0})
-    async with asyncio.timeout(60):
-        while {record.offset for record in (await contents(client))[2]} & set(removed):
-            await client.admin.run_compaction(["orders"], wait=True)
-    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": "1d"})
 
 
 async def latest_values(client) -> dict[bytes, bytes]:

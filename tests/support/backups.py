@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from flyq.client.api import Client
+from flyq.app.broker import Broker
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.client.api import Client, connect
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
@@ -18,6 +22,13 @@ from flyq.protocol import apis
 from flyq.records.header import iter_headers
 from flyq.records.reader import read_records
 
+ORDERS = TopicPartition("orders", 0)
+COMPACTED = {
+    "cleanup.policy": "compact",
+    "segment.bytes": 4096,
+    "delete.retention.ms": 0,
+    "min.compaction.lag.ms": "1d",
+}
 Event = Callable[[], Awaitable[object]]
 
 
@@ -84,3 +95,24 @@ async def produce(client: Client, keys, value: bytes | None = bytes(3000), topic
     async with client.producer(linger_ms=0) as producer:
         for key in keys:
             await producer.send_and_wait(topic, value, key=str(key).encode(), headers=[("h", b"1")], partition=0)
+
+
+@contextlib.asynccontextmanager
+async def broker(path: Path):
+    config = BrokerConfig(broker=BrokerSection(data_dir=str(path)), listen=ListenSection(port=0))
+    async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
+        client.address, client.broker = f"127.0.0.1:{running.port}", running
+        yield client
+
+
+def files(path: Path) -> dict[str, bytes]:
+    return {file.name: file.read_bytes() for file in path.iterdir()}
+
+
+async def compact(client, *removed: int) -> None:
+    """Compact until these offsets are removed."""
+    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": 0})
+    async with asyncio.timeout(60):
+        while {record.offset for record in (await contents(client))[2]} & set(removed):
+            await client.admin.run_compaction(["orders"], wait=True)
+    await client.admin.alter_configs("orders", {"min.compaction.lag.ms": "1d"})

@@ -325,7 +325,7 @@ _DECLARED = (
     # Backups
     ServiceOperation(
         "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse,
-        lambda d: _bind(export.export_metadata, d.cluster, Proposer(d.cluster)),
+        lambda d: export.MetadataExport(d.cluster).page,
         acl.SUPERUSER, quotas.RATES, audit.NAME_ONLY,
     ),
     ServiceOperation(

@@ -1,6 +1,7 @@
 """Creates or updates a backup.
 
 The metadata, which includes committed offsets, is read before the records, so no offset is ahead of the copied records.
+Its Raft index is the cut: a restore keeps the transactions that had committed by then (T12).
 """
 
 from __future__ import annotations
@@ -13,8 +14,10 @@ from flyq.client.backup.directory import MANIFEST, BackupDirectory
 from flyq.client.backup.manifest import Manifest, PartitionBackup, encode_manifest
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
-from flyq.model.errors import ForeignFolder, UnknownPartition, UnknownTopic
+from flyq.model.errors import ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+
+_MAX_CUTS = 20
 
 
 class BackupRun:
@@ -35,7 +38,9 @@ class BackupRun:
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
         )
-        self._copied: dict[tuple[str, int], PartitionBackup] = {}
+        self._copied: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
+        self._cut = self._lowest_cut = 0
+        self._overtaken_by = ""
         self._skipped: dict[str, str] = {}
         self._losses: list[str] = []
         self.warnings: list[str] = []
@@ -54,37 +59,66 @@ class BackupRun:
     async def run(self, now_ms: int) -> Manifest:
         """Write the backup. Raises `FlyqError` or `OSError`, in which case the previous backup stays valid."""
         metadata = await self.validate()
-        self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
         self._directory.remove_unused()
         try:
             with ThreadPoolExecutor(CONCURRENCY) as workers:
-                partitions = ((topic, number) for topic in metadata.topics for number in range(topic.partitions))
-                await for_each(partitions, lambda item: self._copy(*item, workers))
+                metadata = await self._copy_all(metadata, workers)
             metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
-            copied = {t.name: [self._copied[t.name, number] for number in range(t.partitions)] for t in metadata.topics}
-            manifest = Manifest(secrets.token_hex(8), now_ms, metadata, copied)
+            copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
+            transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
+            manifest = Manifest(secrets.token_hex(8), now_ms, metadata, copied, self._cut if transactional else 0)
             self._commit(manifest)
         finally:
             self._directory.remove_unused()
         return manifest
 
+    async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
+        """Copy all partitions, and return the metadata at a cut that compaction has not overtaken (T12).
+
+        Each new cut continues the copies of the previous one, so it reads only the newest records.
+        """
+        for _ in range(_MAX_CUTS):
+            self._cut = self._remote.index
+            self._skipped = {topic.name: "its restore is incomplete" for topic in metadata.topics if topic.incomplete}
+            for topics in _compacted_and_other_topics(metadata):
+                partitions = ((topic, number) for topic in topics for number in range(topic.partitions))
+                await for_each(partitions, lambda item: self._copy(*item, workers))
+                if self._lowest_cut > self._cut:
+                    break
+            else:
+                return metadata
+            metadata = await self.validate()
+        raise NotAvailable(
+            f"{self._overtaken_by} was compacted or changed its leader during each of {_MAX_CUTS} attempts to copy "
+            "whole transactions; increase its min.compaction.lag.ms, or try again"
+        )
+
     async def _copy(self, topic: ExportedTopic, number: int, workers: Executor) -> None:
         if topic.name in self._skipped:
             return
-        previous_partitions = (
-            self.previous.partitions[topic.name] if self.previous and _identity(topic) in self._previous_topics else []
-        )
-        previous = previous_partitions[number] if number < len(previous_partitions) else None
-        copy = PartitionCopy(self._remote, self._directory, workers, topic, number)
+        key = _identity(topic), number
+        copy = PartitionCopy(self._remote, self._directory, workers, topic, number, self._cut)
         try:
-            reuse = previous is not None and not self._full and self._has_files(previous)
-            if previous is not None and not reuse:
-                await copy.check_truncation(previous)
-            self._copied[topic.name, number] = await copy.run(previous if reuse else None, self._on_progress)
+            previous = self._copied.get(key) or await self._reusable(topic, number, copy)
+            self._copied[key] = await copy.run(previous, self._on_progress)
         except (UnknownTopic, UnknownPartition):
             self._skipped[topic.name] = "it was deleted during the backup"
+        if copy.lowest_cut > self._lowest_cut:
+            self._lowest_cut, self._overtaken_by = copy.lowest_cut, f"partition {topic.name}-{number}"
         if copy.truncated:
             self._losses.append(f"partition {topic.name}-{number} was truncated")
+
+    async def _reusable(self, topic: ExportedTopic, number: int, copy: PartitionCopy) -> PartitionBackup | None:
+        """Return the partition in the previous backup, if the copy can continue it."""
+        if self.previous is None or _identity(topic) not in self._previous_topics:
+            return None
+        partitions = self.previous.partitions[topic.name]
+        if number >= len(partitions):
+            return None
+        if not self._full and self._has_files(partitions[number]):
+            return partitions[number]
+        await copy.check_truncation(partitions[number])
+        return None
 
     def _has_files(self, partition: PartitionBackup) -> bool:
         problem = next(filter(None, map(self._directory.size_problem, partition.files)), "")
@@ -106,3 +140,13 @@ class BackupRun:
 
 def _identity(topic: ExportedTopic) -> tuple[str, int, int]:
     return topic.name, topic.topic_id, topic.created_ms
+
+
+def _compacted_and_other_topics(metadata: ClusterMetadata) -> tuple[list[ExportedTopic], list[ExportedTopic]]:
+    """Split the topics. Copying the compacted ones first leaves compaction the least time to overtake the cut."""
+    default = (metadata.broker_configs | metadata.configs).get("cleanup.policy", "")
+    compacted: list[ExportedTopic] = []
+    other: list[ExportedTopic] = []
+    for topic in metadata.topics:
+        (compacted if "compact" in topic.configs.get("cleanup.policy", default) else other).append(topic)
+    return compacted, other

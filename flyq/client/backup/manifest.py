@@ -16,7 +16,9 @@ from flyq.model.messages.backup import BackupId, ClusterMetadata
 from flyq.model.messages.core import NO_EPOCH, Epoch, Id
 from flyq.model.topic_config import canonical_config
 
-VERSION = 1
+VERSION = 2
+_VERSION_WITHOUT_TRANSACTIONS = 1
+"""Written whenever possible, because older releases read only this version."""
 DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
 _HEADER = re.compile(rb"flyq-backup ([0-9]{1,9}) ([0-9a-f]{64})\n")
 
@@ -36,11 +38,15 @@ class DataFile(msgspec.Struct):
     crc32c: int = 0
 
 
-class PartitionBackup(msgspec.Struct):
-    """The files of one partition; an empty partition has none. The first file may begin before `start_offset`."""
+class PartitionBackup(msgspec.Struct, omit_defaults=True):
+    """The files of one partition; an empty partition has none. The first file may begin before `start_offset`.
+
+    `transactional` is set if the files may hold markers and batches of transactions, with any outcome.
+    """
 
     start_offset: Id
     files: list[DataFile]
+    transactional: bool = False
 
     @property
     def end_offset(self) -> int:
@@ -51,13 +57,17 @@ class PartitionBackup(msgspec.Struct):
         return sum(file.size for file in self.files)
 
 
-class Manifest(msgspec.Struct):
-    """The contents of one backup. `partitions` is keyed by topic name. `created_ms` is when the backup began."""
+class Manifest(msgspec.Struct, omit_defaults=True):
+    """The contents of one backup. `partitions` is keyed by topic name. `created_ms` is when the backup began.
+
+    `cut` is the Raft index of `metadata` (T12), or 0 if no partition is `transactional`.
+    """
 
     backup_id: BackupId
     created_ms: Annotated[int, msgspec.Meta(ge=0, lt=2**47)]
     metadata: ClusterMetadata
     partitions: dict[str, list[PartitionBackup]]
+    cut: Id = 0
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:
@@ -67,7 +77,8 @@ class Manifest(msgspec.Struct):
 
 def encode_manifest(manifest: Manifest) -> bytes:
     body = msgspec.json.encode(manifest) + b"\n"
-    return f"flyq-backup {VERSION} {hashlib.sha256(body).hexdigest()}\n".encode() + body
+    version = VERSION if manifest.cut else _VERSION_WITHOUT_TRANSACTIONS
+    return f"flyq-backup {version} {hashlib.sha256(body).hexdigest()}\n".encode() + body
 
 
 def decode_manifest(data: bytes, path: str) -> Manifest:
@@ -75,14 +86,17 @@ def decode_manifest(data: bytes, path: str) -> Manifest:
     header = _HEADER.match(data)
     if header is None:
         raise CorruptState(f"{path} is damaged or is not a backup manifest")
-    if int(header[1]) != VERSION:
-        raise UnsupportedVersion(f"{path} has format {int(header[1])}, but this version of FlyQ reads format {VERSION}")
+    version = int(header[1])
+    if not 1 <= version <= VERSION:
+        raise UnsupportedVersion(f"{path} has format {version}, but this version of FlyQ reads formats 1 to {VERSION}")
     body = data[header.end() :]
     if hashlib.sha256(body).hexdigest().encode() != header[2]:
         raise CorruptState(f"{path} is damaged: checksum mismatch")
     try:
         manifest = msgspec.json.decode(body, type=Manifest)
         _check_consistency(manifest)
+        if (version == VERSION) != bool(manifest.cut):
+            raise ValueError(f"its contents do not match format {version}")
     except (msgspec.DecodeError, InvalidConfig, ValueError, RecursionError) as error:
         raise CorruptState(f"{path} is invalid: {error}") from None
     return manifest
@@ -101,3 +115,5 @@ def _check_consistency(manifest: Manifest) -> None:
             covers_start = not files or files[0].base_offset <= partition.start_offset < files[0].next_offset
             if not covers_start or any(a.next_offset != b.base_offset for a, b in pairwise(files)):
                 raise ValueError(f"the files of {name}-{number} do not cover its offsets")
+            if partition.transactional and not manifest.cut:
+                raise ValueError(f"{name}-{number} has transactions, but the backup has no cut")

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 
 from fastcrc.crc32 import iscsi as crc32c
+from msgspec.structs import replace
 
 from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
 from flyq.client.backup.manifest import DataFile, PartitionBackup
@@ -28,20 +29,32 @@ _MAX_ATTEMPTS = 5
 
 
 class PartitionCopy:
-    """Copies one partition into the backup. A worker thread writes each chunk while the next one is requested."""
+    """Copies one partition into the backup. A worker thread writes each chunk while the next one is requested.
+
+    `cut` is the Raft index of the backup's metadata. The copy includes every marker up to it (T12).
+    """
 
     def __init__(
-        self, remote: Remote, directory: BackupDirectory, workers: Executor, topic: ExportedTopic, partition: int
+        self,
+        remote: Remote,
+        directory: BackupDirectory,
+        workers: Executor,
+        topic: ExportedTopic,
+        partition: int,
+        cut: int,
     ) -> None:
         self._remote = remote
         self._directory = directory
         self._workers = workers
         self._topic = topic
         self._partition = partition
+        self._cut = cut
         self._file: OsFile | None = None
         self._pending_write: Future[None] | None = None
         self.truncated = False
         """Whether the cluster has lost records that were already copied."""
+        self.lowest_cut = 0
+        """The lowest cut of a backup that can hold the copy. Compaction can raise it above `cut`."""
 
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
@@ -52,9 +65,7 @@ class PartitionCopy:
 
     async def _copy(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         for _ in range(_MAX_ATTEMPTS):
-            backup = (
-                PartitionBackup(previous.start_offset, list(previous.files)) if previous else PartitionBackup(0, [])
-            )
+            backup = replace(previous, files=list(previous.files)) if previous else PartitionBackup(0, [])
             try:
                 complete = await self._extend(backup, on_progress)
             except LogTruncated:
@@ -82,6 +93,7 @@ class PartitionCopy:
         of the files that `backup` keeps from an earlier backup.
         """
         target, harmless_horizon, reused_bytes = MAX_OFFSET, 0, backup.size
+        leader_epoch = NO_EPOCH
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)
             if log.log_start_offset < backup.start_offset:  # a new leader still has records that the old one deleted
@@ -91,7 +103,7 @@ class PartitionCopy:
                 reused_bytes -= backup.files.pop(0).size
             if not backup.files:
                 await self._close_file()
-                harmless_horizon = log.tombstone_horizon
+                harmless_horizon, backup.transactional = log.tombstone_horizon, False
             # A tombstone that expired before it was copied would leave its key's older value in the backup. Tombstones
             # that had expired when the copy began (below `harmless_horizon`) had no older values left to copy.
             if log.tombstone_horizon > max(harmless_horizon, backup.end_offset):
@@ -100,9 +112,13 @@ class PartitionCopy:
             if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
             harmless_horizon = min(harmless_horizon, log.tombstone_horizon)
+            if log.leader_epoch != leader_epoch:  # a new leader may have written the cut's markers at higher offsets
+                target, leader_epoch = MAX_OFFSET, log.leader_epoch
             # Compaction may have removed a record in favour of a newer one below `compactable_to`, so copy that far.
             target = max(min(target, log.log_end_offset), log.compactable_to)
             if data:
+                backup.transactional |= log.transactional
+                self.lowest_cut = max(self.lowest_cut, log.lowest_cut)
                 await self._append(backup, data)
                 on_progress(len(data))
         return True
@@ -110,7 +126,7 @@ class PartitionCopy:
     async def _read_after(self, backup: PartitionBackup, max_bytes: int) -> tuple[ExportRecordsResponse, memoryview]:
         epoch = backup.files[-1].last_epoch if backup.files else NO_EPOCH
         request = ExportRecordsRequest(
-            self._topic.topic_id, self._partition, backup.end_offset, max_bytes, last_epoch=epoch
+            self._topic.topic_id, self._partition, backup.end_offset, max_bytes, last_epoch=epoch, cut=self._cut
         )
         return await self._remote.call_leader(self._topic.name, apis.EXPORT_RECORDS, request)
 

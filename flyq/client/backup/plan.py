@@ -55,7 +55,7 @@ class RestorePlan:
         self._manifest, self._source, self._target = manifest, manifest.metadata, target
         self._options, self._now_ms = options, now_ms
         self._existing = {topic.name: topic for topic in target.topics}
-        self.backup_id = manifest.backup_id
+        self.backup_id, self.cut = manifest.backup_id, manifest.cut
         self.warnings: list[str] = []
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""

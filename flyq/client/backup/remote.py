@@ -34,17 +34,19 @@ class Remote:
         self._cluster = client._require_open_cluster()
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
+        self.index = 0
+        """The Raft index of the latest result of `metadata`."""
 
     async def metadata(self) -> b.ClusterMetadata:
         """Export the cluster metadata and bring the client's cache up to date with it.
 
         Afterwards, `UnknownTopic` for an exported topic means that the topic was deleted.
         """
-        first, metadata = await self._page(0)
-        self.principal, response = first.principal, first
-        while response.next_page:
-            response, page_metadata = await self._page(response.next_page)
-            metadata.groups += page_metadata.groups
+        try:
+            first, metadata = await self._on_any_broker(self._pages)
+        except NotAuthorized as error:
+            raise NotAuthorized(f"backup and restore require a superuser: {error.message}") from None
+        self.principal, self.index = first.principal, first.index
 
         async def catch_up() -> None:
             await self._cluster.refresh(())
@@ -55,27 +57,36 @@ class Remote:
         await self._cluster.retrying(catch_up)
         return metadata
 
-    async def _page(self, page: int) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
-        try:
-            response, data = await self.call(apis.EXPORT_METADATA, b.ExportMetadataRequest(page))
-        except NotAuthorized as error:
-            raise NotAuthorized(f"backup and restore require a superuser: {error.message}") from None
-        return response, msgspec.json.decode(data, type=b.ClusterMetadata)
+    async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
+        """Read all pages at one Raft index, so that no transaction's offsets are only in some of them (T12)."""
+        response, data = await self._request(connection, apis.EXPORT_METADATA, b.ExportMetadataRequest())
+        first, metadata = response, msgspec.json.decode(data, type=b.ClusterMetadata)
+        while response.next_page:
+            request = b.ExportMetadataRequest(response.next_page, index=first.index)
+            response, data = await self._request(connection, apis.EXPORT_METADATA, request)
+            metadata.groups += msgspec.json.decode(data, type=b.ClusterMetadata).groups
+        return first, metadata
 
     async def call(self, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
         """Send an idempotent request to any broker, with retries."""
+        return await self._on_any_broker(lambda connection: self._request(connection, api, request))
+
+    async def _request(self, connection: Connection, api: Api[Q, R], request: Q) -> tuple[R, memoryview]:
+        _check_support(connection, api)
+        try:
+            return await self._cluster.request(connection, api, request, api.response)
+        except OutcomeUnknown as error:
+            raise NotAvailable(error.message) from None
+
+    async def _on_any_broker(self, work: Callable[[Connection], Awaitable[T]]) -> T:
         tried: set[int] = set()
 
-        async def attempt() -> tuple[R, memoryview]:
+        async def attempt() -> T:
             connection = await self._cluster.any_connection(frozenset(tried))
             tried.add(connection.hello.broker_id)
-            _check_support(connection, api)
-            try:
-                return await self._cluster.request(connection, api, request, api.response)
-            except OutcomeUnknown as error:
-                raise NotAvailable(error.message) from None
+            return await work(connection)
 
-        result: tuple[R, memoryview] = await self._cluster.retrying(attempt)
+        result: T = await self._cluster.retrying(attempt)
         return result
 
     async def call_leader(

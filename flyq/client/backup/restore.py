@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TypeVar
 
+from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
-from flyq.client.backup.manifest import PartitionBackup
+from flyq.client.backup.manifest import DataFile, PartitionBackup
 from flyq.client.backup.plan import RestorePlan, TopicPlan
 from flyq.client.backup.remote import Remote, for_each
 from flyq.model.errors import (
@@ -37,6 +38,7 @@ _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
 _MAX_HOLE_OFFSETS = 2**31 - 1
 """The most offsets that one hole (a batch without records that stands in for missing offsets) can cover."""
+_END: tuple[Chunk | None, int] = None, 0
 
 
 class RestoreRun:
@@ -89,15 +91,28 @@ class RestoreRun:
 
         offset = await send()  # a request without records returns the offset at which to continue
         on_progress(sum(file.size for file in partition.files if file.next_offset <= offset))
+        cut = await self._scan(partition) if partition.transactional and offset != partition.end_offset else None
         while offset != partition.end_offset:
-            chunks = self._chunks(partition, offset)
-            chunk = await asyncio.to_thread(next, chunks, None)
+            chunks = _resolved(self._chunks(partition, offset), cut)
+            chunk, size = await asyncio.to_thread(next, chunks, _END)
             if chunk is None or parse_header(chunk.data).base_offset != offset:
                 raise CorruptState(f"{topic.new.name}-{number} does not match the backup; delete the topic")
             while chunk is not None:
-                offset, next_chunk = await asyncio.gather(send(chunk.data), asyncio.to_thread(next, chunks, None))
-                on_progress(len(chunk.data))
-                chunk = next_chunk if offset == chunk.next_offset else None
+                offset, following = await asyncio.gather(send(chunk.data), asyncio.to_thread(next, chunks, _END))
+                on_progress(size)
+                chunk, size = following if offset == chunk.next_offset else _END
+
+    async def _scan(self, partition: PartitionBackup) -> PartitionCut:
+        """Find the outcome of each transaction. This needs its own pass, because a marker follows its records."""
+        cut = PartitionCut(self._plan.cut)
+
+        def scan(file: DataFile) -> None:
+            for chunk in self._directory.chunks(file):
+                cut.scan(chunk.data)
+
+        for file in partition.files:
+            await asyncio.to_thread(scan, file)
+        return cut
 
     def _chunks(self, partition: PartitionBackup, offset: int) -> Iterator[Chunk]:
         """Yield the batches from `offset` on. Empty "hole" batches fill the offsets before the first file."""
@@ -143,6 +158,12 @@ class RestoreRun:
             _raise_first_error(issued.tokens, MetadataConflict)
         for acls in _pages(additions.acls):
             await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls))
+
+
+def _resolved(chunks: Iterable[Chunk], cut: PartitionCut | None) -> Iterator[tuple[Chunk | None, int]]:
+    """Yield each chunk as it is restored, with its size in the backup."""
+    for chunk in chunks:
+        yield chunk if cut is None else chunk._replace(data=memoryview(cut.resolve(chunk.data))), len(chunk.data)
 
 
 def _pages(items: list[T]) -> Iterator[list[T]]:

@@ -81,10 +81,15 @@ class ClusterMetadata(Message):
 
 
 class ExportMetadataRequest(Message):
-    """Requests one page of the cluster's metadata. Pages after the first contain only groups."""
+    """Requests one page of the cluster's metadata. Pages after the first contain only groups.
+
+    `index` is that of the first page's response, so that all pages show the same metadata (T12). The request must go to
+    the same broker. With 0, the page shows the latest metadata.
+    """
 
     page: Number = 0
     timeout_ms: Millis = 30_000
+    index: Id = 0
 
 
 class ExportMetadataResponse(Message):
@@ -102,12 +107,14 @@ class ExportRecordsRequest(PartitionRef):
     """Read stored batches from `offset` or the log start, whichever is higher.
 
     `last_epoch` is the leader epoch of the last record read, for truncation detection as in a fetch (C3).
+    `cut` is the Raft index of the backup's metadata. It is required once transactions are in use (T12).
     """
 
     offset: Id = 0
     max_bytes: Size = 1 << 20
     leader_epoch: Epoch = NO_EPOCH
     last_epoch: Epoch = NO_EPOCH
+    cut: Id | None = None
 
 
 class ExportRecordsResponse(PartitionResult):
@@ -115,6 +122,9 @@ class ExportRecordsResponse(PartitionResult):
 
     Compaction may have removed a record because a newer one with the same key exists below `compactable_to`. A backup
     must therefore copy at least up to that offset. Tombstones below the offset `tombstone_horizon` may have expired.
+
+    The marker of every decision up to the cut is below `log_end_offset`, in the log of `leader_epoch`. The batches can
+    be part of a backup only if its cut is at least `lowest_cut`. They have no flags unless `transactional` is set.
     """
 
     log_start_offset: int = 0
@@ -122,6 +132,9 @@ class ExportRecordsResponse(PartitionResult):
     log_size: int = 0
     tombstone_horizon: int = 0
     compactable_to: int = 0
+    leader_epoch: int = NO_EPOCH
+    lowest_cut: int = 0
+    transactional: bool = False
 
 
 class RestoreTopicRequest(Message):

@@ -29,6 +29,7 @@ from flyq.model.errors import (
     OffsetOutOfRange,
     StorageFull,
 )
+from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.isr import (
     LAG_SECONDS,
     NEARLY_CAUGHT_UP_SECONDS,
@@ -78,6 +79,7 @@ class Leader:
         self.pusher = Pusher(shared, store, state, self.epoch_start, now)
         self.produce_queue = ProduceQueue(shared, store, state.leader_epoch, self.pusher.appended)
         self.markers = self.produce_queue.markers
+        self.backup_cuts = BackupCuts(shared, store, self.markers)
         self._shared = shared
         self._store = store
         self._members = quorum(state.isr, None)

@@ -179,6 +179,8 @@ class Replica:
         # A positive `horizon` means that the compaction removed tombstones.
         if isinstance(self.role, Leader) and prepared.horizon > 0:
             self.role.pusher.generation += 1
+        if isinstance(self.role, Leader) and not prepared.trimmed_to:
+            self.role.backup_cuts.compacting(prepared.segment.next_offset)
         self.store.exclusive(Swap(prepared))
         return True
 

@@ -6,12 +6,12 @@ import asyncio
 
 import msgspec
 
-from flyq.broker.services.context import ClusterContext, LogContext
+from flyq.broker.services.context import ClusterContext, LogContext, ServedPartition
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage, TopicState
-from flyq.model.errors import FlyqError, InvalidRequest, LogTruncated, NotReady, OffsetOutOfRange
+from flyq.model.errors import FlyqError, InvalidRequest, LogTruncated, NotReady, OffsetOutOfRange, UnsupportedVersion
 from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_OFFSETS_PARTITION_BYTES, MAX_PAYLOAD
 from flyq.model.messages import backup as b
@@ -19,19 +19,48 @@ from flyq.model.messages import security as s
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import USER_PREFIX, Token, User
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
+from flyq.replica.core.backup_cuts import BackupCuts
+from flyq.replica.partition import Partition
+
+_MAX_KEPT_IMAGES = 4
+_KEEP_IMAGE_SECONDS = 60.0
 
 
-async def export_metadata(
-    context: ClusterContext, proposer: Proposer, request: ServiceRequest[b.ExportMetadataRequest]
-) -> Reply[b.ExportMetadataResponse]:
-    """Export the metadata once this broker has caught up with Raft, so that it includes every acknowledged change."""
-    message = request.message
-    await proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
-    image = context.image()
-    data, next_page = await asyncio.to_thread(_page, context, image, message.page)
-    if len(data) > MAX_PAYLOAD:
-        raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
-    return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
+class MetadataExport:
+    """Serves the pages of the metadata. It keeps an image for a while if a client needs further pages of it (T12)."""
+
+    def __init__(self, context: ClusterContext) -> None:
+        self._context = context
+        self._proposer = Proposer(context)
+        self._kept: dict[int, tuple[MetadataImage, asyncio.TimerHandle]] = {}
+
+    async def page(self, request: ServiceRequest[b.ExportMetadataRequest]) -> Reply[b.ExportMetadataResponse]:
+        """Export a page. An export begins once this broker has applied every acknowledged change."""
+        message = request.message
+        if not message.index:
+            await self._proposer.refresh(asyncio.get_running_loop().time() + message.timeout_ms / 1000)
+            image = self._context.image()
+        elif message.index in self._kept:
+            image = self._kept[message.index][0]
+        else:
+            raise NotReady(f"this broker no longer has the metadata at index {message.index}; start again at page 0")
+        data, next_page = await asyncio.to_thread(_page, self._context, image, message.page)
+        if len(data) > MAX_PAYLOAD:
+            raise InvalidRequest(f"the metadata has {len(data)} bytes; at most {MAX_PAYLOAD} can be exported")
+        if next_page:
+            self._keep(image)
+        return Reply(b.ExportMetadataResponse(image.index, request.peer.principal, next_page), (data,))
+
+    def _keep(self, image: MetadataImage) -> None:
+        if image.index in self._kept:
+            self._drop(image.index)
+        elif len(self._kept) == _MAX_KEPT_IMAGES:
+            self._drop(next(iter(self._kept)))
+        timer = asyncio.get_running_loop().call_later(_KEEP_IMAGE_SECONDS, self._drop, image.index)
+        self._kept[image.index] = image, timer
+
+    def _drop(self, index: int) -> None:
+        self._kept.pop(index)[1].cancel()
 
 
 def _page(context: ClusterContext, image: MetadataImage, page: int) -> tuple[bytes, int]:
@@ -111,18 +140,45 @@ async def export_records(
     message = request.message
     partition_id = PartitionId(message.topic_id, message.partition)
     try:
-        return await _read(context, partition_id, message)
+        partition = context.partitions.get(partition_id)
+        if not isinstance(partition, Partition):
+            return await _read(partition, message, context.response_size_limit())
+        cuts = partition.replica.leader.backup_cuts
+        return await read_for_cut(partition, cuts, message, context.response_size_limit())
     except OffsetOutOfRange:
         raise NotReady("the log start offset advanced during the read; retry") from None
     except FlyqError as error:
         raise client_partition_error(context, partition_id, error) from None
 
 
-async def _read(
-    context: LogContext, partition_id: PartitionId, message: b.ExportRecordsRequest
+async def read_for_cut(
+    partition: ServedPartition, cuts: BackupCuts, message: b.ExportRecordsRequest, size_limit: int
 ) -> Reply[b.ExportRecordsResponse]:
-    partition = context.partitions.get(partition_id)
-    committed = partition.latest_offset()  # raises if this leader's high watermark may be stale
+    """Read batches, and report what a backup needs to hold only whole transactions (T12). Raises `FlyqError`."""
+    leader_epoch = partition.leader_epoch
+    if message.cut is not None:
+        cuts.check_marked(message.cut)
+    elif cuts.transactions_in_use:
+        raise UnsupportedVersion(
+            "this cluster uses transactions, which this version of `flyq admin backup` could copy in part; upgrade "
+            "FlyQ on the machine that creates the backup"
+        )
+    reply = await _read(partition, message, size_limit)
+    if partition.leader_epoch != leader_epoch:
+        raise NotReady("the partition's leader changed during the read; retry")
+    response = reply.message
+    response.leader_epoch = leader_epoch
+    if reply.payload:
+        offset = max(message.offset, response.log_start_offset)
+        response.lowest_cut = cuts.lowest_cut(offset, _is_compacted(partition))
+        response.transactional = partition.log.has_transactions
+    return reply
+
+
+async def _read(
+    partition: ServedPartition, message: b.ExportRecordsRequest, size_limit: int
+) -> Reply[b.ExportRecordsResponse]:
+    committed = partition.latest_offset(committed=False)  # raises if this leader's high watermark may be stale
     log = partition.log
     # The tombstone horizon is the offset below which compaction may have removed tombstones.
     start, end, horizon = log.log_start_offset, log.log_end_offset, log.tombstone_horizon
@@ -131,8 +187,8 @@ async def _read(
         raise LogTruncated(f"the log ends at offset {end}, before {offset}")
     if committed <= offset < end:
         raise NotReady(f"offsets {offset} to {end - 1} are not committed yet; check the in-sync replicas")
-    max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, context.response_size_limit())
-    read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch)
+    max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, size_limit)
+    read = partition.read(offset, max_bytes, message.leader_epoch, message.last_epoch, committed=False)
     data = (await read if isinstance(read, asyncio.Future) else read).data
     if log.tombstone_horizon != horizon:
         raise NotReady("the log was compacted during the read; retry")
@@ -143,6 +199,10 @@ async def _read(
         log_size=sum(segment.size for segment in segments),
         tombstone_horizon=horizon,
     )
-    if log.config.compacts or log.compacted_to:
+    if _is_compacted(partition):
         response.compactable_to = min(segments[-1].base_offset, log.high_watermark)
     return Reply(response, (data,) if len(data) else ())
+
+
+def _is_compacted(partition: ServedPartition) -> bool:
+    return partition.log.config.compacts or partition.log.compacted_to > 0

@@ -19,7 +19,7 @@ from flyq.model.messages import backup as b
 from flyq.model.messages.kafka_admin import KafkaNewTopic
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
-from flyq.records.header import NO_PRODUCER, check_batch, parse_header, stamp_producer
+from flyq.records.header import CONTROL, NO_PRODUCER, TRANSACTIONAL, check_batch, parse_header, stamp_producer
 from flyq.replica.partition import Partition
 
 
@@ -107,6 +107,8 @@ def _prepare(data: memoryview) -> Batches:
     position = 0
     while position < len(data):
         header = check_batch(data, position, len(data) - position)
+        if header.attributes & (TRANSACTIONAL | CONTROL):  # no marker would ever end its transaction (T12)
+            raise InvalidBatch(f"the batch at offset {header.base_offset} is transactional and cannot be restored")
         if batches and header.base_offset != batches[-1][1].next_offset:
             raise InvalidBatch(f"the batch at offset {header.base_offset} does not follow the previous one")
         if header.producer_id != NO_PRODUCER:

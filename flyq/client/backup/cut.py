@@ -1,0 +1,40 @@
+"""Turns the batches in a backup into those of the transactions that had committed at its cut (T12). No I/O."""
+
+from __future__ import annotations
+
+from flyq.host.filesystem import Buffer
+from flyq.records.header import BatchHeader, iter_headers
+from flyq.records.markers import COMMIT, decision_index, is_marker, is_transactional_data, without_transaction
+from flyq.records.transactions import TransactionFold
+from flyq.records.visibility import with_holes
+
+
+class PartitionCut:
+    """One partition at Raft index `cut`. Pass all its batches to `scan`, in order, before any to `resolve`."""
+
+    def __init__(self, cut: int) -> None:
+        self._cut = cut
+        self._fold = TransactionFold()
+
+    def scan(self, data: Buffer) -> None:
+        """Note the outcomes in the next batches. A commit after the cut counts as an abort."""
+        for _, header in iter_headers(data):
+            is_late = is_marker(header) and decision_index(header) > self._cut
+            self._fold.apply(header._replace(attributes=header.attributes & ~COMMIT) if is_late else header)
+
+    def resolve(self, data: Buffer) -> Buffer:
+        """Return batches for the same offsets, with committed ones unflagged, and holes for the others and markers."""
+        view = memoryview(with_holes(data, self._is_left_out))
+        pieces: list[Buffer] = []
+        for position, header in iter_headers(view):
+            batch = view[position : position + header.size]
+            pieces.append(without_transaction(batch) if is_transactional_data(header) else batch)
+        return b"".join(pieces)
+
+    def _is_left_out(self, header: BatchHeader) -> bool:
+        if not is_transactional_data(header):
+            return False
+        undecided = self._fold.open.get(header.producer_id)
+        if undecided is not None and undecided.first_offset <= header.base_offset:
+            return True
+        return self._fold.aborted.covers(header.producer_id, header.base_offset)

@@ -1,0 +1,51 @@
+"""Decide for which cuts a leader's log can be exported (T12). A cut is the Raft index at which a backup is taken."""
+
+from __future__ import annotations
+
+from flyq.model.errors import NotReady
+from flyq.replica.core.markers import Markers
+from flyq.replica.core.state import ReplicationState
+from flyq.replica.core.store import Store
+
+
+class BackupCuts:
+    """What a backup needs to know about one partition in one leader epoch."""
+
+    __slots__ = ("_compacted_at", "_compacted_below", "_elected_at", "_markers", "_shared", "_store")
+
+    def __init__(self, shared: ReplicationState, store: Store, markers: Markers) -> None:
+        self._shared = shared
+        self._store = store
+        self._markers = markers
+        self._elected_at = shared.image.index
+        self._compacted_at = self._compacted_below = 0
+
+    @property
+    def transactions_in_use(self) -> bool:
+        """Whether a backup without a cut could hold part of a transaction."""
+        return self._store.log.has_transactions or bool(self._shared.image.transactions.ids)
+
+    def check_marked(self, cut: int) -> None:
+        """Raise `NotReady` unless the log has the marker of every decision up to `cut`."""
+        if self._shared.image.index < cut:
+            raise NotReady(f"the leader of partition {self._store.id} has not applied the backup's metadata yet")
+        if any(marker.decision.index <= cut for marker in self._markers.unwritten):
+            raise NotReady(f"partition {self._store.id} lacks a transaction marker; check its leader's disk")
+
+    def compacting(self, end_offset: int) -> None:
+        """Record that a compacted segment, which ends at `end_offset`, is about to replace its sources."""
+        self._compacted_at = self._shared.image.index
+        self._compacted_below = max(self._compacted_below, end_offset)
+
+    def lowest_cut(self, offset: int, is_compacted: bool) -> int:
+        """Return the lowest cut of a backup that can hold the batches which were just read at `offset`.
+
+        Compaction clears the flag of committed batches and removes the records that they replace (T9), so a restore
+        can no longer leave those transactions out. `is_compacted` says whether the topic is or was compacted.
+        """
+        if not self.transactions_in_use:
+            return 0
+        if offset < self._compacted_below:
+            return self._compacted_at
+        # Any replica may have compacted any part of the log before the election.
+        return self._elected_at if is_compacted else 0
