@@ -127,3 +127,13 @@ def test_min_insync_replicas_of_a_broker_is_ignored(manifest, side):
     [topic] = RestorePlan(manifest, target, RestoreOptions(), "anonymous", 0).topics
     assert topic.min_insync_replicas == 2
     assert "min.insync.replicas" not in topic.new.configs
+
+
+def test_only_a_manifest_with_a_cut_has_transactions(manifest):
+    manifest.partitions["orders"][0].transactional = True
+    with pytest.raises(CorruptState, match="has no cut"):
+        decode_manifest(encode_manifest(manifest), "manifest")
+    manifest.cut = 7
+    assert decode_manifest(encode_manifest(manifest), "manifest") == manifest
+    with pytest.raises(CorruptState, match="do not match format 1"):
+        decode_manifest(encode_manifest(manifest).replace(b"backup 2", b"backup 1"), "manifest")
