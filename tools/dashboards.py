@@ -144,6 +144,31 @@ CLUSTER = Dashboard(
                 "ISR expansions": "sum(increase(flyq_isr_expands_total{@}[$__rate_interval]))",
             },
         ),
+        Panel(
+            "Transactions",
+            {
+                "committed": rate("flyq_transaction_commits_total", "cluster"),
+                "aborted: {{cause}}": rate("flyq_transaction_aborts_total", "cause"),
+            },
+            RATE,
+        ),
+        Panel(
+            "Oldest transaction",
+            {
+                "open": "max(flyq_transaction_oldest_open_seconds{@})",
+                "awaiting a marker": "max(flyq_transaction_marker_wait_seconds{@})",
+            },
+            SECONDS,
+            bad=300,
+        ),
+        Panel(
+            "Transactional ids",
+            {
+                "all": "max(flyq_transactional_ids{@})",
+                "open": "max(flyq_transactions_open{@})",
+                "awaiting markers": "max(flyq_transactions_awaiting_markers{@})",
+            },
+        ),
     ),
 )
 

@@ -234,6 +234,26 @@ groups:
           description: "Event loop lag p99 is {{ $value | humanizeDuration }}, which delays every request."
           runbook: docs/runbook.md#event-loop-lag
 
+  - name: flyq-transactions
+    rules:
+      - alert: FlyqTransactionOpen
+        expr: max by (cluster) (flyq_transaction_oldest_open_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction has been open for {{ $value | humanizeDuration }}"
+          description: "Consumers of its partitions wait for it. Find it with flyq admin transactions list."
+          runbook: docs/runbook.md#transaction-open
+
+      - alert: FlyqTransactionMarkers
+        expr: max by (cluster) (flyq_transaction_marker_wait_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A decided transaction has lacked a marker for {{ $value | humanizeDuration }}"
+          description: "Its producer cannot write to that partition, and consumers may be waiting. flyq doctor names the partition."
+          runbook: docs/runbook.md#transaction-markers
+
   - name: flyq-groups
     rules:
       - alert: FlyqGroupLate

@@ -292,6 +292,7 @@ class BrokerCore:
             self.facts,
             self._disk_reserve,
             settings.certificates,
+            manager.transactions.activity,
             by_topic=settings.metrics_by_topic,
         )
         describer = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)

@@ -21,6 +21,7 @@ _STATUS: dict[type[FlyqError], int] = {
     errors.UnknownPartition: 404,
     errors.UnknownApi: 404,
     errors.UnknownGroup: 404,
+    errors.UnknownTransactionalId: 404,
     errors.UnknownBroker: 404,
     errors.UnknownIndex: 404,
     errors.InvalidName: 400,

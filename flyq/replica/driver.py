@@ -223,6 +223,7 @@ class ReplicationDriver:
             self._announce(swept)
 
     def _announce(self, swept: SweptTransaction) -> None:
+        self._context.swept_transactions += 1
         state = self.shared.image.topic_by_id(swept.partition.topic_id)
         if state is not None:
             text = (

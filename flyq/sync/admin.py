@@ -14,6 +14,7 @@ class Admin:
         self._run = background.run
         self._inner = inner
 
+    abort_transaction = blocking(AsyncAdmin.abort_transaction)
     acknowledge_loss = blocking(AsyncAdmin.acknowledge_loss)
     add_broker = blocking(AsyncAdmin.add_broker)
     alter_acls = blocking(AsyncAdmin.alter_acls)
@@ -47,10 +48,12 @@ class Admin:
     describe_indexes = blocking(AsyncAdmin.describe_indexes)
     describe_logs = blocking(AsyncAdmin.describe_logs)
     describe_partitions = blocking(AsyncAdmin.describe_partitions)
+    describe_producers = blocking(AsyncAdmin.describe_producers)
     describe_quotas = blocking(AsyncAdmin.describe_quotas)
     describe_raft = blocking(AsyncAdmin.describe_raft)
     describe_tokens = blocking(AsyncAdmin.describe_tokens)
     describe_topics = blocking(AsyncAdmin.describe_topics)
+    describe_transactions = blocking(AsyncAdmin.describe_transactions)
     describe_users = blocking(AsyncAdmin.describe_users)
     drain_broker = blocking(AsyncAdmin.drain_broker)
     elect_leaders = blocking(AsyncAdmin.elect_leaders)
@@ -63,6 +66,7 @@ class Admin:
     list_offsets = blocking(AsyncAdmin.list_offsets)
     list_reassignments = blocking(AsyncAdmin.list_reassignments)
     list_topics = blocking(AsyncAdmin.list_topics)
+    list_transactions = blocking(AsyncAdmin.list_transactions)
     plan_reassignments = blocking(AsyncAdmin.plan_reassignments)
     reassign_partitions = blocking(AsyncAdmin.reassign_partitions)
     rebuild_indexes = blocking(AsyncAdmin.rebuild_indexes)

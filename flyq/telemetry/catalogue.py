@@ -184,6 +184,28 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                ("group", "state"), "`rebalancing` for minutes"),
         Metric("flyq_consumer_group_rebalances_total", COUNTER, "Group rebalances", _GROUP, "more than a few an hour"),
     ),
+    "Transactions": (
+        Metric("flyq_transactions_open", GAUGE, "Open transactions in the cluster"),
+        Metric("flyq_transaction_oldest_open_seconds", GAUGE, "Age of the oldest open transaction, or 0", (),
+               "above 300"),
+        Metric("flyq_transactions_awaiting_markers", GAUGE,
+               "Transactional ids whose decided transaction lacks a replicated marker in some partition"),
+        Metric("flyq_transaction_marker_wait_seconds", GAUGE, "Longest current wait for a marker, to within a second",
+               (), "above 30"),
+        Metric("flyq_transactional_ids", GAUGE, "Transactional ids, including idle ones", (),
+               "above 80 % of `flyq_transactional_ids_limit`"),
+        Metric("flyq_transactional_ids_limit", GAUGE, "Limit on transactional ids; beyond it, idle ones are evicted"),
+        Metric("flyq_transaction_state_bytes", GAUGE, "Estimated metadata size of unfinished transactions", (),
+               "near the limit of 32 MiB"),
+        Metric("flyq_transaction_commits_total", COUNTER, "Committed transactions; counted by the controller"),
+        Metric("flyq_transaction_aborts_total", COUNTER,
+               "Aborted transactions, counted by the controller: `producer`, `fenced` (by a new producer), `timeout`, "
+               "`operator`, `recovery` (possible data loss). Leaders count `sweep` in each log with an unknown outcome",
+               ("cause",), "`timeout`, `recovery` or `sweep` increasing"),
+        Metric("flyq_partition_unstable_records", GAUGE,
+               "Offsets from the last stable offset to the high watermark, which consumers wait for; reported by the "
+               "leader, and absent if 0", _PARTITION, "growing"),
+    ),
     "Indexes": (
         Metric("flyq_index_density", GAUGE, "Entries per MiB of log; `index` is `offset` or a secondary index field",
                _INDEX),

@@ -15,6 +15,7 @@ from typing import Any
 
 from flyq.broker.cluster.raft_view import StandaloneRaftView
 from flyq.broker.monitoring.health import HealthFacts
+from flyq.broker.monitoring.transactions import TransactionActivity
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import ClusterContext, LogContext
@@ -164,7 +165,6 @@ def make_pipeline(cluster: ClusterContext, logs: LogContext) -> Pipeline:
     """The real request path, without quotas or an audit log."""
     auditor = Auditor(cluster.image, lambda event: None, lambda text, principal: None)
     proposer = TransactionProposer(lambda command: cluster.consensus.propose(command), cluster.image, cluster.wall_ms)
-    services = BrokerServices(
-        cluster, logs, Quotas(), auditor, transactions=Transactions(proposer, TransactionChanges())
-    )
+    transactions = Transactions(proposer, TransactionChanges(), TransactionActivity(lambda: 0.0, lambda: True))
+    services = BrokerServices(cluster, logs, Quotas(), auditor, transactions=transactions)
     return Pipeline(services, cluster, logs.response_size_limit)

@@ -11,6 +11,7 @@ from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
+from flyq.broker.monitoring.transactions import TransactionActivity
 from flyq.broker.services.context import LogContext
 from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
@@ -27,6 +28,7 @@ def start_monitoring(
     health_facts: Callable[[], HealthFacts],
     disk_reserve: DiskReserve,
     certificates: Callable[[], Sequence[CertificateInfo]],
+    transactions: TransactionActivity,
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag]:
@@ -41,4 +43,7 @@ def start_monitoring(
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)
     for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
+    metrics.source(
+        lambda: transactions.snapshots(context.image(), context.wall_ms(), partitions.context.swept_transactions)
+    )
     return monitor, lag

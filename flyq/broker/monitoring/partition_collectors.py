@@ -91,6 +91,7 @@ class PartitionCollector:
     def _logs(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:
         logs = [Series(name, self._by_topic) for name in _LOG_METRICS]
         indexes = [Series(name, self._by_topic) for name in _INDEX_METRICS]
+        unstable = Series("flyq_partition_unstable_records", self._by_topic)
         now_ms = self._wall_ms()
         for partition in served:
             log, labels = partition.log, _labels(partition)
@@ -115,9 +116,11 @@ class PartitionCollector:
                 max(0, state.built_ms) / 1000,
             )
             _add(logs, labels, log_values)
+            if partition.leads and (held := log.high_watermark - log.last_stable_offset) > 0:
+                unstable.add(labels, held)
             _add(indexes, (*labels, OFFSET_INDEX), index_values)
             yield None
-        for metric in (*logs, *indexes):
+        for metric in (*logs, *indexes, unstable):
             yield metric.snapshot()
 
     def _followers(self, served: Collection[Partition]) -> Iterator[Snapshot | None]:

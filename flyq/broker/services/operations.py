@@ -117,8 +117,12 @@ def _bind(handler: Callable[[*Ts, ServiceRequest[Q]], ServiceResult[R]], *depend
     return partial(handler, *dependencies)  # type: ignore[call-arg]  # mypy cannot bind variadic parameters
 
 
+def _transaction_admin(d: Dependencies) -> TransactionAdminHandlers:
+    return TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer, d.transactions.activity)
+
+
 def _produce_handler(d: Dependencies) -> ProduceHandler:
-    proposer, changes = d.transactions
+    proposer, changes, _ = d.transactions
     metadata = TransactionMetadata(d.cluster.image, Proposer(d.cluster).refresh, proposer.submit, changes.wait)
     return ProduceHandler(d.logs, KafkaLevel(d.cluster), EarlyWrites(metadata))
 
@@ -179,12 +183,12 @@ _DECLARED = (
     ),
     ServiceOperation(
         "describe_transactions", t.DescribeTransactionsRequest, t.DescribeTransactionsResponse,
-        lambda d: TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer).describe,
+        lambda d: _transaction_admin(d).describe,
         acl.DESCRIBE_TRANSACTIONS, quotas.RATES, audit.DENIALS_ONLY,
     ),
     ServiceOperation(
         "abort_transaction", t.AbortTransactionRequest, t.TransactionResponse,
-        lambda d: d.transactional.tracked(TransactionAdminHandlers(d.cluster, d.transactional, d.authorizer).abort),
+        lambda d: d.transactional.tracked(_transaction_admin(d).abort),
         acl.ABORT_TRANSACTION, quotas.RATES, audit.TRANSACTION,
     ),
     ServiceOperation(

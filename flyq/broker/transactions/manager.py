@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
+from flyq.broker.monitoring.transactions import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.broker.transactions.timeout_driver import TimeoutDriver
@@ -27,6 +28,7 @@ class Transactions(NamedTuple):
 
     proposer: TransactionProposer
     changes: TransactionChanges
+    activity: TransactionActivity
 
 
 class TransactionManager:
@@ -38,7 +40,8 @@ class TransactionManager:
         self._propose_standalone = DiskReserveProposer(control_plane.consensus, make_room)
         self._proposer = TransactionProposer(self._commit, lambda: control_plane.machine.image, clock.wall_ms)
         self._timeouts: TimeoutDriver | None = None
-        self.transactions = Transactions(self._proposer, TransactionChanges())
+        activity = TransactionActivity(clock.monotonic, control_plane.consensus.is_leader)
+        self.transactions = Transactions(self._proposer, TransactionChanges(), activity)
         control_plane.add_listener(self._changed)
 
     def start(self, broker_id: int, publish: Callable[[str], None]) -> None:
@@ -64,6 +67,7 @@ class TransactionManager:
     def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         if after.transactions is not before.transactions:
             self.transactions.changes.changed(before.transactions, after.transactions)
+            self.transactions.activity.changed(before, after, records)
 
     async def stop(self) -> None:
         """Stop the timeouts, and fail the pending operations."""

@@ -15,6 +15,7 @@ SUBCOMMANDS = {
     "indexes": ("flyq.cli.admin.indexes:indexes", "Inspect, verify and rebuild indexes."),
     "brokers": ("flyq.cli.admin.brokers:brokers", "List, add, replace and remove brokers."),
     "groups": ("flyq.cli.admin.groups.command:groups", "Manage consumer groups and their offsets."),
+    "transactions": ("flyq.cli.admin.transactions:transactions", "Inspect and abort transactions."),
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
     "backup": ("flyq.cli.admin.backup:backup", "Create, verify and restore backups."),

@@ -178,7 +178,7 @@ async def describe(
             for problem in state.problems:
                 print(f"{state.topic}-{state.partition}: {problem.kind}: {problem.reason}")
         print()
-        emit_table(rows, LOG_COLUMNS)
+        emit_table(rows, _with_last_stable(LOG_COLUMNS, rows))
         if secondary := secondary_rows(indexes):
             print()
             emit_table(secondary, SECONDARY_COLUMNS)
@@ -207,6 +207,14 @@ def _replica_rows(state: PartitionDescription) -> Iterable[dict[str, Any]]:
             "lag_records": 0 if is_leader else follower.lag_records if follower is not None and lag_known else None,
             "caught_up_ms": None if is_leader or follower is None or not lag_known else follower.caught_up_ms,
         }
+
+
+def _with_last_stable(columns: Sequence[Column], rows: Iterable[dict[str, Any]]) -> Sequence[Column]:
+    """Add the last stable offset before the high watermark, if a transaction makes them differ in some row."""
+    if not any(0 <= row["last_stable_offset"] < row["high_watermark"] for row in rows):
+        return columns
+    position = [column.key for column in columns].index("high_watermark")
+    return (*columns[:position], Column("LAST STABLE", "last_stable_offset", number=True), *columns[position:])
 
 
 REPLICA_COLUMNS = (
@@ -265,7 +273,7 @@ def list_offsets(
     ]
     if at_ms is not None:
         columns.append(Column("AT TIME", "offset_at_time", number=True))
-    emit(form, {"partitions": rows}, rows, columns)
+    emit(form, {"partitions": rows}, rows, _with_last_stable(columns, rows))
 
 
 async def _offset_rows(
@@ -277,6 +285,7 @@ async def _offset_rows(
         await admin.list_offsets(dict.fromkeys(tps, position), isolation_level="read_uncommitted")
         for position in ("earliest", "latest", "log_end")
     ]
+    stable = await admin.list_offsets(dict.fromkeys(tps, "latest"))
     by_time = {} if at_ms is None else await admin.list_offsets(dict.fromkeys(tps, at_ms))
     return [
         {
@@ -286,6 +295,7 @@ async def _offset_rows(
             "high_watermark": high[tp].offset,
             "log_end_offset": end[tp].offset,
             "offset_at_time": by_time[tp].offset if tp in by_time and by_time[tp].offset >= 0 else None,
+            "last_stable_offset": min(stable[tp].offset, high[tp].offset),
         }
         for tp in tps
     ]

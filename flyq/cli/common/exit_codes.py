@@ -18,7 +18,7 @@ MEANINGS: dict[int, str] = {
     FAILED: "failed",
     USAGE: "invalid usage",
     PARTLY_FAILED: "partial failure; the output lists the failed items",
-    NOT_FOUND: "topic, partition, broker, group, user or token not found",
+    NOT_FOUND: "topic, partition, broker, group, transactional ID, user or token not found",
     UNREACHABLE: "broker unreachable or request timed out",
     UNHEALTHY: "reachable but unhealthy",
     INTERRUPTED: "interrupted",
@@ -30,7 +30,7 @@ _BY_ERROR: tuple[tuple[tuple[type[e.FlyqError], ...], int], ...] = (
     (
         (
             e.UnknownTopic, e.UnknownTopicId, e.UnknownPartition, e.UnknownBroker, e.UnknownGroup, e.UnknownMember,
-            e.UnknownUser, e.UnknownToken,
+            e.UnknownUser, e.UnknownToken, e.UnknownTransactionalId,
         ),
         NOT_FOUND,
     ),

@@ -30,6 +30,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
             f"flyq doctor {facts.version}, {format_time_ms(facts.now_ms)}\n"
             "Cluster diagnostics and findings (findings.json; docs/runbook.md explains each code).\n"
             "Contains topic and group names, addresses and settings; no records, keys or passwords.\n"
+            "transactions.json has the transactional IDs of unfinished transactions.\n"
         ),
         "findings.json": _json([finding.row() for finding in findings]),
         "addresses.json": _json({"bootstrap": document["bootstrap"], "advertised": document["advertised"]}),
@@ -40,6 +41,7 @@ def files(facts: Facts, findings: Iterable[Finding]) -> dict[str, str]:
         "topics.json": _json(document["topics"]),
         "configs.json": _json(document["cluster_configs"]),
         "groups.json": _json(document["groups"]),
+        "transactions.json": _json(document["transactions"]),
         "compaction.json": _json([{"broker": broker, **info} for broker, info in document["compaction"]]),
         "indexes.json": _json([{"broker": broker, **info} for broker, info in document["indexes"]]),
         "health.json": _json(_health(facts)),

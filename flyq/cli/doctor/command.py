@@ -11,7 +11,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY, UNREACHABLE
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.doctor import brokers, cluster, expiry
+from flyq.cli.doctor import brokers, cluster, expiry, transactions
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
@@ -33,6 +33,8 @@ CHECKS = (
     cluster.partitions,
     cluster.groups,
     cluster.group_lag,
+    transactions.unfinished,
+    transactions.id_limit,
     cluster.compaction,
     cluster.indexes,
     cluster.configurations,
@@ -50,8 +52,8 @@ def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) ->
     """Diagnose cluster problems and suggest fixes.
 
     Checks addresses, versions, certificates, clocks, disks, the metadata quorum, partitions, groups, lag,
-    compaction, indexes and settings. Each finding names its entry in docs/runbook.md. Exits with 10 if there is a
-    problem, or 5 if no broker is reachable.
+    transactions, compaction, indexes and settings. Each finding names its entry in docs/runbook.md. Exits with 10 if
+    there is a problem, or 5 if no broker is reachable.
     """
     ignored = _codes(ignore)
     facts = run_async(collect(target, metrics=bundle is not None))

@@ -20,6 +20,7 @@ from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.core import ConfigValue, TopicDescription
 from flyq.model.messages.index import IndexInfo
 from flyq.model.messages.offset import GroupListing
+from flyq.model.messages.transaction import TransactionInfo
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.version import __version__
@@ -92,6 +93,8 @@ class Facts(msgspec.Struct):
     metrics: dict[int, str] = {}
     failed_checks: dict[str, str] = {}
     accelerator_problem: str | None = None
+    transactions: list[TransactionInfo] = []
+    """Only the unfinished ones."""
 
 
 async def collect(target: Target, *, metrics: bool) -> Facts:
@@ -147,11 +150,12 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
         "indexes": (_indexes(client), []),
     }
     registered_brokers = facts.cluster.brokers if facts.cluster is not None else []
-    responses, facts.advertised = await asyncio.gather(
+    responses, facts.advertised, facts.transactions = await asyncio.gather(
         asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
         asyncio.gather(
             *(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in registered_brokers)
         ),
+        _request_or_default(facts, "transactions", _transactions(client, facts.cluster), []),
     )
     raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging, compaction, indexes = (
         responses
@@ -188,6 +192,13 @@ async def _lagging_positions(client: Client) -> list[Position]:
     if snapshot.sample.errors:
         raise NotAvailable("; ".join(snapshot.sample.errors))
     return [position for position in snapshot.positions if position.lag]
+
+
+async def _transactions(client: Client, cluster: c.DescribeClusterResponse | None) -> list[TransactionInfo]:
+    """A broker that is too old to list transactions reports no transactional ids, and is not asked."""
+    if cluster is None or not cluster.transactional_ids:
+        return []
+    return await client.admin.list_transactions(active_only=True)
 
 
 async def _indexes(client: Client) -> list[BrokerIndex]:

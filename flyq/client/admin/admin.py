@@ -17,6 +17,7 @@ from flyq.client.admin.indexes import BrokerIndex, IndexAdmin, IndexCheck, Index
 from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
+from flyq.client.admin.transactions import TransactionAdmin, TransactionalIdName
 from flyq.client.arguments import checked_methods, to_ms, to_seconds, to_timestamp
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -42,6 +43,7 @@ from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
+from flyq.model.messages import transaction as t
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
 
@@ -63,6 +65,7 @@ class Admin:
         self._executor = RequestExecutor(cluster)
         self._topics = TopicAdmin(self._executor)
         self._groups = GroupAdmin(self._executor)
+        self._transactions = TransactionAdmin(self._executor)
         self._cluster = ClusterAdmin(self._executor)
         self._reassignments = ReassignmentAdmin(self._executor, self._cluster)
         self._compaction = CompactionAdmin(self._executor)
@@ -428,6 +431,89 @@ class Admin:
             GroupHasMembers: The group has active members.
         """
         return await self._groups.import_group_offsets(data, group, dry_run=dry_run)
+
+    # -- transactions ---------------------------------------------------------------------------------------
+
+    async def list_transactions(self, *, active_only: bool = False) -> list[t.TransactionInfo]:
+        """List the transactional IDs that the caller may describe.
+
+        Args:
+            active_only: Omit IDs that have no open transaction and await no marker.
+
+        Returns:
+            The state of each ID, ordered by ID.
+
+        Raises:
+            NotAvailable: The cluster has no controller.
+            UnknownApi: The broker is too old to support transactions.
+        """
+        return await self._transactions.list_transactions(active_only)
+
+    async def describe_transactions(
+        self, transactional_ids: Iterable[TransactionalIdName], *, raise_errors: bool = True
+    ) -> dict[bytes, t.TransactionInfo]:
+        """Describe transactional IDs.
+
+        Args:
+            transactional_ids: The IDs.
+            raise_errors: If false, report errors in the result instead of raising the first.
+
+        Returns:
+            The state, producer, age, partitions and groups by ID.
+
+        Raises:
+            UnknownTransactionalId: An ID does not exist or has expired.
+            NotAvailable: The cluster has no controller.
+        """
+        return await self._transactions.describe_transactions(transactional_ids, raise_errors)
+
+    async def abort_transaction(
+        self,
+        transactional_id: TransactionalIdName,
+        *,
+        producer_id: int | None = None,
+        producer_epoch: int | None = None,
+        timeout_ms: int | timedelta = 30_000,
+    ) -> None:
+        """Abort an open transaction and fence its producer. Consumers continue once the markers are written.
+
+        Args:
+            transactional_id: The ID.
+            producer_id: With `producer_epoch`, abort only if these values from a description are still current.
+            producer_epoch: See `producer_id`.
+            timeout_ms: How long the broker may take, in milliseconds.
+
+        Raises:
+            UnknownTransactionalId: The ID does not exist, or `producer_id` does not belong to it.
+            InvalidTransactionState: No transaction is open.
+            FencedProducer: The given epoch is no longer current.
+            OutcomeUnknown: The abort was not confirmed in time.
+        """
+        await self._transactions.abort_transaction(transactional_id, producer_id, producer_epoch, to_ms(timeout_ms))
+
+    async def describe_producers(
+        self,
+        partitions: Iterable[TopicPartition],
+        *,
+        timeout_ms: int | timedelta | None = None,
+        raise_errors: bool = True,
+    ) -> dict[TopicPartition, list[t.ProducerInfo]]:
+        """List the idempotent and transactional producers of partitions.
+
+        Args:
+            partitions: The partitions.
+            timeout_ms: How long to wait for their leaders, in milliseconds. The default is `request_timeout_ms`.
+            raise_errors: If false, omit partitions that could not be described.
+
+        Returns:
+            The producers by partition. Consumers wait at the lowest `transaction_start_offset` that is not -1.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            UnknownPartition: A partition does not exist.
+        """
+        seconds = None if timeout_ms is None else to_ms(timeout_ms) / 1000
+        return await self._transactions.describe_producers(partitions, seconds, raise_errors)
 
     # -- cluster --------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from aiohttp import web
 from flyq.gateway.dispatcher import RequestDispatcher, number
 from flyq.gateway.responses import error_body, json_response, message_to_dict
 from flyq.gateway.rest.groups import RestGroups
+from flyq.gateway.rest.transactions import RestTransactions
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError
@@ -35,6 +36,7 @@ class RestCluster:
     def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._dispatch = dispatch
         self._groups = RestGroups(dispatch, wall_ms)
+        self._transactions = RestTransactions(dispatch)
         self._wall_ms = wall_ms
 
     def routes(self) -> list[web.RouteDef]:
@@ -55,14 +57,15 @@ class RestCluster:
         return json_response(message_to_dict(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
-        """Report the same problems as `flyq admin cluster health`. `?lag=1` also checks consumer groups."""
+        """Report the same problems as `flyq admin cluster health`. `?lag=1` adds groups and transactions."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = request.query.get("lag") in ("1", "true")
-        responses, unhealthy, groups = await asyncio.gather(
+        responses, unhealthy, groups, overdue = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._lagging_groups(request, with_lag),
+            self._overdue_transactions(request, cluster, with_lag),
         )
         problems: list[tuple[str, str, str]] = []
         if cluster.controller is None:
@@ -74,6 +77,7 @@ class RestCluster:
             problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
         explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
         problems += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
+        problems += overdue
         extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
             {"what": subject, "code": code, "reason": reason, "runbook": runbook(code)}
@@ -84,6 +88,13 @@ class RestCluster:
 
     async def _lagging_groups(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
         return await self._groups.lagging(request) if enabled else []
+
+    async def _overdue_transactions(
+        self, request: web.Request, cluster: c.DescribeClusterResponse, enabled: bool
+    ) -> list[tuple[str, str, str]]:
+        if enabled and cluster.transactional_ids and cluster.controller is not None:
+            return await self._transactions.problems(request)
+        return []
 
     async def _unhealthy_partitions(self, request: web.Request, leader: int | None) -> list[c.PartitionDescription]:
         """Return the unhealthy partitions that `leader` leads. With None, ask this broker about all partitions."""

@@ -14,6 +14,7 @@ from flyq.gateway.rest.cluster import RestCluster
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.lookup import RestLookup
 from flyq.gateway.rest.records import RestRecords
+from flyq.gateway.rest.transactions import RestTransactions
 from flyq.model.errors import FlyqError, InvalidRequest, NotLeader, error_from_code
 from flyq.model.limits import MAX_TOPICS_PER_REQUEST
 from flyq.model.messages import cluster as c
@@ -36,6 +37,7 @@ class Rest:
         self._parts = (
             RestCluster(self._dispatcher, wall_ms),
             RestGroups(self._dispatcher, wall_ms),
+            RestTransactions(self._dispatcher),
             RestLookup(self._dispatcher),
             RestRecords(self._dispatcher, wall_ms),
         )

@@ -10,6 +10,7 @@ const PAGES = [
   ["partitions", "Partition health", "partitions"],
   ["messages", "Messages", "messages"],
   ["groups", "Groups", "groups"],
+  ["transactions", "Transactions", "transactions"],
   ["compaction", "Compaction", "compaction"],
   ["activity", "Activity", "activity"],
 ];

@@ -13,6 +13,16 @@ export const quoted = (text) => {
 export function flyq(name, topic, options) {
   const words = Object.entries(options).filter(([, value]) => value !== "" && value !== null && value !== undefined && value !== false);
   const parts = [`flyq ${name}`, quoted(topic), ...words.map(([name, value]) => (value === true ? name : `${name} ${quoted(value)}`))];
-  if (location.host !== "localhost:7171" && location.host !== "127.0.0.1:7171") parts.push(`-b ${quoted(location.host)}`);
-  return parts.join(" ");
+  return [...parts, ...bootstrapOption()].join(" ");
+}
+
+const bootstrapOption = () => (location.host === "localhost:7171" || location.host === "127.0.0.1:7171" ? [] : [`-b ${quoted(location.host)}`]);
+
+/** Build the command that aborts a transaction, from its percent-encoded ID. The CLI reads `\xNN` as a byte. */
+export function abortCommand(encodedId) {
+  const id = encodedId.replace(/^-/, "\\x2d").replace(/%([0-9A-F]{2})/g, (_, hex) => {
+    const char = String.fromCharCode(parseInt(hex, 16));
+    return /[ -[\]-~]/.test(char) ? char : `\\x${hex.toLowerCase()}`;
+  });
+  return ["flyq admin transactions abort", quoted(id), ...bootstrapOption()].join(" ");
 }

@@ -69,7 +69,7 @@ class BrokerDescription(Message):
 class DescribeClusterResponse(Message):
     """The cluster as the responding broker sees it. `index` is the Raft index of that broker's metadata.
 
-    `controller` is the Raft leader. `partitions` and the fields after it count partitions.
+    `controller` is the Raft leader. The fields from `partitions` to `reassigning` count partitions.
     """
 
     cluster_id: str
@@ -83,6 +83,7 @@ class DescribeClusterResponse(Message):
     under_min_isr: int = 0
     under_replicated: int = 0
     reassigning: int = 0
+    transactional_ids: int = 0
 
 
 # -- describe_partitions (13) -----------------------------------------------------------------------------

@@ -513,6 +513,7 @@ class LogInfo(PartitionResult):
     health: str = "ok"
     compacted_to: int = 0
     segments: list[SegmentInfo] = field(default_factory=list)
+    last_stable_offset: int = -1
 
 
 class DescribeLogsResponse(Message):

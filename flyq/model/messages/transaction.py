@@ -131,6 +131,9 @@ class TransactionInfo(Result):
         partitions: The (topic, partition) pairs of the open transaction, or else those that lack their marker.
         groups: The groups whose offsets the open transaction holds.
         coordinator: The broker that enforces the timeout, or -1.
+        age_ms: How long the transaction has been open, by the broker's clock, or -1.
+        unmarked: The partitions that lack the marker of a decided transaction, even if the next one is open.
+        unmarked_ms: How long the broker has known the oldest of those decisions, or -1.
     """
 
     transactional_id: bytes = b""
@@ -142,6 +145,9 @@ class TransactionInfo(Result):
     partitions: list[tuple[Name, int]] = field(default_factory=list)
     groups: list[bytes] = field(default_factory=list)
     coordinator: int = -1
+    age_ms: int = -1
+    unmarked: list[tuple[Name, int]] = field(default_factory=list)
+    unmarked_ms: int = -1
 
 
 class DescribeTransactionsResponse(Message):

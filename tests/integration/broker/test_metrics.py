@@ -24,7 +24,7 @@ OF_CLUSTERS = {"flyq_raft_follower_lag_entries", "flyq_follower_lag_records", "f
 """A standalone broker has no peers to report on."""
 OF_TROUBLE = {
     "flyq_health_problems", "flyq_request_item_errors_total", "flyq_forwarded_requests_total",
-    "flyq_validator_refusals_total",
+    "flyq_validator_refusals_total", "flyq_partition_unstable_records",
 }  # fmt: skip
 """A broker that is well has none."""
 OF_TLS = {"flyq_certificate_expiry_timestamp_seconds"}

@@ -103,6 +103,14 @@ CASES = [
     Case("FlyqCertificateExpiring", 15, {EXPIRY: (29 * 86400, 0)}, {EXPIRY: (31 * 86400, 0)}),  # the clock starts at 0
     slow("FlyqEventLoopLag", "flyq_event_loop_lag_seconds"),
     Case(
+        "FlyqTransactionOpen", 1,
+        {"flyq_transaction_oldest_open_seconds": (301, 15)}, {"flyq_transaction_oldest_open_seconds": (299, 0)},
+    ),
+    Case(
+        "FlyqTransactionMarkers", 1,
+        {"flyq_transaction_marker_wait_seconds": (31, 15)}, {"flyq_transaction_marker_wait_seconds": (29, 0)},
+    ),
+    Case(
         "FlyqGroupLate", 1,
         {f"flyq_consumer_group_lag_seconds{{{AT}}}": (301, 15)}, {f"flyq_consumer_group_lag_seconds{{{AT}}}": (299, 0)},
     ),

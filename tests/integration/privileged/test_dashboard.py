@@ -14,10 +14,13 @@ import pytest
 from bench.dashboard import kill_a_leader
 from flyq import TopicPartition
 from flyq.cli.root import run
+from flyq.model.messages.core import ApiVersionsRequest
+from flyq.protocol import apis
 from tests.support.browser import Browser
 from tests.support.cluster import ProcessCluster
 from tests.support.commands import environment
 from tests.support.debian import install
+from tests.support.raw_producer import RawProducer, call
 
 pytestmark = pytest.mark.privileged
 
@@ -31,6 +34,7 @@ PAGES = {
     "messages/orders": "Newest first",
     "groups": "workers",
     "groups/workers": "Committed",
+    "transactions": "No unfinished transactions",
     "compaction": "latest-0",
     "activity": "create topics",
 }
@@ -240,4 +244,29 @@ async def test_values_in_every_form(cluster: ProcessCluster, browser: Browser) -
     )
     assert await form("asJson", b"{no}".hex()) is None
     assert await form("asHex", b"A\x00\xff".hex()) == "000000 41 00 ff A··"
+    assert browser.page_errors == []
+
+
+async def test_from_a_held_partition_to_the_abort_command(cluster: ProcessCluster, browser: Browser) -> None:
+    admin = (await cluster.client()).admin
+    topic_id = (await admin.create_topics({"orders": {"replication_factor": 3}}))["orders"].topic_id
+    leader = await cluster.leader("orders")
+    connection = await cluster.open(leader, 30)
+    try:
+        await call(connection, apis.API_VERSIONS, ApiVersionsRequest(forward=True))
+        producer = await RawProducer(connection, b"-'\\x41 \xff/" + HOSTILE.encode()).init()
+        await producer.send(topic_id, b"v")
+    finally:
+        connection.close()
+
+    await show(browser, cluster, "topics/orders", "(stable to 0)")
+    await browser.evaluate("document.querySelector('tbody a[href^=\"#/transactions\"]').click()")
+    await browser.until("document.querySelector('tbody button')?.innerText.includes('<img src=x')")
+    await browser.evaluate("document.querySelector('tbody button').click()")
+    await browser.until("document.querySelector('.transaction code')")
+    assert await browser.evaluate("document.querySelectorAll('main img, main script').length") == 0
+    command = shlex.split(await browser.evaluate("document.querySelector('.transaction code').textContent"))
+    with patch.dict(os.environ, environment(), clear=True):
+        assert await asyncio.to_thread(run, [*command[1:], "--yes"]) == 0
+    await browser.until("document.querySelector('.transaction').innerText.includes('has ended')")
     assert browser.page_errors == []

@@ -75,6 +75,7 @@ def describe_cluster(
             under_min_isr=counts.under_min_isr,
             under_replicated=counts.under_replicated,
             reassigning=counts.reassigning,
+            transactional_ids=len(image.transactions.ids),
         )
     )
 

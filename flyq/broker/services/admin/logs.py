@@ -137,6 +137,7 @@ def log_info(partition: ServedPartition, segments: bool) -> LogInfo:
         index_stale_segments=log.stale_segments,
         health=partition.damage or "ok",
         compacted_to=log.compacted_to,
+        last_stable_offset=min(partition.last_stable_offset, log.high_watermark),
     )
     if segments:
         info.segments = [

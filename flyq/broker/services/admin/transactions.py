@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 
+from flyq.broker.monitoring.transactions import TransactionActivity
 from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
 from flyq.broker.services.transactions import TransactionHandlers, unknown_id
 from flyq.broker.transactions.decisions import check_producer
 from flyq.metadata.commands.transaction_commands import AbortTransaction
+from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_TRANSACTIONAL_IDS_PER_REQUEST, MIB
@@ -32,7 +35,14 @@ _IDS_PER_TURN = 500
 class TransactionAdminHandlers:
     """Shows only the ids, topics and groups that the principal may describe."""
 
-    def __init__(self, context: ClusterContext, handlers: TransactionHandlers, authorizer: RequestAuthorizer) -> None:
+    def __init__(
+        self,
+        context: ClusterContext,
+        handlers: TransactionHandlers,
+        authorizer: RequestAuthorizer,
+        activity: TransactionActivity,
+    ) -> None:
+        self._activity = activity
         self._context = context
         self._handlers = handlers
         self._can_describe = authorizer.can_describe
@@ -76,11 +86,7 @@ class TransactionAdminHandlers:
         state = image.transactions.get(name)
         if state is None:
             return t.TransactionInfo(transactional_id=name, **error_fields(unknown_id(name)))
-        partitions = [
-            (topic.name, number)
-            for topic_id, number in (state.partitions if state.opened else state.unmarked)
-            if (topic := image.topic_by_id(topic_id)) and self._can_describe(peer, ResourceKind.TOPIC, topic.name)
-        ]
+        unmarked = self._visible(state.unmarked, peer, image)
         coordinator = image.groups.partition_of(name).coordinator if image.groups is not None else None
         return t.TransactionInfo(
             transactional_id=name,
@@ -89,9 +95,19 @@ class TransactionAdminHandlers:
             producer_epoch=state.producer_epoch,
             timeout_ms=state.timeout_ms,
             started_ms=state.started_ms if state.opened else -1,
-            partitions=sorted(partitions),
+            partitions=self._visible(state.partitions, peer, image) if state.opened else unmarked,
             groups=[g for g in state.groups if self._can_describe(peer, ResourceKind.GROUP, resource_name(g))],
             coordinator=-1 if coordinator is None else coordinator,
+            age_ms=max(0, self._context.wall_ms() - state.started_ms) if state.opened else -1,
+            unmarked=unmarked,
+            unmarked_ms=int(self._activity.unmarked_seconds(state) * 1000) if state.unmarked else -1,
+        )
+
+    def _visible(self, partitions: Iterable[PartitionKey], peer: Peer, image: MetadataImage) -> list[tuple[str, int]]:
+        return sorted(
+            (topic.name, number)
+            for topic_id, number in partitions
+            if (topic := image.topic_by_id(topic_id)) and self._can_describe(peer, ResourceKind.TOPIC, topic.name)
         )
 
     async def abort(self, request: ServiceRequest[t.AbortTransactionRequest], seen: int) -> t.TransactionResponse:
@@ -109,5 +125,6 @@ class TransactionAdminHandlers:
 
 def _size(info: t.TransactionInfo) -> int:
     """Return an upper bound for the encoded size of a description."""
-    names = sum(len(topic) + 8 for topic, _ in info.partitions) + sum(len(group) + 4 for group in info.groups)
-    return 256 + len(info.transactional_id) + len(info.message) + names
+    names = sum(len(topic) + 8 for topic, _ in (*info.partitions, *info.unmarked))
+    names += sum(len(group) + 4 for group in info.groups)
+    return 296 + len(info.transactional_id) + len(info.message) + names

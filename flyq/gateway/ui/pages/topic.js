@@ -84,6 +84,9 @@ function groupsOf(page, path) {
   return h("div", {}, failure, table.node);
 }
 
+/** Show the last stable offset too, while a transaction holds back consumers. */
+const highWatermark = ([high, stable], row) => [count(high), stable >= 0 && stable < high && [" ", h("a", { href: pageUrl(["transactions"], { search: `${row.topic}-${row.partition}` }), title: "Consumers wait here for a transaction" }, `(stable to ${count(stable)})`)]];
+
 export default async function topic(page) {
   const name = page.path[1];
   page.head(name, { back: ["#/topics", "Topics"], actions: [h("a", { class: "button main", href: pageUrl(["messages", name]) }, "Messages")] });
@@ -110,7 +113,7 @@ export default async function topic(page) {
       { title: "Replicas", of: (row) => [row.leader, row.replicas, row.isr], draw: (_, row) => replicas(row) },
       { title: "Epoch", numeric: true, hideIfNarrow: true, of: (row) => row.leader_epoch },
       { title: "Start offset", numeric: true, hideIfNarrow: true, of: (row) => count(logOf(row)?.watermarks.low ?? null) },
-      { title: "High watermark", numeric: true, of: (row) => count(logOf(row)?.watermarks.high ?? row.high_watermark), by: (row) => logOf(row)?.watermarks.high ?? 0 },
+      { title: "High watermark", numeric: true, of: (row) => [logOf(row)?.watermarks.high ?? row.high_watermark, logOf(row)?.last_stable_offset ?? -1], draw: highWatermark, by: (row) => logOf(row)?.watermarks.high ?? 0 },
       { title: "Replica lag", numeric: true, of: followerLags, draw: (found) => {
         const lag = Math.max(0, ...found.map(([, records]) => records));
         const text = found.map(([broker, records, ms]) => `broker ${broker}: ${records < 0 ? "unknown" : plural(records, "record")}${ms > 1000 ? `, ${duration(ms)}` : ""}`).join("\n");

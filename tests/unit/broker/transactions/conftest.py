@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from flyq.broker.monitoring.transactions import TransactionActivity
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
@@ -40,9 +41,8 @@ class Rig:
         consensus: Any = self
         self.context = ClusterContext(1, lambda: metadata.image, world.cluster.metrics, lambda: 5_000, "c", consensus)
         auditor = Auditor(self.context.image, self.audited.append, lambda text, who: None)
-        self._services = BrokerServices(
-            self.context, world.logs, self.quotas, auditor, transactions=Transactions(self.proposer, self.changes)
-        )
+        transactions = Transactions(self.proposer, self.changes, TransactionActivity(lambda: 0.0, lambda: True))
+        self._services = BrokerServices(self.context, world.logs, self.quotas, auditor, transactions=transactions)
 
     async def _commit(self, command: bytes) -> Applied:
         if self.holding:

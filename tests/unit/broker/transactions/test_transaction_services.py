@@ -310,7 +310,7 @@ async def test_describing_ids(rig: Any) -> None:
     assert known == t.TransactionInfo(
         transactional_id=b"t", state="open", producer_id=producer[1], producer_epoch=0, timeout_ms=60_000,
         started_ms=5_000, partitions=[("orders", 0), ("orders", 2)], groups=[b"g"],
-        coordinator=rig.metadata.image.groups.partition_of(b"t").coordinator,
+        coordinator=rig.metadata.image.groups.partition_of(b"t").coordinator, age_ms=0,
     )  # fmt: skip
     assert (unknown.transactional_id, unknown.error) == (b"missing", errors.UnknownTransactionalId.code)
     await rig.start(end(producer))

@@ -1,0 +1,68 @@
+// Unfinished transactions, oldest first.
+import { abortCommand } from "../command.js";
+import { h, setChildren, pageUrl } from "../dom.js";
+import { count, duration, plural } from "../format.js";
+import { definitionList, state } from "../status.js";
+import { Table } from "../table.js";
+
+const MAX_IN_ROW = 3;
+const MAX_IN_DETAILS = 200;
+
+const partitionName = ({ topic, partition }) => `${topic}-${partition}`;
+
+function partitionLinks(partitions, limit) {
+  if (!partitions.length) return "–";
+  const links = partitions.slice(0, limit).map((entry, index) => [index ? ", " : "", h("a", { href: pageUrl(["topics", entry.topic]) }, partitionName(entry))]);
+  return [links, partitions.length > limit && ` and ${count(partitions.length - limit)} more`];
+}
+
+function badge([name, problems]) {
+  const kind = problems.some((problem) => problem.kind === "transaction-markers") ? "bad" : problems.length ? "warn" : "ok";
+  return state(kind, problems.length ? `${name}, overdue` : name, problems.map((problem) => problem.reason).join("\n"));
+}
+
+function details(row) {
+  if (!row) return h("p", { class: "notice" }, "The selected transaction has ended.");
+  const unmarked = row.partitions.filter((entry) => entry.awaits_marker);
+  return [
+    h("h2", {}, row.transactional_id),
+    definitionList([
+      ["Partitions", partitionLinks(row.partitions, MAX_IN_DETAILS)],
+      unmarked.length > 0 && ["Awaiting a marker", partitionLinks(unmarked, MAX_IN_DETAILS)],
+      ["Offsets of groups", row.groups.join(", ") || "–"],
+      ["Coordinator", row.coordinator === null ? "none" : `broker ${row.coordinator}`],
+    ]),
+    row.state === "open" && h("p", {}, "To abort it and fence its producer: ", h("code", {}, abortCommand(row.path.split("/").pop()))),
+  ];
+}
+
+export default function transactions(page) {
+  page.head("Transactions", { sub: "Consumers of a partition wait at the first record of its oldest unfinished transaction." });
+  const countLabel = h("span", { class: "found", "aria-live": "polite" });
+  const search = h("input", { type: "search", class: "search", placeholder: "Search IDs or partitions  ( / )", "aria-label": "Search transactions", value: page.query.get("search"), on: { input: () => show() } });
+  const panel = h("div", { class: "transaction" });
+  let all = [];
+  let more = false;
+  let selected = null;
+  const table = new Table({
+    label: "Transactions", key: (row) => row.path, sort: { index: 2, descending: true }, empty: "No unfinished transactions match.",
+    columns: [
+      { title: "ID", of: (row) => row.transactional_id, draw: (name, row) => h("button", { type: "button", class: "plain", title: "Show details", on: { click: () => { selected = row.path; show(); panel.scrollIntoView({ block: "nearest" }); } } }, name), by: (row) => row.transactional_id },
+      { title: "State", of: (row) => [row.state, row.problems], draw: badge, by: (row) => row.state },
+      { title: "Open for", numeric: true, of: (row) => duration(row.age_ms), by: (row) => Math.max(row.age_ms ?? 0, row.unmarked_ms ?? 0) },
+      { title: "Timeout", numeric: true, hideIfNarrow: true, of: (row) => duration(row.timeout_ms) },
+      { title: "Marker wait", numeric: true, hideIfNarrow: true, of: (row) => duration(row.unmarked_ms), by: (row) => row.unmarked_ms ?? -1 },
+      { title: "Partitions", of: (row) => row.partitions, draw: (partitions) => partitionLinks(partitions, MAX_IN_ROW) },
+    ],
+  });
+  function show() {
+    const word = search.value.trim().toLowerCase();
+    const rows = all.filter((row) => [row.transactional_id, ...row.partitions.map(partitionName)].some((text) => text.toLowerCase().includes(word)));
+    setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "transaction")}${more ? " (list truncated)" : ""}`);
+    table.set(rows);
+    setChildren(panel, selected && details(all.find((row) => row.path === selected)));
+  }
+  page.cleanups.push(() => table.close());
+  page.node.append(h("div", { class: "tools" }, search, countLabel), table.node, panel);
+  page.follow({ "/v1/transactions": (response) => { all = response.transactions; more = Boolean(response.next_page); show(); } }, 2);
+}
