@@ -6,7 +6,7 @@
 #   make lint             ruff, mypy and the import contracts
 #   make docs             build the manual in build/manual; any warning fails
 #   make kafka-compat     compare with Kafka; needs a JDK, Maven, Go and Node.js ARGS=--help
-#   make sim              simulate storage, Raft, replication and groups         SEEDS=200 SEED= STEPS=1500
+#   make sim              run the deterministic simulations                      SEEDS=200 SEED= STEPS=1500
 #   make sim-mutants      disable one rule at a time; a simulation must detect it
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
 #   make fuzz             fuzz the parsers with Atheris                          SECONDS=60 or INPUTS=n
@@ -80,12 +80,14 @@ sim: $(VENV)/.installed-test
 	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(PY) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 
 sim-mutants: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
 	$(PY) -m tests.sim.raft.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
+	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)
 
 planted: $(VENV)/.installed-test
 	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)

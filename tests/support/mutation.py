@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import sys
+import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -48,3 +49,27 @@ class Edit(NamedTuple):
         exec(f"class {name}:\n{source.replace(self.old, self.new)}", vars(sys.modules[self.owner.__module__]), scope)
         with mock.patch.object(self.owner, self.method, vars(scope[name])[self.method]):
             yield
+
+
+class FunctionEdit(NamedTuple):
+    """Like `Edit`, but replaces the function's code in place, which also affects modules that imported it by name."""
+
+    function: Any
+    old: str
+    new: str
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Raises `LookupError` unless `old` occurs exactly once."""
+        original = self.function.__code__
+        source = inspect.getsource(original)
+        if source.count(self.old) != 1:
+            raise LookupError(f"{self.old!r} occurs {source.count(self.old)} times in {original.co_qualname}")
+        module = compile(textwrap.dedent(source.replace(self.old, self.new)), original.co_filename, "exec")
+        self.function.__code__ = next(
+            c for c in module.co_consts if inspect.iscode(c) and c.co_name == original.co_name
+        )
+        try:
+            yield
+        finally:
+            self.function.__code__ = original

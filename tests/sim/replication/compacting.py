@@ -19,7 +19,7 @@ from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import CorruptLog, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.records.builder import encode_batch
-from flyq.records.header import parse_header
+from flyq.records.header import TRANSACTIONAL, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records
 from flyq.replica.core.follower import Follower
@@ -60,6 +60,16 @@ def has_all_records(batch: Batch) -> bool:
     return parse_header(batch.data).record_count == batch.end - batch.base
 
 
+def is_same_batch(found: Batch, original: Batch) -> bool:
+    """Compare two batches, ignoring the transactional flag that compaction clears (T9)."""
+    flags = parse_header(found.data).attributes ^ parse_header(original.data).attributes
+    if flags != TRANSACTIONAL:
+        return found == original
+    return found._replace(data=b"") == original._replace(data=b"") and records_of(found.data) == records_of(
+        original.data
+    )
+
+
 class LogContents(NamedTuple):
     """A log's current contents. `spans` holds (base, end, epoch) for each batch."""
 
@@ -95,7 +105,7 @@ class CompactingLedger(Ledger):
         for file in log_files(node, self._world.topic_names.get(partition.topic_id), partition):
             for found in _split_safely(bytes(file.durable if durably else file.live)):
                 if found.base <= batch.base and found.end >= batch.end and found.epoch == batch.epoch:
-                    return not has_all_records(found)
+                    return not has_all_records(found) or is_same_batch(found, batch)
         return False
 
 
@@ -152,7 +162,7 @@ class CompactingOracle(Oracle):
             view.damaged = True
             return
         assert found.end >= last.end and found.epoch == last.epoch, where
-        assert not has_all_records(found) or found == last, where
+        assert not has_all_records(found) or is_same_batch(found, last), where
 
     def _batch_at(self, log: Log, offset: int) -> Batch | None:
         """Return the batch at `offset`, or None if it is damaged."""
@@ -274,6 +284,7 @@ class CompactingOracle(Oracle):
                         base in fresh
                         and has_all_records(fresh[base])
                         and has_all_records(old.by_base[base])
+                        and not is_same_batch(fresh[base], old.by_base[base])
                         and old.exact
                     ):
                         assert not old.start <= base < old.end or old.damaged, f"I16: batch {base} differs"

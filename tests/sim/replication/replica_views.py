@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from flyq.model.errors import CorruptLog
 from flyq.model.ids import PartitionId
-from flyq.records.header import HEADER, PREFIX_SIZE
+from flyq.records.header import CONTROL, HEADER, PREFIX_SIZE
 from flyq.replica.core.leader import Leader
 from flyq.storage.log.log import Log
 from tests.sim.replication.ledger import Batch, Ledger
@@ -157,12 +157,13 @@ class ReplicaViews:
 
 
 def split(data: Any) -> Iterable[Batch]:
-    """The batches in `data`."""
+    """The batches in `data`. A transaction marker has no sequence, so it counts as having no producer."""
     data, position = bytes(data), 0
     while position < len(data):
-        base, length, epoch, _, _, _, delta, _, _, number, producer_epoch, first, _ = HEADER.unpack_from(data, position)
+        fields = HEADER.unpack_from(data, position)
+        base, length, epoch, _, _, attributes, delta, _, _, number, producer_epoch, first, _ = fields
         end = position + length + PREFIX_SIZE
-        producer = (number, producer_epoch, first, delta) if number >= 0 else None
+        producer = (number, producer_epoch, first, delta) if number >= 0 and not attributes & CONTROL else None
         yield Batch(base, base + delta + 1, epoch, data[position:end], producer)
         position = end
 

@@ -11,6 +11,7 @@ from typing import Any
 from zlib import crc32
 
 from flyq.metadata.commands.commands import Command
+from flyq.metadata.machine import Outcome
 from flyq.model.errors import EngineError, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.replica.core.messages import decode_frame, encode_frame
@@ -219,6 +220,10 @@ class World:
             return
         if node_id and not (node_id == leader or self.healing) and not self.network.reachable(node_id, leader or 0):
             return
+        self.apply_command(command)
+
+    def apply_command(self, command: Command) -> Outcome:
+        """Commit a command, and let the brokers that are waiting for metadata apply it."""
         outcome = self.consensus.commit(command)
         self.trace("commit", len(self.consensus.committed), command, "" if outcome.reply.ok else outcome.reply.message)
         self.count("commit")
@@ -229,6 +234,7 @@ class World:
         for waiting, process_number in list(self.waiting_for_metadata.items()):
             del self.waiting_for_metadata[waiting]
             self.after(0.004 * (0.2 + self.rng.expovariate(1.0)), self.nodes[waiting].apply_next, process_number)
+        return outcome
 
     def elect(self) -> None:
         """Simulate Raft's leader elections, periodically."""

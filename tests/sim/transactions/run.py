@@ -1,0 +1,94 @@
+"""Run the transaction simulation over many seeds:
+
+    python -m tests.sim.transactions.run --seeds 1000 --first 0 --steps 1500
+
+Each seed chooses its features, unless a flag sets them for all seeds:
+- Each input's workers use Kafka's original protocol, version 2 or the native one (`--protocol`).
+- Every third seed has compacted topics (`--compact`, `--no-compact`).
+- About a third of the seeds reassign partitions, and a quarter run out of producer epochs.
+
+Prints the numbers of seeds, steps, steps per second and violations. For a failing seed, prints its last events and the
+command that replays it. Exits with 1 if any seed fails.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import random
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
+
+from flyq.broker.transactions import decisions
+from flyq.metadata.controller import transactions
+from flyq.metadata.image import transaction_image
+from flyq.metadata.snapshot import transaction_snapshot
+from tests.sim.replication.liveness import Liveness
+from tests.sim.replication.moves import Moves
+from tests.sim.seeds import run_seeds, seed_options
+from tests.sim.transactions.faults import CompactingTransactionFaults, TransactionFaults
+from tests.sim.transactions.traps import TRAPS
+from tests.sim.transactions.workers import PROTOCOLS
+from tests.sim.transactions.world import CompactingTransactionWorld, TransactionWorld
+
+STEPS = 1500
+COMPACT_EVERY = 3
+FEW_EPOCHS = 4
+
+
+@contextmanager
+def _last_epoch(epoch: int) -> Iterator[None]:
+    with ExitStack() as stack:
+        for module in (decisions, transactions, transaction_image, transaction_snapshot):
+            stack.enter_context(patch.object(module, "LAST_EPOCH", epoch))
+        yield
+
+
+def run_seed(
+    seed: int, steps: int = STEPS, protocol: str | None = None, compact: bool | None = None, trap: str | None = None
+) -> TransactionWorld:
+    """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
+
+    For `protocol` and `compact`, None lets the seed decide. `trap` names one of `TRAPS`, which is then set often.
+    """
+    rng = random.Random(f"transactions {seed}")
+    brokers, moves, overflow = rng.choice((3, 3, 3, 3, 3, 3, 5, 1)), rng.random() < 0.3, rng.random() < 0.25
+    compact = seed % COMPACT_EVERY == 1 if compact is None else compact
+    world = (CompactingTransactionWorld if compact else TransactionWorld)(seed, brokers, protocol)
+    faults = (CompactingTransactionFaults if compact else TransactionFaults)(world)
+    if trap:
+        faults.add_frequent(getattr(faults.traps, trap))
+    if moves:
+        Moves(faults).schedule()
+    try:
+        with _last_epoch(FEW_EPOCHS if overflow else transactions.LAST_EPOCH):
+            faults.begin()
+            world.run(steps)
+            faults.heal()
+            Liveness(faults).check_idle()
+    except Exception as error:
+        raise AssertionError(
+            f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{world.format_trace(80)}\n"
+            f"replay: python -m tests.sim.transactions.run --first {seed} --seeds 1 --steps {steps} "
+            f"--{'' if compact else 'no-'}compact{f' --protocol {protocol}' if protocol else ''}"
+            f"{f' --trap {trap}' if trap else ''}"
+        ) from error
+    return world
+
+
+def main() -> int:
+    parser = seed_options("Seeded simulation of transactions", STEPS)
+    parser.add_argument("--protocol", choices=PROTOCOLS, help="the protocol of all workers")
+    parser.add_argument("--compact", action=argparse.BooleanOptionalAction, help="compaction in every seed or in none")
+    parser.add_argument("--trap", choices=TRAPS, help="set this trap often")
+    options = parser.parse_args()
+    logging.disable(logging.ERROR)  # full and failing disks are expected
+    return run_seeds(
+        options, lambda seed: run_seed(seed, options.steps, options.protocol, options.compact, options.trap)
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())
