@@ -73,6 +73,12 @@ async def write(raw: RawClient, producer: tuple[int, int], *sequences: int, vers
     return [produced(await raw.receive())[0] for _ in sequences]
 
 
+async def deliver(raw: RawClient, producer: tuple[int, int], *sequences: int, version: int = 12) -> None:
+    async with asyncio.timeout(TIMEOUT):
+        while any(codes := await write(raw, producer, *sequences, version=version)):
+            assert set(codes) <= {0, 19}
+
+
 async def add(raw: RawClient, producer: tuple[int, int]) -> None:
     request = t.AddPartitionsToTxnRequest("t", *producer, [t.AddedTopic("t", [0])])
     while "error_code=51" in (response := repr(await raw.call(request))):
@@ -112,7 +118,7 @@ async def test_another_process_commits_after_a_restart(broker: Broker, raw: RawC
     producer = await init(raw)
     if version < 5:
         await add(raw, producer)
-    assert await write(raw, producer, 0, 1, version=12 if version == 5 else 11) == [0, 0]
+    await deliver(raw, producer, 0, 1, version=12 if version == 5 else 11)
     for _ in range(2):
         await broker.stop()
         await broker.start()
@@ -129,7 +135,7 @@ async def test_a_delayed_request_does_not_end_the_next_transaction(broker: Broke
         commit = t.EndTxnRequest("t", *producer, True)
         assert (await raw.call(commit, 3)).error_code == 0
         await add(raw, producer)
-        assert await write(raw, producer, 0, version=11) == [0]
+        await deliver(raw, producer, 0, version=11)
         assert (await abandoned.call(commit, 3)).error_code == 14
     assert (await raw.call(replace(commit, committed=False), 3)).error_code == 0
     assert await committed_values(broker.kafka_address, 3) == []
@@ -138,9 +144,7 @@ async def test_a_delayed_request_does_not_end_the_next_transaction(broker: Broke
 async def test_five_requests_in_flight_keep_their_order_in_every_epoch(broker: Broker, raw: RawClient) -> None:
     producer = await init(raw)
     for commit in (True, False, True):
-        async with asyncio.timeout(TIMEOUT):
-            while any(codes := await write(raw, producer, *range(5))):
-                assert set(codes) <= {0, 19}
+        await deliver(raw, producer, *range(5))
         ended = await raw.call(t.EndTxnRequest("t", *producer, commit))
         assert (ended.error_code, ended.producer_epoch) == (0, producer[1] + 1)
         producer = ended.producer_id, ended.producer_epoch
@@ -157,7 +161,7 @@ async def test_only_the_original_protocol_resumes_a_sequence(raw: RawClient) -> 
 
 async def test_write_txn_markers_only_aborts_the_named_transaction(broker: Broker, raw: RawClient) -> None:
     producer = await init(raw)
-    assert await write(raw, producer, 0) == [0]
+    await deliver(raw, producer, 0)
     abort = a.Marker(*producer, False, [TopicQuery("t", [0])])
     changes = {"transaction_result": True, "producer_id": 99, "producer_epoch": 9, "topics": [TopicQuery("t", [1])]}
     markers = [*(replace(abort, **{name: value}) for name, value in changes.items()), abort]

@@ -93,6 +93,14 @@ class Producer:
         if not self.v2:
             await self.call(self.add_group())
 
+    async def join(self) -> int:
+        """Join the group as member `m`, and return the epoch in which it has its partitions."""
+        request = ConsumerGroupHeartbeatRequest(self.name, "m", 0, None, None, 60_000, [self.name], topic_partitions=[])
+        while not ((joined := await self.call(request)).assignment and joined.assignment.topic_partitions):
+            assert not joined.error_code, joined
+            request = ConsumerGroupHeartbeatRequest(self.name, "m", joined.member_epoch)
+        return joined.member_epoch
+
     async def finish(self, name: str, commit: bool) -> None:
         self.adopt(await self.step(name, self.end(commit)))
         await self.wait_until_complete()
@@ -242,8 +250,7 @@ async def offsets(probe: Probe, v2: bool) -> None:
     await p.step("unknown member", p.offsets(5, member_id="m", generation_id=1))
     await p.finish("commit", True)
     await p.step("committed", p.committed())
-    member = ConsumerGroupHeartbeatRequest(p.name, "m", 0, None, None, 60_000, [p.name], topic_partitions=[])
-    epoch = (await p.call(member)).member_epoch
+    epoch = await p.join()
     await p.open_group()
     await p.step("member", p.offsets(6, member_id="m", generation_id=epoch))
     await p.step("future member epoch", p.offsets(7, member_id="m", generation_id=epoch + 100))
