@@ -41,6 +41,7 @@ class TransactionFaults(Faults):
             self.resign: 3,
             self.roll: 3,
             self.recreate_topic: 1,
+            traps.late_requests: 0.5,
             traps.late_report: 2,
             traps.returning_leader: 2,
             traps.absent_follower: 2,

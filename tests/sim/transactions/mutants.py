@@ -61,12 +61,16 @@ _END_FROM_THE_IMAGE = """state = node.image.transactions.get(getattr(request, "t
         operation = self._operation("""
 
 MUTANTS = {
-    "t1_seen_is_not_checked": Mutant([Edit(transactions._check_seen, "stamp > seen", "False")], ORIGINAL),
+    "t1_seen_is_not_checked": Mutant(
+        [Edit(transactions._check_seen, "stamp > seen", "False")], ORIGINAL, trap="late_requests"
+    ),
     "t1_aborts_do_not_stamp_offsets": Mutant(
-        [Edit(TransactionsDraft.decide, 'if cause == "commit" else self.index', "")], ORIGINAL
+        [Edit(TransactionsDraft.decide, 'if cause == "commit" else self.index', "")], ORIGINAL, trap="late_requests"
     ),
     "t1_seen_is_taken_on_arrival": Mutant(
-        [Edit(Service.handle, "request, connection.seen,", "request, self.node.image.index,")], ORIGINAL
+        [Edit(Service.handle, "request, connection.seen,", "request, self.node.image.index,")],
+        ORIGINAL,
+        trap="late_requests",
     ),
     "t1_end_is_answered_from_the_image": Mutant(
         [Edit(Service._handle, "operation = self._operation(", _END_FROM_THE_IMAGE)], ORIGINAL

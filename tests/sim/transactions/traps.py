@@ -1,4 +1,4 @@
-"""Targeted faults: event sequences that rarely occur by chance, each aimed at one rule (T4, T9, T11)."""
+"""Targeted faults: event sequences that rarely occur by chance, each aimed at one rule (T1, T4, T9, T11)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from flyq.model.ids import PartitionId
 if TYPE_CHECKING:
     from tests.sim.transactions.faults import TransactionFaults
 
-TRAPS = ("late_report", "returning_leader", "absent_follower", "lost_tail")
+TRAPS = ("late_requests", "late_report", "returning_leader", "absent_follower", "lost_tail")
 
 
 class TransactionTraps:
@@ -52,6 +52,11 @@ class TransactionTraps:
         if state is not None and state.leader is not None:
             current = [PartitionAtEpoch(*partition, state.leader_epoch)]
             self._world.propose(0, Resign(state.leader, current) if resign else ElectPreferred(current))
+
+    def late_requests(self) -> None:
+        """T1: from now on, many requests outlast their timeout and arrive in the next transaction."""
+        workers = self._world.workers
+        workers.lateness, workers.impatience, workers.aborts = 0.15, 0.6, 0.3
 
     def late_report(self) -> None:
         """T4: an old report is repeated after the next decision, and the leader dies before it writes the marker."""
