@@ -50,7 +50,8 @@ class TransactionFaults(Faults):
         self.kinds += swarm
         self.weights += [weight * self.rng.choice((0, 1, 1, 4)) for weight in swarm.values()]
         self.fault_gap = self.rng.choice((0.2, 0.4, 0.8, 1.5))
-        world.oracle.sequences, world.oracle.expiry = 2**31, float("inf")
+        for model in (world.oracle, world.clients.producers):
+            model.sequences, model.expiry = 2**31, float("inf")
 
     def begin(self) -> None:
         super().begin()

@@ -5,7 +5,7 @@
 Each seed chooses its features, unless a flag sets them for all seeds:
 - Each input's workers use Kafka's original protocol, version 2 or the native one (`--protocol`).
 - Every third seed has compacted topics (`--compact`, `--no-compact`).
-- About a third of the seeds reassign partitions, and a quarter run out of producer epochs.
+- About a third of the seeds reassign partitions, as many report full disks, and a quarter run out of producer epochs.
 
 Prints the numbers of seeds, steps, steps per second and violations. For a failing seed, prints its last events and the
 command that replays it. Exits with 1 if any seed fails.
@@ -25,6 +25,7 @@ from flyq.broker.transactions import decisions
 from flyq.metadata.controller import transactions
 from flyq.metadata.image import transaction_image
 from flyq.metadata.snapshot import transaction_snapshot
+from tests.sim.replication.disks import DiskFaults
 from tests.sim.replication.liveness import Liveness
 from tests.sim.replication.moves import Moves
 from tests.sim.seeds import run_seeds, seed_options
@@ -47,11 +48,17 @@ def _last_epoch(epoch: int) -> Iterator[None]:
 
 
 def run_seed(
-    seed: int, steps: int = STEPS, protocol: str | None = None, compact: bool | None = None, trap: str | None = None
+    seed: int,
+    steps: int = STEPS,
+    protocol: str | None = None,
+    compact: bool | None = None,
+    trap: str | None = None,
+    evict: bool = False,
 ) -> TransactionWorld:
     """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
 
     For `protocol` and `compact`, None lets the seed decide. `trap` names one of `TRAPS`, which is then set often.
+    `evict` sets a producer limit that causes evictions.
     """
     rng = random.Random(f"transactions {seed}")
     brokers, moves, overflow = rng.choice((3, 3, 3, 3, 3, 3, 5, 1)), rng.random() < 0.3, rng.random() < 0.25
@@ -62,8 +69,11 @@ def run_seed(
         faults.add_frequent(getattr(faults.traps, trap))
     if moves:
         Moves(faults).schedule()
+    world.reports_disks, world.oracle.evicts = rng.random() < 0.3, evict
+    if world.reports_disks:
+        DiskFaults(faults).schedule()
     try:
-        with _last_epoch(FEW_EPOCHS if overflow else transactions.LAST_EPOCH):
+        with _last_epoch(FEW_EPOCHS if overflow else transactions.LAST_EPOCH), world.clients.producers.patched_limits():
             faults.begin()
             world.run(steps)
             faults.heal()
@@ -73,7 +83,7 @@ def run_seed(
             f"seed {seed} failed at step {world.steps}: {type(error).__name__}: {error}\n{world.format_trace(80)}\n"
             f"replay: python -m tests.sim.transactions.run --first {seed} --seeds 1 --steps {steps} "
             f"--{'' if compact else 'no-'}compact{f' --protocol {protocol}' if protocol else ''}"
-            f"{f' --trap {trap}' if trap else ''}"
+            f"{f' --trap {trap}' if trap else ''}{' --evict' if evict else ''}"
         ) from error
     return world
 
@@ -83,10 +93,12 @@ def main() -> int:
     parser.add_argument("--protocol", choices=PROTOCOLS, help="the protocol of all workers")
     parser.add_argument("--compact", action=argparse.BooleanOptionalAction, help="compaction in every seed or in none")
     parser.add_argument("--trap", choices=TRAPS, help="set this trap often")
+    parser.add_argument("--evict", action="store_true", help="limit each partition to two producers")
     options = parser.parse_args()
     logging.disable(logging.ERROR)  # full and failing disks are expected
     return run_seeds(
-        options, lambda seed: run_seed(seed, options.steps, options.protocol, options.compact, options.trap)
+        options,
+        lambda seed: run_seed(seed, options.steps, options.protocol, options.compact, options.trap, options.evict),
     )
 
 

@@ -14,7 +14,7 @@ from flyq.broker.transactions.timeouts import TransactionTimeouts
 from flyq.metadata.commands import transaction_commands as commands
 from flyq.metadata.commands.group_commands import KafkaOffset
 from flyq.metadata.commands.reply import Reply
-from flyq.model.errors import FlyqError, NotReady, OutcomeUnknown, TransactionNotReady, error_from_code
+from flyq.model.errors import FlyqError, NotReady, OutcomeUnknown, StorageFull, TransactionNotReady, error_from_code
 from flyq.model.messages import transaction as messages
 from flyq.records.header import parse_header
 from flyq.replica.core import admission
@@ -212,6 +212,8 @@ class Service:
         node, pending = self.node, PendingWrite(write, Result())
         batch = self._world.clients.encode_write(write)
         try:
+            if node.disk is not None and not node.disk.admit_produce(write.partition, len(batch)):
+                raise StorageFull
             node.engine.produce(
                 write.partition, pending, memoryview(batch), [(0, parse_header(batch))], ACKS_ALL, node.now()
             )
