@@ -20,7 +20,7 @@ from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log import recovery
 from flyq.storage.log.accepted_loss import open_intact_prefix
 from flyq.storage.log.log import Log
-from flyq.storage.log.transactions import TransactionLoader
+from flyq.storage.log.transactions import TransactionLoader, decode_transactions
 from flyq.storage.producers.sequence_check import ResumingBatches
 from flyq.storage.tools.verify import verify
 from tests.support.clock import ManualClock
@@ -191,6 +191,17 @@ def test_damaged_files_are_rebuilt(log: Log, pattern: str, damage: str) -> None:
     log = reopen(log)
     check_fixture(log)
     assert not log.report.made_repairs
+
+
+def test_the_format_stays(tmp_path: Path) -> None:
+    """docs/reference/file-formats.md; the golden file is never edited."""
+    golden = (Path(__file__).parents[3] / "formats" / "transactions.bin").read_bytes()
+    log = new_log(tmp_path)
+    replicate(log, transactional(1, b"a"), transactional(2**40, b"b"), marker(1, commit=False), roll=True)
+    assert files(log)[0].read_bytes() == golden
+    saved = decode_transactions(golden, "golden")
+    assert (saved.base_offset, saved.end_offset, saved.leader_epoch, saved.open) == (0, 3, 1, [(2**40, 1, 0, 1)])
+    assert saved.aborted == b"".join(number.to_bytes(8) for number in (1, 0, 2, 1))
 
 
 def test_the_file_of_replaced_batches_is_not_trusted(log: Log) -> None:
