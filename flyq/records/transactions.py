@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import struct
 import threading
-from bisect import bisect_left
+from array import array
+from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -34,10 +36,12 @@ class AbortedRange(NamedTuple):
 
 
 class AbortedRanges:
-    """Aborted ranges in the order of their markers, at 32 bytes each. Safe to use from any thread."""
+    """Aborted ranges in the order of their markers, at 48 bytes each. Safe to use from any thread."""
 
     def __init__(self) -> None:
         self._entries = bytearray()
+        self._bounds: dict[int, array[int]] = {}
+        """Each producer's first and marker offsets, alternating. They are sorted, because its ranges do not overlap."""
         self._lock = threading.Lock()
 
     def __len__(self) -> int:
@@ -47,6 +51,12 @@ class AbortedRanges:
         """Append a range. No range that is added later may start below `stable_offset`."""
         with self._lock:
             self._entries += _ENTRY.pack(*aborted, stable_offset)
+            self._add_bounds(*aborted)
+
+    def _add_bounds(self, producer_id: int, first: int, marker: int) -> None:
+        if producer_id not in self._bounds:
+            self._bounds[producer_id] = array("q")
+        self._bounds[producer_id].extend((first, marker))
 
     def overlapping(self, start: int, end: int) -> list[AbortedRange]:
         """Return the ranges that include an offset in [start, end)."""
@@ -62,12 +72,19 @@ class AbortedRanges:
 
     def covers(self, producer_id: int, offset: int) -> bool:
         """Return whether the producer's transactional batch that starts at `offset` is aborted."""
-        return any(aborted.producer_id == producer_id for aborted in self.overlapping(offset, offset + 1))
+        # `overlapping` would visit every abort that happened while an older transaction was open.
+        with self._lock:
+            return bisect_right(self._bounds.get(producer_id, ()), offset) % 2 == 1
 
     def forget_below(self, offset: int) -> None:
         """Drop the ranges whose marker is below `offset`."""
         with self._lock:
-            del self._entries[: self._position(offset)]
+            end = self._position(offset)
+            for producer_id, count in Counter(entry[0] for entry in _ENTRY.iter_unpack(self._entries[:end])).items():
+                del self._bounds[producer_id][: 2 * count]
+                if not self._bounds[producer_id]:
+                    del self._bounds[producer_id]
+            del self._entries[:end]
 
     def packed(self, start: int, end: int) -> bytes:
         """Encode the ranges whose marker is in [start, end), for `extend`."""
@@ -80,6 +97,8 @@ class AbortedRanges:
             raise ValueError(f"{len(packed)} bytes are not a whole number of aborted ranges")
         with self._lock:
             self._entries += packed
+            for producer_id, first, marker, _ in _ENTRY.iter_unpack(packed):
+                self._add_bounds(producer_id, first, marker)
 
     def _position(self, offset: int) -> int:
         """Return the position of the first entry whose marker is at or after `offset`."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import Mock
 
 import pytest
 
+from flyq.records import transactions
 from flyq.records.header import TRANSACTIONAL, BatchHeader, check_batch, parse_header
 from flyq.records.markers import marker_batch, without_transaction
 from flyq.records.reader import read_records
@@ -59,7 +61,32 @@ def test_lookups_agree_with_a_search_of_all_ranges() -> None:
     copy.extend(fold.aborted.packed(0, 200))
     copy.extend(fold.aborted.packed(200, 400))
     copy.forget_below(100)
-    assert copy.overlapping(0, 400) == [found for found in expected if found.marker_offset >= 100]
+    kept = [found for found in expected if found.marker_offset >= 100]
+    assert copy.overlapping(0, 400) == kept
+    for ranges, wanted in ((fold.aborted, expected), (copy, kept)):
+        covered = {(producer_id, offset) for producer_id, first, end in wanted for offset in range(first, end)}
+        assert {(p, offset) for p in range(6) for offset in range(400) if ranges.covers(p, offset)} == covered
+    copy.forget_below(400)
+    assert not copy._bounds
+
+
+def test_a_lookup_does_not_visit_the_aborts_behind_a_long_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    fold = TransactionFold()
+    fold.apply(data(0, 1))
+    for offset in range(1, 2001, 2):
+        fold.apply(data(offset, 2))
+        fold.apply(marker(offset + 1, 2, commit=False))
+    entry = Mock(wraps=transactions._ENTRY, size=transactions._ENTRY.size)
+    monkeypatch.setattr(transactions, "_ENTRY", entry)
+    assert fold.aborted.covers(2, 1) and not fold.aborted.covers(1, 0)
+    assert len(entry.mock_calls) < 50
+
+
+def test_adjacent_ranges_of_one_producer_cover_their_common_bound() -> None:
+    fold = TransactionFold()
+    for header in (data(0, 7, epoch=0), data(1, 7, epoch=1), marker(2, 7, commit=False)):
+        fold.apply(header)
+    assert [fold.aborted.covers(7, offset) for offset in range(3)] == [True, True, False]
 
 
 def test_a_partial_entry_is_refused() -> None:
