@@ -97,7 +97,7 @@ def _in_epoch(
     if epoch <= LAST_EPOCH and (isinstance(operation, EndTransaction) or operation.owner == state.owner):
         return {"producer_epoch": epoch}
     producer_id = draft.check_new_producer_id(operation.new_producer_id)
-    return {"producer_id": producer_id, "producer_epoch": 0, "owner": operation.owner}
+    return {"producer_id": producer_id, "producer_epoch": 0, "owner": operation.owner, "aborted_epoch": -1}
 
 
 def _init(draft: TransactionsDraft, operation: InitProducer) -> OperationResult:
@@ -175,6 +175,8 @@ def _end(draft: TransactionsDraft, operation: EndTransaction) -> OperationResult
     fields = _in_epoch(draft, state, state.producer_epoch + operation.version_2, operation)
     if operation.commit and (state.offsets or operation.offsets):
         transaction_offsets.commit_offsets(draft, state, operation.offsets)
+    if not operation.commit and not operation.version_2:
+        state = replace(state, aborted_epoch=state.producer_epoch)
     state = draft.decide(state, "commit" if operation.commit else "abort")
     return _result(draft, draft.put(replace(state, **fields, control_stamp=stamp)))
 

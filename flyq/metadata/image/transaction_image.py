@@ -81,6 +81,8 @@ class TransactionState(msgspec.Struct, frozen=True):
         partitions: The partitions of the open transaction.
         offsets: The pending offsets of the open transaction.
         unmarked: The decision for each partition whose leader has not yet reported its marker (T4).
+        aborted_epoch: The last epoch of `producer_id` that continued after an abort, or -1. Only the original protocol
+            keeps its epoch then.
     """
 
     transactional_id: bytes
@@ -99,6 +101,7 @@ class TransactionState(msgspec.Struct, frozen=True):
     partitions: frozenset[PartitionKey] = NO_PARTITIONS
     offsets: Mapping[GroupPartition, PendingOffset] = EMPTY
     unmarked: Mapping[PartitionKey, TransactionDecision] = EMPTY
+    aborted_epoch: int = -1
 
     @property
     def is_active(self) -> bool:
@@ -126,6 +129,16 @@ class TransactionState(msgspec.Struct, frozen=True):
         """The current producer id, the previous one until the next ending, and any that still await a marker."""
         ids = {self.producer_id, *(decision.producer_id for decision in self.unmarked.values())}
         return ids if self.ended is None else ids | {self.ended.producer_id}
+
+    def commits_whole_epoch(self, partition: PartitionKey, producer_id: int, epoch: int) -> bool:
+        """T11: whether the partition awaits a commit marker of this epoch, and the epoch has had no abort."""
+        decision = self.unmarked.get(partition)
+        return (
+            decision is not None
+            and decision.commit
+            and decision.producer_id == producer_id == self.producer_id
+            and decision.producer_epoch == epoch > self.aborted_epoch
+        )
 
     def ending_of(self, producer_id: int, epoch: int) -> Cause | None:
         """Return the cause of the last ending, if it was that of this producer id and epoch."""

@@ -3,7 +3,7 @@
 transactions = [id ...]
 id           = [transactional_id, producer_id, producer_epoch, timeout_ms, owner, index, updated_ms, ended or null,
                 init_stamp, control_stamp, offsets_stamp, opened, started_ms, [[topic_id, partition] ...],
-                [offset ...], [unmarked ...]]
+                [offset ...], [unmarked ...], aborted_epoch]
 ended        = [cause, producer_id, producer_epoch]
 offset       = [group, topic_id, partition, [offset, leader_epoch, metadata, index, reserved]]
 unmarked     = [topic_id, partition, [index, commit, producer_id, producer_epoch]]
@@ -56,6 +56,7 @@ class TransactionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     partitions: list[tuple[int, int]]
     offsets: list[tuple[bytes, int, int, PendingOffset]]
     unmarked: list[tuple[int, int, TransactionDecision]]
+    aborted_epoch: int
 
 
 def transactions_fields(transactions: TransactionsImage) -> list[Any]:
@@ -84,6 +85,7 @@ def transaction_fields(state: TransactionState) -> tuple[Any, ...]:
         sorted(state.partitions) if state.partitions else (),
         [(*key, astuple(offsets[key])) for key in sorted(offsets)] if offsets else (),
         [(*key, astuple(unmarked[key])) for key in sorted(unmarked)] if unmarked else (),
+        state.aborted_epoch,
     )
 
 
@@ -118,6 +120,7 @@ def _state(image: MetadataImage, row: TransactionRow) -> TransactionState:
         (len(partitions), len(offsets), len(unmarked)) != (len(row.partitions), len(row.offsets), len(row.unmarked))
         or not max(indexes) <= row.index <= image.index
         or row.producer_epoch > LAST_EPOCH + (not row.opened)
+        or not -1 <= row.aborted_epoch <= row.producer_epoch
         or (not row.opened and (partitions or offsets))
         or (offsets and (image.groups is None or min(pending.reserved for pending in offsets.values()) < 0))
         or any(image.partition(PartitionId(*key[-2:])) is None for key in (*partitions, *offsets, *unmarked))

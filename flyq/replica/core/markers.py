@@ -81,11 +81,13 @@ class Markers:
     def _reason_to_sweep(self, state: PartitionState, producer_id: int, found: OpenTransaction) -> str:
         if found.leader_epoch >= state.leader_epoch:
             return ""  # admitted from an image that may be newer than this one
+        transactions = self._shared.image.transactions
+        owner = transactions.of_producer(producer_id)
+        if owner is not None and owner.commits_whole_epoch(state.id, producer_id, found.producer_epoch):
+            return ""  # committed, even if a recovery has lost the markers of earlier transactions
         if found.leader_epoch < state.recovery_epoch:
             # Its abort marker may be lost, and a decision in the metadata may be that of a later transaction.
             return "its outcome may have been lost in an unclean recovery"
-        transactions = self._shared.image.transactions
-        owner = transactions.of_producer(producer_id)
         decision = None if owner is None else owner.unmarked.get(state.id)
         if decision is not None and decision.producer_id == producer_id:
             return ""

@@ -18,6 +18,7 @@ from flyq.protocol import apis
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.reader import read_records
+from flyq.replica.core.markers import Markers
 from tests.integration.broker.conftest import Rig
 
 
@@ -93,6 +94,26 @@ async def test_transactions_end_in_order_and_survive_a_crash(rig: Rig, policy: s
     assert await writer.write(b"resumed") == 0
     await writer.end(True)
     assert await read_until(rig, b"resumed") == [b"committed", b"open", b"plain", b"resumed"]
+
+
+@pytest.mark.parametrize("policy", ["group", "interval", "os"])
+@pytest.mark.parametrize("filesystem", [OsFileSystem, RebootedFileSystem])
+async def test_a_crash_between_a_commit_and_its_marker_loses_nothing(
+    rig: Rig, policy: str, filesystem: type[OsFileSystem], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A new boot identity starts a recovery epoch under `interval` and `os`, although the log is whole."""
+    await rig.create("t", flush_policy=policy, retention_ms="-1")
+    writer = Writer(rig)
+    await writer.init()
+    assert await writer.write(b"committed") == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(Markers, "update", lambda self, now: None)
+        await writer.end(True)
+        await rig.stop(clean=False)
+    await rig.start(fs=filesystem())
+    assert await writer.write(b"next") == 0
+    await writer.end(True)
+    assert await read_until(rig, b"next") == [b"committed", b"next"]
 
 
 async def test_a_power_cut_that_loses_a_reported_abort_marker_exposes_nothing(rig: Rig) -> None:

@@ -93,6 +93,7 @@ def test_the_checksum_visits_only_changed_ids(monkeypatch: pytest.MonkeyPatch) -
         ((12, 0, 13), [[3, 9]]),
         ((12, 0, 14, 0, 3, 4), -1),
         ((12, 0, 15, 0, 2, 0), 99),
+        ((12, 0, 16), 2),
         ((8,), None),
     ],
 )

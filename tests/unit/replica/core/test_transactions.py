@@ -415,6 +415,43 @@ def test_t11_records_whose_abort_marker_was_lost_never_join_a_later_commit(leade
     assert leader.log.aborted_ranges(0, 1) == [(PRODUCER, 0, 1)] and not leader.log.open_transactions
 
 
+@pytest.mark.parametrize("version_2", [False, True])
+def test_t11_a_recovery_keeps_a_commit_that_only_lacks_its_marker(leader, version_2):
+    leader.apply_state(leader_epoch=2, leader=2)
+    index = leader.decide(EndTransaction(b"t", PRODUCER, 0, True, version_2=version_2))
+    leader.decide(InitProducer(b"t", PRODUCER + 1, 60_000))
+    leader.apply_state(leader_epoch=3, recovery_epoch=3, leader=1)
+    leader.replicate()
+    assert leader.stored() == ["data", ("commit", index)] and leader.out.swept == []
+
+
+@pytest.mark.parametrize("new_id", [False, True])
+def test_t11_a_commit_in_a_later_epoch_does_not_decide_records_whose_abort_marker_was_lost(leader, new_id):
+    leader.decide(InitProducer(b"t", 8, 60_000, owner=b"ann" if new_id else b""))
+    leader.complete()
+    leader.apply_state(leader_epoch=2, leader=2)
+    leader.log.truncate_to(1, below_high_watermark=True)
+    producer = (8, 0) if new_id else (PRODUCER, 1)
+    leader.decide(AddToTransaction(b"t", *producer, [TP]))
+    index = leader.decide(EndTransaction(b"t", *producer, True, version_2=True))
+    leader.apply_state(leader_epoch=3, recovery_epoch=3, leader=1)
+    leader.replicate()
+    assert leader.stored() == ["data", ("abort", 0), ("commit", index)]
+
+
+def test_t11_a_new_producer_id_does_not_hide_the_aborts_of_the_old_one(leader):
+    leader.end(commit=False)
+    leader.complete()
+    leader.apply_state(leader_epoch=2, leader=2)
+    leader.log.truncate_to(1, below_high_watermark=True)
+    leader.reopen()
+    index = leader.end()
+    leader.decide(InitProducer(b"t", 8, 60_000, owner=b"ann"))
+    leader.apply_state(leader_epoch=3, recovery_epoch=3, leader=1)
+    leader.replicate()
+    assert leader.stored() == ["data", ("abort", 0), ("commit", index)]
+
+
 def test_t11_a_transaction_that_began_after_the_recovery_is_kept():
     leader = Leading()
     leader.apply_state(leader_epoch=2, recovery_epoch=2)
