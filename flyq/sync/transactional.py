@@ -132,10 +132,6 @@ class TransactionalProducer(Producer[Any, Any]):
         if (attempt := inner._attempt()) is None:
             return None
         delivery = Delivery(self._inbox, 0, topic, None, None, b"", partition, 0)
-        try:
-            key, value = self._serializer.key(key), self._serializer.value(value)
-            delivery._inner = inner._hold(attempt, topic, value, key, headers, partition, timestamp)
-        except FlyqError as error:
-            attempt.error = attempt.error or error
-            raise
+        serializer = self._serializer if self._serializer.is_active else None
+        delivery._inner = inner._holder.hold(attempt, topic, value, key, headers, partition, timestamp, serializer)
         return delivery

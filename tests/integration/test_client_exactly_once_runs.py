@@ -158,6 +158,20 @@ async def test_members_join_leave_and_lose_their_partitions(
         await assert_exact(flyq_broker)
 
 
+async def test_a_commit_that_arrives_after_the_member_was_removed_is_refused(
+    flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer
+) -> None:
+    ends = EndRequests(client)
+    ends.lose = "request"
+    async with running(client, producer, copier(producer)):
+        await until(lambda: ends.lost)
+        await client.admin.remove_group_members("g")
+        await until(lambda: client.events.counts["group_joined"] >= 2)
+        ends.lose = None
+        await assert_exact(flyq_broker)
+    assert not all(request.commit for request in ends.sent)
+
+
 async def test_lost_commit_responses_repeat_nothing(
     flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer
 ) -> None:

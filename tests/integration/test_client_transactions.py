@@ -212,6 +212,17 @@ async def test_a_removed_member_commits_nothing(
     assert await values(flyq_broker, "out", 1) == [b"next"]
 
 
+async def test_a_revocation_waits_for_the_commit(client: Client, producer: flyq.Producer) -> None:
+    async with client.consumer("in", **MANUAL) as consumer:
+        async with producer.transaction() as transaction:
+            transaction.add_offsets(consumer)
+            await producer.send("out", (await consumer.getone()).value)
+            await consumer.subscribe("out")
+            await until(lambda: IN not in consumer.assignment)
+        await until(lambda: client.events.counts["partitions_revoked"])
+        assert await committed(consumer) == 1
+
+
 async def test_a_conflicting_offset_aborts(flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer) -> None:
     async with client.consumer(partitions=[IN], **MANUAL) as mine, client.consumer(partitions=[IN], **MANUAL) as other:
         await other.commit({IN: 2})

@@ -17,6 +17,7 @@ from flyq.client.cluster.metadata import TopicView
 from flyq.client.producer.accumulator import PER_RECORD
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
+from flyq.client.serialization import RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
 from flyq.records.builder import check_timestamp
@@ -84,21 +85,28 @@ class SendHolder:
         headers: HeadersLike | None,
         partition: int | None,
         timestamp: int | datetime | None,
+        serializer: RecordSerializer | None = None,
     ) -> Delivery:
         """Add a record to the attempt. Its delivery is already done, because waiting for the write would deadlock."""
         sends = attempt.sends
         if sends is None:
             raise UsageError("the handler that started this task has returned; await its sends before it returns")
-        if type(value) is bytes and not headers and (key is None or type(key) is bytes):
-            size, copied = PER_RECORD + len(value) + (len(key) if key else 0), None
-        else:
-            size, copied = size_of(key, value, headers), copy_headers(headers) if headers else None
-        if type(topic) is not str:
-            check_destination(topic, partition)
-        if partition is not None and type(partition) is not int:
-            raise wrong_type("partition", "int | None", partition)
-        limit, partitions, delivery = self._topics.get(topic) or self._describe(topic)
-        send = (topic, value, key, copied, partition, None if timestamp is None else check_timestamp(timestamp))
+        try:
+            if serializer is not None:
+                key, value = serializer.key(key), serializer.value(value)
+            if type(value) is bytes and not headers and (key is None or type(key) is bytes):
+                size, copied = PER_RECORD + len(value) + (len(key) if key else 0), None
+            else:
+                size, copied = size_of(key, value, headers), copy_headers(headers) if headers else None
+            if type(topic) is not str:
+                check_destination(topic, partition)
+            if partition is not None and type(partition) is not int:
+                raise wrong_type("partition", "int | None", partition)
+            limit, partitions, delivery = self._topics.get(topic) or self._describe(topic)
+            send = (topic, value, key, copied, partition, None if timestamp is None else check_timestamp(timestamp))
+        except FlyqError as error:
+            attempt.error = attempt.error or error
+            raise
         if size > limit or (partition is not None and not 0 <= partition < partitions):
             attempt.unchecked.append(send)
         sends.append(send)

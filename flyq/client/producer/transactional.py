@@ -160,7 +160,7 @@ class TransactionalProducer(Producer[Any, Any]):
     ) -> Delivery:
         attempt = current_attempt.get()
         if attempt is not None and attempt.holder is self._holder:
-            return self._hold(attempt, topic, value, key, headers, partition, timestamp)
+            return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
         transaction = self._open_transaction()
         try:
             if self._serializer is not None:
@@ -188,7 +188,7 @@ class TransactionalProducer(Producer[Any, Any]):
         attempt = current_attempt.get()
         if attempt is None or attempt.holder is not self._holder:
             return await self._send_one(self._writer.send, topic, value, key, headers, partition, timestamp)
-        delivery = self._hold(attempt, topic, value, key, headers, partition, timestamp)
+        delivery = self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
         if attempt.unchecked:
             await self._check_held(attempt)
         return delivery
@@ -271,24 +271,6 @@ class TransactionalProducer(Producer[Any, Any]):
         attempt = current_attempt.get()
         return attempt if attempt is not None and attempt.holder is self._holder else None
 
-    def _hold(
-        self,
-        attempt: Attempt,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Delivery:
-        try:
-            if self._serializer is not None:
-                key, value = self._serializer.key(key), self._serializer.value(value)
-            return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp)
-        except FlyqError as error:
-            attempt.error = attempt.error or error
-            raise
-
     def _hold_many(self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None) -> SendResults:
         try:
             check_records(records)
@@ -314,16 +296,12 @@ class TransactionalProducer(Producer[Any, Any]):
     async def _write(self, sends: Sequence[Send]) -> None:
         """Add held records to the open transaction."""
         writer = self._writer
-        send_nowait = writer.send_nowait
         for start in range(0, len(sends), _RECORDS_PER_STEP):
-            for topic, value, key, headers, partition, stamp in sends[start : start + _RECORDS_PER_STEP]:
-                try:
-                    if topic not in writer._topics:  # buffering every record until the lookup ends would be slower
-                        await writer._queues(topic)
-                        await asyncio.sleep(0)  # the lookup opens the topic after its callers have resumed
-                    send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=stamp)
-                except (BufferFull, RecordTooLarge, UsageError):  # wait for space or for new metadata
-                    await writer.send(topic, value, key=key, headers=headers, partition=partition, timestamp=stamp)
+            appender = writer._appender
+            for send in sends[start : start + _RECORDS_PER_STEP]:
+                if appender is None or appender.send(*send) is None:
+                    await _write_one(writer, *send)
+                    appender = writer._appender  # a failure may have closed the writer
             if start + _RECORDS_PER_STEP < len(sends):
                 await asyncio.sleep(0)
 
@@ -373,3 +351,21 @@ class TransactionalProducer(Producer[Any, Any]):
     @property
     def buffered_bytes(self) -> int:
         return self._writer.buffered_bytes
+
+
+async def _write_one(
+    writer: Producer[Any, Any],
+    topic: str,
+    value: bytes | None,
+    key: bytes | None,
+    headers: HeadersLike | None,
+    partition: int | None,
+    timestamp: int | None,
+) -> None:
+    if topic not in writer._topics:  # buffering every record until the lookup ends would be slower
+        await writer._queues(topic)
+        await asyncio.sleep(0)  # the lookup opens the topic after its callers have resumed
+    try:
+        writer.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+    except (BufferFull, RecordTooLarge, UsageError):  # wait for space or for new metadata
+        await writer.send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
