@@ -17,6 +17,7 @@ from tests.chaos import damage, disks, network, outages, processes, quiet, scali
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
 from tests.chaos.environment import open_environment
 from tests.chaos.schedule import Step, schedule
+from tests.chaos.transactions.journal import OUTPUT
 from tests.chaos.workload import PROFILES, ProducerProfile, Workload, open_workload
 from tests.support.cluster import NodeExited
 
@@ -46,6 +47,7 @@ class Plan(NamedTuple):
     members: int = 3
     after: Callable[[FaultContext, Workload, Step], Awaitable[None]] | None = None
     limits: Limits = LIMITS
+    transactions: bool = True
 
 
 class Outcome(NamedTuple):
@@ -90,13 +92,16 @@ def phases(plan: Plan) -> tuple[Plan, Plan]:
 
 
 async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
-    async with open_workload(context.cluster, plan.profiles, members=plan.members) as workload:
+    seed = plan.seed if plan.transactions else None
+    async with open_workload(context.cluster, plan.profiles, members=plan.members, transaction_seed=seed) as workload:
         begin = time.monotonic()
         faults = await _inject_faults(context, workload, plan)
         seconds = time.monotonic() - begin
         context.log("no faults from now on")
+        if workload.transactions is not None:
+            workload.transactions.stop_faults()
         try:
-            await _recover(context, {profile.topic for profile in plan.profiles})
+            await _recover(context, {OUTPUT, *(profile.topic for profile in plan.profiles)})
         except (TimeoutError, NodeExited, FlyqError) as error:
             context.violation(f"no recovery: {error}")
         else:

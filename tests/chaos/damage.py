@@ -15,9 +15,10 @@ from pathlib import Path
 
 from tests.chaos.context import FaultContext, NoEffect
 from tests.chaos.schedule import Step
+from tests.chaos.transactions.journal import OUTPUT
 from tests.support.cluster import Node
 
-_TOPICS = ("exact", "plain", "quick")
+_TOPICS = ("exact", "plain", "quick", OUTPUT)
 _START_SECONDS = 60.0
 
 
@@ -186,7 +187,7 @@ async def index(context: FaultContext, step: Step) -> None:
 
 async def partition_state(context: FaultContext, step: Step) -> None:
     """Corrupt one of a partition's state files."""
-    await _corrupt_while_down(context, step, "log.state", "leader-epochs", "*.psnap", "*.meta")
+    await _corrupt_while_down(context, step, "log.state", "leader-epochs", "*.psnap", "*.txn", "*.meta")
 
 
 async def checkpoint(context: FaultContext, step: Step) -> None:

@@ -14,6 +14,8 @@ from tests.chaos import reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.scaling import retried
 from tests.chaos.service import repeated
+from tests.chaos.transactions.journal import STATE
+from tests.chaos.transactions.loss import across_loss
 from tests.support.replica_logs import difference
 
 IDLE_CORES = 0.2
@@ -75,7 +77,7 @@ async def _divergence(context, emptied):
         same = len(ranges) == len({partition for partition, _, _ in ranges})
         return "" if same else f"replicas of {emptied} differ in (partition, start, end): {sorted(ranges)}"
     data_dirs = {number: node.data for number, node in context.cluster.brokers.items()}
-    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()})
+    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted=[STATE])
 
 
 async def _create_topic(context, step, replication_factor):
@@ -140,6 +142,13 @@ async def _acknowledge_losses(context, step):
         context.violation(f"{step}: acknowledge-loss exited with {code}: {errors[-300:]}")
 
 
+async def _expect_no_records(context, tp):
+    """Raise `NoEffect` if the partition kept its records. It may hold the marker of the transaction that T11 aborts."""
+    ends = await retried(context, lambda admin: admin.list_offsets({tp: "latest"}))
+    if ends[tp].offset > 1:
+        raise NoEffect(f"{tp} still has records")
+
+
 async def lost_replica(context, step):
     """A sole replica is wiped. The loss is reported, also after a restart, until it is acknowledged."""
     tps, node = await _create_topic(context, step, 1), context.corruption_target
@@ -150,13 +159,12 @@ async def lost_replica(context, step):
         await _delete_topic(context, tps)
         raise NoEffect(f"{node!r} has no partition of the topic")
     await _acknowledge_losses(context, step)  # The metric counts those of earlier faults too.
-    await node.kill()
-    node.wipe()
-    await node.launch()
-    await context.wait_until_healthy()
-    ends = await retried(context, lambda admin: admin.list_offsets(dict.fromkeys(lost, "latest")))
-    if ends[lost[0]].offset:
-        raise NoEffect(f"{lost[0]} still has records")
+    async with across_loss(context, step, tps, lost):
+        await node.kill()
+        node.wipe()
+        await node.launch()
+        await context.wait_until_healthy()
+        await _expect_no_records(context, lost[0])
     await _write(context, lost, KIB)
     await node.kill()
     await node.launch()

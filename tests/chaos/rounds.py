@@ -24,7 +24,7 @@ _ACKS_BETWEEN_CUTS = 30
 
 
 def power_cuts(seed: int, cuts: int) -> Plan:
-    """Plan `cuts` power cuts of the whole cluster under an acks=all workload."""
+    """Plan `cuts` power cuts of the whole cluster under acks=all producers and transactional workers."""
     return Plan(seed, ["power-cut-all"], steps=cuts, profiles=[EXACT], members=0, after=_check_recovery)
 
 
@@ -37,12 +37,14 @@ async def _check_recovery(context: FaultContext, workload: Workload, step: Step)
     if seconds > READY_SECONDS:
         context.violation(f"{step}: ready after {seconds:.1f} s, the limit is {READY_SECONDS:.0f} s")
     await workload.traffics[0][1].acknowledged(_ACKS_BETWEEN_CUTS, RECOVERY_SECONDS)
+    if workload.transactions is not None:
+        await workload.transactions.progress(RECOVERY_SECONDS)
 
 
 def corruption(seed: int, rounds: int) -> Plan:
     """Plan `rounds` rounds that corrupt the files of one broker out of three."""
     kinds = [kind for kind in damage.FAULTS if kind != "new-disk"]
-    return Plan(seed, kinds, steps=rounds, profiles=[EXACT], members=0, after=_RepairCheck().check)
+    return Plan(seed, kinds, steps=rounds, profiles=[EXACT], members=0, after=_RepairCheck().check, transactions=False)
 
 
 class _RepairCheck:

@@ -17,6 +17,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MIB
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext, NoEffect
 from tests.chaos.schedule import Step
+from tests.chaos.transactions.journal import STATE
 from tests.chaos.workload import MIXED
 from tests.support.cluster import Node
 
@@ -90,7 +91,7 @@ async def reassign(context: FaultContext, step: Step, *, cancel: bool = False) -
         await add_broker(context, step)
     await context.wait_until_healthy()
     rng, brokers = step.random(), sorted(context.cluster.brokers)
-    targets = {tp: rng.sample(brokers, 3) for tp in await context.cluster.partitions() if tp.topic in TOPICS}
+    targets = {tp: rng.sample(brokers, 3) for tp in await context.cluster.partitions() if tp.topic in (*TOPICS, STATE)}
     await _move(context, step, lambda _: asyncio.sleep(0, targets), cancel=cancel)
 
 

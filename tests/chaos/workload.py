@@ -1,4 +1,4 @@
-"""The chaos workload (producers of each kind, readers, a consumer group and an admin client) and its final checks."""
+"""The chaos workload (producers, readers, a group, transactional workers and an admin client) and its final checks."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import flyq
 from flyq.model.errors import FlyqError
 from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.topic_changes import TopicChanges
+from tests.chaos.transactions.journal import STATE
+from tests.chaos.transactions.workload import TransactionWorkload, open_transactions
 from tests.support.cluster import NodeExited, ProcessCluster
 from tests.support.group_workload import GroupWorkload
 from tests.support.history import AnyEvent, Info, Ok
@@ -114,6 +116,7 @@ class Workload:
         self.group = group
         self.administrator = Administrator(cluster)
         self.topic_changes: TopicChanges | None = None
+        self.transactions: TransactionWorkload | None = None
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -135,10 +138,15 @@ class Workload:
         """Stop all clients and return one line per violation. `timeout` applies to each wait separately."""
         found: list[str] = []
         self.stop_administrator()
+        if self.transactions is not None:
+            self.transactions.stop_faults()
         await asyncio.gather(*(traffic.stop() for _, traffic in self.traffics))
         steps = [self._check_traffic(profile, traffic, timeout) for profile, traffic in self.traffics]
         steps.append(self._check_topic_changes(timeout))
-        for step in (*steps, self._check_group(timeout), self._check_topics(), self._check_replicas(timeout)):
+        steps.append(self._check_group(timeout))
+        if self.transactions is not None:
+            steps.append(self.transactions.final_check(timeout))
+        for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
             try:
                 found += await step
             except (AssertionError, TimeoutError, FlyqError, NodeExited) as error:
@@ -173,15 +181,19 @@ class Workload:
 
     async def _check_replicas(self, timeout: float) -> list[str]:
         partitions = await self.cluster.partitions()
-        await self.traffics[0][1].identical(timeout, {str(tp): state.replicas for tp, state in partitions.items()})
+        replicas = {str(tp): state.replicas for tp, state in partitions.items()}
+        await self.traffics[0][1].identical(timeout, replicas, compacted=[STATE])
         return []
 
 
 @contextlib.asynccontextmanager
 async def open_workload(
-    cluster: ProcessCluster, profiles: Iterable[ProducerProfile], *, members: int
+    cluster: ProcessCluster, profiles: Iterable[ProducerProfile], *, members: int, transaction_seed: int | None = None
 ) -> AsyncIterator[Workload]:
-    """Yield a running workload with `members` group members. With 0, there is no group and no topic changes."""
+    """Yield a running workload with `members` group members. With 0, there is no group and no topic changes.
+
+    Transactional workers run if there is a `transaction_seed`.
+    """
     async with contextlib.AsyncExitStack() as stack:
         traffics = []
         for p in profiles:
@@ -189,6 +201,8 @@ async def open_workload(
             traffics.append((p, await stack.enter_async_context(traffic)))
         group = await stack.enter_async_context(GroupWorkload(cluster, 4, rate=40.0)) if members else None
         workload = Workload(cluster, traffics, group)
+        if transaction_seed is not None:
+            workload.transactions = await stack.enter_async_context(open_transactions(cluster, transaction_seed))
         if group is not None:
             await group.start(members)
             await group.progress(10)

@@ -9,6 +9,7 @@ from pathlib import Path
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.model.errors import UnknownPartition
+from flyq.records.markers import commits, is_marker, is_transactional_data
 from flyq.storage.datadir.directory import partition_directories
 from flyq.storage.segment.scan import Damage
 from flyq.storage.tools.offline import find_segments, iter_batches, iter_records
@@ -37,22 +38,44 @@ def read_live(directory: Path) -> Log:
     return {offset: repr((key, value)).encode() for key, (offset, value) in newest.items() if value is not None}
 
 
+def read_committed(directory: Path) -> Log:
+    """Like `read_live`, but without aborted records. Those without a marker replace no other and are all returned."""
+    undecided: dict[int, list[tuple[int, bytes | None, bytes | None]]] = {}
+    committed = []
+    for segment in find_segments(_FS, str(directory)):
+        for batch in iter_batches(_FS, segment):
+            header = batch.header
+            if is_marker(header):
+                decided = undecided.pop(header.producer_id, [])
+                committed += decided if commits(header) else []
+            else:
+                records = undecided.setdefault(header.producer_id, []) if is_transactional_data(header) else committed
+                records += [(record.offset, record.key, record.value) for record in iter_records(batch)]
+    newest = {key: (offset, value) for offset, key, value in sorted(committed)}
+    found = {offset: repr((key, value)).encode() for key, (offset, value) in newest.items() if value is not None}
+    return found | {offset: b"undecided" for records in undecided.values() for offset, _, _ in records}
+
+
 def directories(data: Path) -> dict[str, Path]:
     """Return the partition directories of a data directory by name. The names are the same on every broker."""
     return {name: data / name for name in partition_directories(_FS, str(data))}
 
 
-def difference(data_dirs: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}) -> str:
+def difference(
+    data_dirs: Mapping[int, Path], replicas: Mapping[str, Sequence[int]] = {}, compacted: Sequence[str] = ()
+) -> str:
     """Describe the first difference between these brokers' logs; empty if there is none.
 
     A partition in `replicas` must be on exactly the listed brokers, and any other partition on all of them. Logs are
     compared from the highest start offset. For the offsets topic only the newest record of each key is compared,
-    because a broker may rebuild that log from the metadata (O5).
+    because a broker may rebuild that log from the metadata (O5). For the `compacted` topics it is the newest committed
+    record, because replicas compact independently.
     """
     directories_by_node = {node: directories(data) for node, data in data_dirs.items()}
     names = set().union(*directories_by_node.values())
     for name in sorted(names):
         is_offsets_topic = name.startswith(OFFSETS_TOPIC)
+        read = read_live if is_offsets_topic else read_committed if name.rpartition("-")[0] in compacted else read_log
         logs: dict[int, Log] = {}
         for node, node_directories in directories_by_node.items():
             if not is_offsets_topic and node not in replicas.get(name, directories_by_node):
@@ -62,10 +85,10 @@ def difference(data_dirs: Mapping[int, Path], replicas: Mapping[str, Sequence[in
             if name not in node_directories:
                 return f"node {node} has no {name}"
             try:
-                logs[node] = read_live(node_directories[name]) if is_offsets_topic else read_log(node_directories[name])
+                logs[node] = read(node_directories[name])
             except (Damage, UnknownPartition, OSError) as error:  # The broker may be writing to the log.
                 return f"node {node}, {name}: {error!r}"
-        start = 0 if is_offsets_topic else max((next(iter(log)) for log in logs.values() if log), default=0)
+        start = max((next(iter(log)) for log in logs.values() if log), default=0) if read is read_log else 0
         if found := _difference(name, {node: _tail(log, start) for node, log in logs.items()}):
             return found
     return ""

@@ -213,14 +213,16 @@ class Traffic:
                 await self._reader
         return check(self.history.events())
 
-    async def identical(self, timeout: float = 60.0, replicas: Mapping[str, Sequence[int]] = {}) -> None:
+    async def identical(
+        self, timeout: float = 60.0, replicas: Mapping[str, Sequence[int]] = {}, compacted: Sequence[str] = ()
+    ) -> None:
         """Wait until all brokers have the same logs; see `difference`."""
         data_dirs = {node.node_id: node.data for node in self.cluster.brokers.values()}
         last = ""
 
         def same() -> bool:
             nonlocal last
-            last = difference(data_dirs, replicas)
+            last = difference(data_dirs, replicas, compacted)
             return not last
 
         try:

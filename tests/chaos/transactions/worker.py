@@ -1,0 +1,196 @@
+"""A transactional worker in its own process, so that it can be killed or paused. It runs until its client gives up.
+
+    python -m tests.chaos.transactions.worker KIND BOOTSTRAP TRANSACTIONAL_ID JOURNAL
+
+The kind is also the worker's group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import os
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+
+import flyq
+from flyq.model import errors
+from tests.chaos.transactions.check import Attempt
+from tests.chaos.transactions.journal import INPUT, Journal
+
+NATIVE_KINDS = ("native-blocks", "native-run")
+KINDS = (*NATIVE_KINDS, "kafka")
+SESSION_MS = 6000
+GAVE_UP = 3
+"""The exit code after an error that faults can cause, such as fencing. Any other exit is a violation."""
+TRANSACTION_TIMEOUT_MS = 10_000
+_ABORT_EVERY = 5
+_MAX_INPUTS = 100
+_OPEN_SECONDS = 0.3
+"""How long a transaction stays open after its writes, so that most faults find one. It also limits the load."""
+_EXPECTED = (errors.FencedProducer, errors.OutcomeUnknown)
+_log = logging.getLogger("worker")
+
+
+class DeliberateAbort(Exception):
+    """Raised after an attempt's sends."""
+
+
+async def _send(producer: flyq.Producer, attempt: Attempt) -> None:
+    for topic, partition, key, value in attempt.writes:
+        await producer.send(topic, value.encode(), key=key and key.encode(), partition=partition)
+
+
+async def _blocks(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journal) -> None:
+    """Process each poll in a `producer.transaction()` block."""
+    for number in itertools.count(1):
+        while not (polled := await consumer.getmany(timeout_ms=1000, max_records=_MAX_INPUTS)):
+            pass
+        inputs = [(record.partition, record.offset) for records in polled.values() for record in records]
+        attempt = journal.begin(inputs, aborts=number % _ABORT_EVERY == 0)
+        transaction = producer.transaction()
+        try:
+            async with transaction:
+                transaction.add_offsets(consumer)
+                await _send(producer, attempt)
+                await producer.flush()
+                await asyncio.sleep(_OPEN_SECONDS)
+                if attempt.outcome == "aborted":
+                    raise DeliberateAbort
+        except DeliberateAbort:
+            pass
+        except errors.TransactionAborted as error:
+            _log.info("%s: %s", attempt.name, error)
+        finally:
+            if transaction.state in ("committed", "aborted"):
+                journal.end(attempt, transaction.state)
+
+
+async def _run(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journal) -> None:
+    """Use `consumer.run`, which does not report outcomes. The output of a failed handler must never appear."""
+    numbers = itertools.count(1)
+
+    async def handle(record: flyq.ConsumerRecord) -> None:
+        aborts = next(numbers) % (4 * _ABORT_EVERY) == 0
+        await _send(producer, journal.begin([(record.partition, record.offset)], aborts=aborts))
+        if aborts:
+            raise DeliberateAbort
+
+    retry = flyq.Retry(attempts=1000, backoff="10ms..1s")
+    await consumer.run(handle, ordering="partition", retry=retry, exactly_once=producer)
+
+
+async def _native(kind: str, bootstrap: str, transactional_id: str, journal: Journal) -> None:
+    async with (
+        flyq.connect(bootstrap, client_id=transactional_id) as client,
+        client.producer(transactional_id=transactional_id, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS) as producer,
+        client.consumer(INPUT, group_id=kind, auto_offset_reset="earliest", enable_auto_commit=False) as consumer,
+    ):
+        await (_run if kind == "native-run" else _blocks)(consumer, producer, journal)
+
+
+def _retried(call: Callable[[], None]) -> None:
+    while True:
+        try:
+            return call()
+        except KafkaException as error:
+            if not error.args[0].retriable():
+                raise
+
+
+class KafkaWorker:
+    """The consume-transform-produce loop of confluent-kafka, which uses the original protocol."""
+
+    def __init__(self, group: str, bootstrap: str, transactional_id: str, journal: Journal) -> None:
+        common = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000}
+        producer = {"transactional.id": transactional_id, "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS}
+        consumer = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        self._producer = Producer(common | producer)
+        self._consumer = Consumer(common | consumer | {"session.timeout.ms": SESSION_MS, "heartbeat.interval.ms": 1000})
+        self._journal = journal
+        self._inputs: list[tuple[int, int]] = []
+        self._membership = b""
+
+    def run(self) -> None:
+        _retried(lambda: self._producer.init_transactions(30))
+        self._consumer.subscribe([INPUT], on_assign=self._assigned, on_revoke=lambda *_: self._inputs.clear())
+        for number in itertools.count(1):
+            self._poll()
+            attempt = self._journal.begin(self._inputs, aborts=number % _ABORT_EVERY == 0)
+            if not self._transact(attempt):
+                _retried(lambda: self._producer.abort_transaction(30))
+                self._journal.end(attempt, "aborted")
+                self._rewind()
+
+    def _assigned(self, consumer: Consumer, _: object) -> None:
+        # After its session expires, librdkafka's metadata names no member, and a broker cannot fence that (T6).
+        self._membership = consumer.consumer_group_metadata()
+
+    def _poll(self) -> None:
+        self._inputs = []
+        while len(self._inputs) < _MAX_INPUTS:
+            record = self._consumer.poll(0 if self._inputs else 1)
+            if record is None:
+                if self._inputs:
+                    return
+            elif error := record.error():
+                if error.fatal():
+                    raise KafkaException(error)
+                _log.info("%s", error)
+            else:
+                self._inputs.append((record.partition(), record.offset()))
+
+    def _transact(self, attempt: Attempt) -> bool:
+        """Return whether the transaction committed. If not, it must be aborted."""
+        producer = self._producer
+        offsets = [TopicPartition(INPUT, partition, offset + 1) for partition, offset in dict(attempt.inputs).items()]
+        producer.begin_transaction()
+        try:
+            for topic, partition, key, value in attempt.writes:
+                producer.produce(topic, value, key=key, partition=partition)
+            producer.flush(30)
+            _retried(lambda: producer.send_offsets_to_transaction(offsets, self._membership, 30))
+            time.sleep(_OPEN_SECONDS)
+            if attempt.outcome == "aborted":
+                return False
+            _retried(lambda: producer.commit_transaction(30))
+        except KafkaException as error:
+            if error.args[0].fatal():
+                raise
+            _log.info("%s: %s", attempt.name, error)
+            return False
+        self._journal.end(attempt, "committed")
+        return True
+
+    def _rewind(self) -> None:
+        for position in self._consumer.committed(self._consumer.assignment(), 30):
+            if position.error:
+                raise KafkaException(position.error)
+            if position.offset < 0:
+                position.offset = OFFSET_BEGINNING
+            self._consumer.seek(position)
+
+
+def main(kind: str, bootstrap: str, transactional_id: str, path: str) -> None:
+    """Run the worker. Exits without closing a Kafka client, which could wait for the brokers."""
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
+    journal = Journal(Path(path), kind)
+    try:
+        if kind == "kafka":
+            KafkaWorker(kind, bootstrap, transactional_id, journal).run()
+        else:
+            asyncio.run(_native(kind, bootstrap, transactional_id, journal))
+    except (KafkaException, errors.FlyqError) as error:
+        if isinstance(error, errors.FlyqError) and not (error.retriable or isinstance(error, _EXPECTED)):
+            raise
+        _log.info("gave up: %r", error)
+        os._exit(GAVE_UP)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

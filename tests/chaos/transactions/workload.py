@@ -1,0 +1,234 @@
+"""The transactional part of the chaos workload: an input topic, three groups of workers, and readers of the output."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+
+import confluent_kafka
+
+import flyq
+from flyq.client.api import Client
+from flyq.model.errors import FlyqError
+from flyq.model.ids import TopicPartition
+from flyq.model.messages.transaction import DescribeTransactionsRequest, DescribeTransactionsResponse
+from flyq.protocol import apis
+from tests.chaos.transactions.check import History, Partition, Read, Write, check, last_offsets
+from tests.chaos.transactions.journal import INPUT, OUTPUT, PARTITIONS, STATE
+from tests.chaos.transactions.worker import KINDS, NATIVE_KINDS, SESSION_MS
+from tests.chaos.transactions.workers import Workers
+from tests.support.cluster import ProcessCluster
+
+_CONFIGS = {
+    INPUT: {},
+    OUTPUT: {"segment.bytes": "64KiB"},
+    STATE: {
+        "cleanup.policy": "compact",
+        "segment.ms": 5000,
+        "min.cleanable.dirty.ratio": 0.1,
+        "delete.retention.ms": 20_000,  # Markers expire during the run (T9).
+    },
+}
+_INPUTS = [TopicPartition(INPUT, number) for number in range(PARTITIONS[INPUT])]
+_OUTPUTS = [TopicPartition(topic, number) for topic in (OUTPUT, STATE) for number in range(PARTITIONS[topic])]
+_INPUT_SECONDS = 0.5
+_INPUT_BURST = 4
+_POLL_SECONDS = 0.25
+_log = logging.getLogger("librdkafka")
+
+
+def _as_read(topic: str, partition: int, offset: int, key: bytes | None, value: bytes) -> Read:
+    return Read(offset, Write(topic, partition, key and key.decode(), value.decode()))
+
+
+async def _poll(consumer: flyq.Consumer) -> list[Read]:
+    polled = await consumer.getmany(timeout_ms=500)
+    return [_as_read(r.topic, r.partition, r.offset, r.key, r.value) for records in polled.values() for r in records]
+
+
+async def _wait(done: Callable[[], Awaitable[bool]], timeout: float) -> None:
+    """Wait until `done()` or the timeout. The checker reports what is left undone."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            while True:
+                with contextlib.suppress(FlyqError):
+                    if await done():
+                        return
+                await asyncio.sleep(_POLL_SECONDS)
+
+
+class TransactionWorkload:
+    """Create one with `open_transactions`, and call `final_check` after the faults."""
+
+    def __init__(self, cluster: ProcessCluster, client: Client, seed: int) -> None:
+        self._cluster, self._client = cluster, client
+        self._groups = [Workers(cluster, kind, seed) for kind in KINDS]
+        self._readers: dict[str, list[Read]] = {"the native reader": [], "the Kafka reader": []}
+        self._stopping = False
+        self._committed: dict[str, dict[int, int]] = {kind: {} for kind in KINDS}
+        self._active: list[str] = ["the description of transactions"]
+        self._unstable: list[Partition] = []
+        self._feeder = asyncio.create_task(self._feed())
+        self._faults = [asyncio.create_task(group.disturb()) for group in self._groups]
+        self._supervisors = [asyncio.create_task(group.supervise()) for group in self._groups]
+        self._reading = [
+            asyncio.create_task(self._read_native(self._readers["the native reader"])),
+            asyncio.create_task(self._read_kafka(self._readers["the Kafka reader"])),
+        ]
+
+    async def _feed(self) -> None:
+        """Write the input. Whatever is stored must be processed, so the outcome of a send does not matter."""
+        async with self._client.producer() as producer:
+            for tp in itertools.cycle(_INPUTS):
+                with contextlib.suppress(FlyqError):
+                    await producer.send_many(INPUT, [b"input"] * _INPUT_BURST, partition=tp.partition)
+                if self._stopping:
+                    return
+                await asyncio.sleep(_INPUT_SECONDS)
+
+    async def _read_native(self, reads: list[Read]) -> None:
+        async with self._client.consumer(OUTPUT, STATE, auto_offset_reset="earliest") as consumer:
+            while True:
+                reads += await _poll(consumer)
+                await asyncio.sleep(_POLL_SECONDS)
+
+    async def _read_kafka(self, reads: list[Read]) -> None:
+        settings = {"bootstrap.servers": self._cluster.kafka_bootstrap, "reconnect.backoff.max.ms": 1000}
+        consumer = confluent_kafka.Consumer(
+            settings | {"group.id": "txn-reader", "enable.auto.commit": False, "logger": _log}
+        )
+        try:
+            consumer.assign([confluent_kafka.TopicPartition(*tp, confluent_kafka.OFFSET_BEGINNING) for tp in _OUTPUTS])
+            while True:
+                while (r := consumer.poll(0)) is not None:
+                    if r.error():
+                        _log.warning("the Kafka reader of transactions: %s", r.error())
+                    else:
+                        reads.append(_as_read(r.topic(), r.partition(), r.offset(), r.key(), r.value()))
+                await asyncio.sleep(_POLL_SECONDS)
+        finally:
+            await asyncio.to_thread(consumer.close)
+
+    async def progress(self, timeout: float) -> None:
+        """Wait until workers of two kinds have begun or ended an attempt. The third may be waiting for a timeout."""
+        before = [group.journal_bytes() for group in self._groups]
+
+        def progressed() -> bool:
+            return sum(group.journal_bytes() > size for group, size in zip(self._groups, before, strict=True)) >= 2
+
+        await self._cluster.until(progressed, "transactional workers make progress", timeout)
+
+    def stop_faults(self) -> None:
+        """Stop the input and leave the current workers alone."""
+        self._stopping = True
+        for task in self._faults:
+            task.cancel()
+
+    async def _stop_workers(self) -> None:
+        await _cancel([*self._faults, *self._supervisors])
+        for group in self._groups:
+            await group.kill_all()
+
+    async def aclose(self) -> None:
+        await self._stop_workers()
+        await _cancel([self._feeder, *self._reading])
+
+    async def final_check(self, timeout: float) -> list[str]:
+        """Let everything finish, and return one line per kind of anomaly. `timeout` applies to each wait."""
+        self.stop_faults()
+        await self._feeder
+        async with flyq.connect(self._cluster.bootstrap, client_id="final") as client:
+            history = await self._finish(client, timeout)
+        for group in self._groups:
+            print(f"transactions: {group.summary()}", flush=True)
+        anomalies = check(history)
+        found = [f"{kind}: {len(texts)}, the first: {texts[0]}" for kind, texts in anomalies.items()]
+        found += [f"a worker crashed: {log}" for group in self._groups for log in group.crashed()]
+        tasks = [task for task in (*self._faults, *self._supervisors, *self._reading) if task.done()]
+        found += [f"a task failed: {task.exception()!r}" for task in tasks if not task.cancelled()]
+        if not history.final:
+            found.append("there is no output")
+        if found:
+            (self._cluster.directory / "transactions.json").write_text(json.dumps([anomalies, history._asdict()]))
+        await self.aclose()
+        return [f"transactions: {text}" for text in found]
+
+    async def _finish(self, client: Client, timeout: float) -> History:
+        input_ends: dict[int, int] = {}
+
+        async def all_processed() -> bool:
+            ends = await client.admin.list_offsets(dict.fromkeys(_INPUTS, "latest"))
+            input_ends.update((tp.partition, end.offset) for tp, end in ends.items())
+            for kind in KINDS:
+                offsets = await client.admin.group_offsets(kind)
+                self._committed[kind] = {tp.partition: committed.offset for tp, committed in offsets.items()}
+            return all(
+                found.get(number, 0) >= end for found in self._committed.values() for number, end in input_ends.items()
+            )
+
+        await _wait(all_processed, timeout)
+        await self._stop_workers()
+        await _wait(lambda: self._all_ended(client), timeout)
+        await _wait(lambda: _always(all_processed()), timeout)  # A stuck group may have committed before the kill.
+        final = await _read_all(client, timeout)
+
+        async def all_read() -> bool:
+            return all(last_offsets(reads) == last_offsets(final) for reads in self._readers.values())
+
+        await _wait(all_read, timeout)
+        attempts = [attempt for group in self._groups for attempt in group.attempts()]
+        return History(attempts, self._readers, final, input_ends, self._committed, self._active, self._unstable)
+
+    async def _all_ended(self, client: Client) -> bool:
+        connection = await self._cluster.open(await self._cluster.raft_leader(), 10)
+        try:
+            request = DescribeTransactionsRequest(active_only=True)
+            found = await connection.call(apis.DESCRIBE_TRANSACTIONS, request, DescribeTransactionsResponse, timeout=10)
+        finally:
+            connection.abort()
+        self._active = [f"{each.transactional_id.decode()} ({each.state})" for each in found.transactions]
+        stable, ends = await _end_offsets(client, "read_committed"), await _end_offsets(client, "read_uncommitted")
+        self._unstable = [tp for tp in _OUTPUTS if stable[tp] < ends[tp]]
+        return not self._active and not self._unstable
+
+
+async def _always(call: Awaitable[object]) -> bool:
+    await call
+    return True
+
+
+async def _end_offsets(client: Client, isolation_level: str) -> dict[TopicPartition, int]:
+    async with client.consumer(isolation_level=isolation_level) as consumer:
+        return await consumer.end_offsets(_OUTPUTS)
+
+
+async def _read_all(client: Client, timeout: float) -> list[Read]:
+    reads: list[Read] = []
+    async with client.consumer(OUTPUT, STATE, auto_offset_reset="earliest") as consumer, asyncio.timeout(timeout):
+        ends = await consumer.end_offsets(_OUTPUTS)
+        while any([await consumer.position(tp) < end for tp, end in ends.items()]):
+            reads += await _poll(consumer)
+    return reads
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextlib.asynccontextmanager
+async def open_transactions(cluster: ProcessCluster, seed: int) -> AsyncIterator[TransactionWorkload]:
+    """Create the topics and yield the running workload. `seed` determines the order of the workers' faults."""
+    async with flyq.connect(cluster.bootstrap, client_id="transactions") as client:
+        specs = {topic: {"num_partitions": count, "configs": _CONFIGS[topic]} for topic, count in PARTITIONS.items()}
+        await client.admin.create_topics(specs)
+        for kind in NATIVE_KINDS:  # A group without members can be configured only once it has a committed offset.
+            await client.admin.reset_group_offsets(kind, {_INPUTS[0]: 0})
+            await client.admin.alter_group(kind, {"session.timeout.ms": SESSION_MS, "heartbeat.interval.ms": 1000})
+        async with contextlib.aclosing(TransactionWorkload(cluster, client, seed)) as workload:
+            yield workload
