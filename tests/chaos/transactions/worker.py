@@ -30,6 +30,7 @@ GAVE_UP = 3
 """The exit code after an error that faults can cause, such as fencing. Any other exit is a violation."""
 TRANSACTION_TIMEOUT_MS = 10_000
 _ABORT_EVERY = 5
+_FIRST_ABORT = 2
 _MAX_INPUTS = 100
 _OPEN_SECONDS = 0.3
 """How long a transaction stays open after its writes, so that most faults find one. It also limits the load."""
@@ -52,7 +53,7 @@ async def _blocks(consumer: flyq.Consumer, producer: flyq.Producer, journal: Jou
         while not (polled := await consumer.getmany(timeout_ms=1000, max_records=_MAX_INPUTS)):
             pass
         inputs = [(record.partition, record.offset) for records in polled.values() for record in records]
-        attempt = journal.begin(inputs, aborts=number % _ABORT_EVERY == 0)
+        attempt = journal.begin(inputs, aborts=number % _ABORT_EVERY == _FIRST_ABORT)
         transaction = producer.transaction()
         try:
             async with transaction:
@@ -121,7 +122,7 @@ class KafkaWorker:
         self._consumer.subscribe([INPUT], on_assign=self._assigned, on_revoke=lambda *_: self._inputs.clear())
         for number in itertools.count(1):
             self._poll()
-            attempt = self._journal.begin(self._inputs, aborts=number % _ABORT_EVERY == 0)
+            attempt = self._journal.begin(self._inputs, aborts=number % _ABORT_EVERY == _FIRST_ABORT)
             if not self._transact(attempt):
                 _retried(lambda: self._producer.abort_transaction(30))
                 self._journal.end(attempt, "aborted")

@@ -35,8 +35,8 @@ _CONFIGS = {
 }
 _INPUTS = [TopicPartition(INPUT, number) for number in range(PARTITIONS[INPUT])]
 _OUTPUTS = [TopicPartition(topic, number) for topic in (OUTPUT, STATE) for number in range(PARTITIONS[topic])]
-_INPUT_SECONDS = 0.5
-_INPUT_BURST = 4
+_INPUT_SECONDS = 0.25
+_INPUT_BURST = 2
 _POLL_SECONDS = 0.25
 _log = logging.getLogger("librdkafka")
 
@@ -85,10 +85,13 @@ class TransactionWorkload:
         async with self._client.producer() as producer:
             for tp in itertools.cycle(_INPUTS):
                 with contextlib.suppress(FlyqError):
-                    await producer.send_many(INPUT, [b"input"] * _INPUT_BURST, partition=tp.partition)
+                    for _ in range(_INPUT_BURST):
+                        await producer.send(INPUT, b"input", partition=tp.partition)
                 if self._stopping:
-                    return
+                    break
                 await asyncio.sleep(_INPUT_SECONDS)
+            with contextlib.suppress(FlyqError):
+                await producer.flush()
 
     async def _read_native(self, reads: list[Read]) -> None:
         async with self._client.consumer(OUTPUT, STATE, auto_offset_reset="earliest") as consumer:
