@@ -87,6 +87,13 @@ def test_each_anomaly_is_reported_as_its_kind_only(name):
     assert kinds(**changes) == {kind}
 
 
+def test_the_newest_record_of_a_key_does_not_depend_on_other_input_partitions():
+    inputs = {"old": [(0, 0), (1, 0), (1, 1), (1, 2)], "new": [(0, 1)]}
+    old, new = (Attempt(n, "g", i, writes_of(n, "g", i, aborts=False), "committed") for n, i in inputs.items())
+    final = [read for read in stored(old, new) if read.write != old.writes[2]]
+    assert check(History([old, new], {}, final, {0: 2, 1: 3}, {"g": {0: 2, 1: 3}})) == {}
+
+
 def test_readers_must_agree_on_each_offset():
     assert "inconsistent-offset" in kinds(reader=stored(FIRST, KILLED, LAST))
 

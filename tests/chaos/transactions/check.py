@@ -90,9 +90,10 @@ class _Checker:
                 self._newest[write.key] = max(rank, self._newest.get(write.key, rank))
 
     def _rank(self, write: Write) -> tuple[int, int]:
-        """Order the committed writes of one key, which all come from one input partition."""
+        """Order the committed writes of one key, which all come from the input partition with their number."""
         attempt = self._writers[write]
-        return max(offset for _, offset in attempt.inputs), attempt.writes.index(write)
+        index = attempt.writes.index(write)
+        return max(offset for number, offset in attempt.inputs if number == write.partition), index
 
     def _may_be_compacted(self, write: Write) -> bool:
         return write.key in self._newest and self._newest[write.key] > self._rank(write)

@@ -8,6 +8,7 @@ The kind is also the worker's group.
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import itertools
 import logging
 import os
@@ -179,6 +180,7 @@ class KafkaWorker:
 
 def main(kind: str, bootstrap: str, transactional_id: str, path: str) -> None:
     """Run the worker. Exits without closing a Kafka client, which could wait for the brokers."""
+    faulthandler.enable()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     journal = Journal(Path(path), kind)
     try:

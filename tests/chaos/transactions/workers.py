@@ -111,10 +111,11 @@ class Workers:
     def attempts(self) -> list[Attempt]:
         return [attempt for worker in self._all for attempt in read_journal(worker.journal)]
 
-    def crashed(self) -> list[Path]:
-        """Return the logs of the workers that exited for a reason that no fault explains."""
+    def crashed(self) -> list[str]:
+        """Describe the workers that exited for a reason that no fault explains."""
         expected = (None, GAVE_UP, -signal.SIGKILL)
-        return [worker.journal.with_suffix(".log") for worker in self._all if worker.process.returncode not in expected]
+        codes = {worker.journal.with_suffix(".log"): worker.process.returncode for worker in self._all}
+        return [f"exit code {code}, {log}" for log, code in codes.items() if code not in expected]
 
     def summary(self) -> str:
         gave_up = sum(worker.process.returncode == GAVE_UP for worker in self._all)
