@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import flyq
 from flyq.model.errors import FlyqError
+from tests.chaos.context import RECOVERY_SECONDS
 from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.topic_changes import TopicChanges
 from tests.chaos.transactions.journal import STATE
@@ -209,4 +210,6 @@ async def open_workload(
             workload.start_administrator()
             stack.callback(workload.stop_administrator)
             workload.topic_changes = await stack.enter_async_context(TopicChanges(cluster.bootstrap))
+        if workload.transactions is not None:
+            await workload.transactions.progress(RECOVERY_SECONDS)
         yield workload

@@ -8,6 +8,7 @@ The kind is also the worker's group.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import faulthandler
 import itertools
 import logging
@@ -87,9 +88,22 @@ async def _run(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journa
     await consumer.run(handle, ordering="partition", retry=retry, exactly_once=producer)
 
 
+async def _connect(bootstrap: str, client_id: str) -> flyq.Client:
+    """Wait for the brokers. Restarting the process instead would take CPU time from their recovery."""
+    while True:
+        client = flyq.connect(bootstrap, client_id=client_id)
+        try:
+            await client.start()
+        except errors.BrokerUnreachable:
+            await client.aclose()
+            await asyncio.sleep(0.5)
+        else:
+            return client
+
+
 async def _native(kind: str, bootstrap: str, transactional_id: str, journal: Journal) -> None:
     async with (
-        flyq.connect(bootstrap, client_id=transactional_id) as client,
+        contextlib.aclosing(await _connect(bootstrap, transactional_id)) as client,
         client.producer(transactional_id=transactional_id, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS) as producer,
         client.consumer(INPUT, group_id=kind, auto_offset_reset="earliest", enable_auto_commit=False) as consumer,
     ):
