@@ -6,6 +6,7 @@ import asyncio
 import functools
 import re
 import time
+from pathlib import Path
 
 from flyq.client.api import Client
 from flyq.model.errors import UnknownPartition
@@ -33,12 +34,22 @@ async def _check_recovery(context: FaultContext, workload: Workload, step: Step)
     for node in context.nodes:
         await node.ready(RECOVERY_SECONDS)
     seconds = time.monotonic() - begin
-    context.log(f"ready after {seconds:.1f} s")
+    waited = max(_run_queue_seconds(node) for node in context.nodes)
+    text = f"ready after {seconds:.1f} s (a broker waited {waited:.1f} s for a CPU)"
+    context.log(text)
     if seconds > READY_SECONDS:
-        context.violation(f"{step}: ready after {seconds:.1f} s, the limit is {READY_SECONDS:.0f} s")
+        context.violation(f"{step}: {text}, the limit is {READY_SECONDS:.0f} s")
     await workload.traffics[0][1].acknowledged(_ACKS_BETWEEN_CUTS, RECOVERY_SECONDS)
     if workload.transactions is not None:
         await workload.transactions.progress(RECOVERY_SECONDS)
+
+
+def _run_queue_seconds(node: Node) -> float:
+    """Return how long the broker's main thread has been runnable without running; 0 if the kernel does not say."""
+    try:
+        return int(Path(f"/proc/{node.pid}/schedstat").read_text().split()[1]) / 1e9
+    except OSError:
+        return 0.0
 
 
 def corruption(seed: int, rounds: int) -> Plan:
