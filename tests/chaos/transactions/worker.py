@@ -33,7 +33,7 @@ GAVE_UP = 3
 TRANSACTION_TIMEOUT_MS = 10_000
 _ABORT_EVERY = 5
 _FIRST_ABORT = 2
-_MAX_INPUTS = 100
+_MAX_INPUTS = 200
 _OPEN_SECONDS = 0.3
 """How long a transaction stays open after its writes, so that most faults find one. It also limits the load."""
 _EXPECTED = (errors.FencedProducer, errors.OutcomeUnknown)

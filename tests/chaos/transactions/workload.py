@@ -50,15 +50,16 @@ async def _poll(consumer: flyq.Consumer) -> list[Read]:
     return [_as_read(r.topic, r.partition, r.offset, r.key, r.value) for records in polled.values() for r in records]
 
 
-async def _wait(done: Callable[[], Awaitable[bool]], timeout: float) -> None:
-    """Wait until `done()` or the timeout. The checker reports what is left undone."""
+async def _wait(done: Callable[[], Awaitable[bool]], timeout: float) -> bool:
+    """Return whether `done()` became true in time. The checker reports what is left undone."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout):
             while True:
                 with contextlib.suppress(FlyqError):
                     if await done():
-                        return
+                        return True
                 await asyncio.sleep(_POLL_SECONDS)
+    return False
 
 
 class TransactionWorkload:
@@ -173,10 +174,14 @@ class TransactionWorkload:
                 found.get(number, 0) >= end for found in self._committed.values() for number, end in input_ends.items()
             )
 
-        await _wait(all_processed, timeout)
+        before = None
+        while before != self._committed:  # A group that still commits is slow, not stuck.
+            before = dict(self._committed)
+            if await _wait(all_processed, timeout):
+                break
         await self._stop_workers()
         await _wait(lambda: self._all_ended(client), timeout)
-        await _wait(lambda: _always(all_processed()), timeout)  # A stuck group may have committed before the kill.
+        await _wait(all_processed, timeout)  # A stuck group may have committed just before the kill.
         final = await _read_all(client, timeout)
 
         async def all_read() -> bool:
@@ -197,11 +202,6 @@ class TransactionWorkload:
         stable, ends = await _end_offsets(client, "read_committed"), await _end_offsets(client, "read_uncommitted")
         self._unstable = [tp for tp in _OUTPUTS if stable[tp] < ends[tp]]
         return not self._active and not self._unstable
-
-
-async def _always(call: Awaitable[object]) -> bool:
-    await call
-    return True
 
 
 async def _end_offsets(client: Client, isolation_level: str) -> dict[TopicPartition, int]:
