@@ -164,7 +164,10 @@ async def _first_offsets(client: Client, partitions: set[TopicPartition]) -> _Fi
     found = await client.admin.describe_producers(partitions, timeout_ms=timeout_ms, raise_errors=False)
     if missing := partitions - found.keys():
         others = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
-        note(f"flyq: warning: the first offsets in {min(missing)}{others} are unknown; see flyq admin partitions list")
+        note(
+            f"flyq: warning: the first offsets in {min(missing)}{others} are unknown: "
+            "no leader responded, or you may not read the topic"
+        )
     return {
         (tp, producer.producer_id): producer.transaction_start_offset
         for tp, producers in found.items()

@@ -231,6 +231,8 @@ _PATHS = (
     "/v1/activity?last=60&limit=5",
     "/v1/groups?lag=1&after=%ff",
     "/v1/groups/g%00%ff",
+    "/v1/transactions?all=1&after=%ff",
+    "/v1/transactions/t%00%ff",
     "/v1/topics/t/lookup?field=key&value=k&prefix=1&order=oldest&limit=5&partition=1&cursor=1:0",
     "/v1/topics/t/records?from=@5&limit=9&partition=0,1&header=h=v&value=a&cut=1&key=k",
     "/v1/topics/t/records?backwards=1&cursor=0:3,1:2",

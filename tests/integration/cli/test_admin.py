@@ -116,7 +116,7 @@ def test_partitions_and_offsets(flyq: Flyq, topic: str) -> None:
     [row] = document(flyq, "admin", "partitions", "list-offsets", topic, "-p", 1, "--at", "1h")["partitions"]
     assert row == {
         "topic": topic, "partition": 1, "log_start_offset": 0, "high_watermark": 10, "log_end_offset": 10,
-        "offset_at_time": 0,
+        "offset_at_time": 0, "last_stable_offset": 10,
     }  # fmt: skip
     [row] = document(flyq, "admin", "partitions", "describe", topic, "-p", 1, "--segments")["partitions"]
     assert (row["high_watermark"], row["segment_count"], row["health"]) == (10, 1, "ok")
