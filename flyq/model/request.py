@@ -39,6 +39,7 @@ class Peer(msgspec.Struct):
         login: State of an authentication exchange in progress, owned by its handler.
         seen_index: The Raft index that this broker had applied when it accepted the connection, or last responded to
             a transaction request on it (T1).
+        added_index: The Raft index of the last `add` that this connection sent for a transaction, or -1 (T1).
     """
 
     remote: str = ""
@@ -52,6 +53,7 @@ class Peer(msgspec.Struct):
     binding: tuple[str, bytes] | None = None
     login: Any = None
     seen_index: int = 0
+    added_index: int = -1
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

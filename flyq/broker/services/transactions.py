@@ -87,6 +87,7 @@ class TransactionHandlers:
         message = request.message
         operation = decisions.add_operation(message, seen, [(p.topic_id, p.partition) for p in message.partitions])
         result = await self.apply(operation)
+        request.peer.added_index = result.index
         deadline = asyncio.get_running_loop().time() + MARKER_WAIT_SECONDS
         while awaited := decisions.awaited_markers(self._context.image(), operation):
             if not await self._transactions.changes.wait(message.transactional_id, deadline):
@@ -101,9 +102,13 @@ class TransactionHandlers:
     ) -> t.TransactionResponse:
         """Open the transaction. The group is recorded only with its offsets."""
         message, image = request.message, self._context.image()
-        if decisions.is_open(image, message):
+        # T1: if the producer has used another broker, the image may show its previous transaction.
+        state = image.transactions.get(message.transactional_id)
+        if state is not None and state.control_stamp == request.peer.added_index and decisions.is_open(image, message):
             return t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
-        return _response(await self.apply(decisions.add_operation(message, seen, ())))
+        result = await self.apply(decisions.add_operation(message, seen, ()))
+        request.peer.added_index = result.index
+        return _response(result)
 
     async def add_offsets(
         self, request: ServiceRequest[t.TransactionOffsetsRequest], seen: int

@@ -122,6 +122,49 @@ async def test_another_user_gets_another_producer_id(rig: Any) -> None:
     assert producers[0][1] == producers[1][1] != producers[2][1]
 
 
+async def test_a_producer_id_gives_no_access_to_another_users_transaction(rig: Any) -> None:
+    enforce(
+        rig,
+        Acl("User:*", Operation.ALL, ResourceKind.TOPIC, "orders"),
+        Acl("User:ann", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "t"),
+        Acl("User:bob", Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, "bob"),
+    )
+    ann, bob = Peer(), Peer()
+    ann.principal, bob.principal = "User:ann", "User:bob"
+    producer = await init(rig, peer=ann)
+    await rig.start(add(rig, producer, 0), ann)
+    await rig.start(add(rig, await init(rig, b"bob", bob), 0), bob)
+    before = rig.metadata.transaction()
+    for name, error in ((b"t", errors.NotAuthorized), (b"bob", errors.UnknownTransactionalId)):
+        foreign = (name, *producer[1:])
+        abort = t.AbortTransactionRequest(name, producer_id=producer[1], producer_epoch=producer[2])
+        for request in (add(rig, foreign, 1), end(foreign), end(foreign, False), abort):
+            with pytest.raises(error):
+                await rig.start(request, bob)
+    listed = await rig.start(t.DescribeTransactionsRequest(), bob)
+    assert [info.transactional_id for info in listed.transactions] == [b"bob"]
+    assert rig.metadata.transaction() is before
+
+
+async def test_only_the_connection_that_added_partitions_adds_a_group_from_the_image(rig: Any) -> None:
+    producer, machine = await init(rig), rig.metadata.machine
+    await rig.start(add(rig, producer, 0))
+    request, before = t.AddGroupToTransactionRequest(*producer, b"g"), rig.commands
+    await rig.start(request)
+    assert rig.commands == before
+    outdated = machine.image
+    await rig.start(end(producer))
+    # The producer moves to a broker that still shows the previous transaction open.
+    current, machine.image, rig.holding = machine.image, outdated, True
+    response = rig.start(request, Peer(seen_index=current.index))
+    await idle()
+    assert not response.done()
+    machine.image = current
+    rig.held.get_nowait().set_result(None)
+    await response
+    assert rig.metadata.transaction().opened
+
+
 async def test_ending_the_last_epoch_gives_a_new_producer_id(rig: Any) -> None:
     _, producer_id, _ = await init(rig)
     machine, state = rig.metadata.machine, replace(rig.metadata.transaction(), producer_epoch=LAST_EPOCH)
