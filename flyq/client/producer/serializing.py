@@ -9,6 +9,7 @@ from typing import Any
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.producer import Producer
 from flyq.client.producer.results import SendResults
+from flyq.client.producer.transaction import Transaction
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer
 from flyq.records.message import HeadersLike
@@ -24,6 +25,9 @@ class SerializingProducer(Producer[Any, Any]):
         self.settings = inner.settings
         self._inner = inner
         self._serializer = serializer
+
+    def transaction(self) -> Transaction:
+        return self._inner.transaction()
 
     def send_nowait(
         self,
