@@ -11,8 +11,9 @@ from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
-from flyq.broker.monitoring.transactions import TransactionActivity
+from flyq.broker.monitoring.transactions import transaction_snapshots
 from flyq.broker.services.context import LogContext
+from flyq.broker.transactions.activity import TransactionActivity
 from flyq.model.messages.broker import CertificateInfo
 from flyq.net.registry import ConnectionRegistry
 from flyq.replica.manager import PartitionManager
@@ -44,6 +45,8 @@ def start_monitoring(
     for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
         metrics.source(source)
     metrics.source(
-        lambda: transactions.snapshots(context.image(), context.wall_ms(), partitions.context.swept_transactions)
+        lambda: transaction_snapshots(
+            transactions, context.image(), context.wall_ms(), partitions.context.swept_transactions
+        )
     )
     return monitor, lag

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.cluster.disk_reserve_proposer import DiskReserveProposer
-from flyq.broker.monitoring.transactions import TransactionActivity
+from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.broker.transactions.proposer import TransactionProposer
 from flyq.broker.transactions.timeout_driver import TimeoutDriver
