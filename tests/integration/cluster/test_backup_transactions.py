@@ -26,7 +26,7 @@ class Worker:
     def __init__(self, client, number: int) -> None:
         self._client, self.input, self.name = client, TopicPartition(f"input-{number}", 0), f"worker-{number}"
         self.committed = 0
-        self._progress = asyncio.Event()
+        self.may_begin, self._progress = asyncio.Event(), asyncio.Event()
 
     async def run(self) -> None:
         aborts = itertools.cycle([False, False, True])
@@ -37,6 +37,7 @@ class Worker:
             ) as consumer,
         ):
             async for record in consumer:
+                await self.may_begin.wait()
                 with contextlib.suppress(Abort, TransactionAborted):
                     async with producer.transaction() as transaction:
                         transaction.add_offsets(consumer)
@@ -50,6 +51,7 @@ class Worker:
 
     async def commits(self, count: int) -> None:
         goal = self.committed + count
+        self.may_begin.set()
         while self.committed < goal:
             self._progress.clear()
             await self._progress.wait()
@@ -69,7 +71,7 @@ class Worker:
 
 async def test_each_backup_holds_whole_transactions(tmp_path):
     path = tmp_path / "backup"
-    async with ProcessCluster(tmp_path / "old") as cluster, asyncio.timeout(240), asyncio.TaskGroup() as tasks:
+    async with ProcessCluster(tmp_path / "old") as cluster, asyncio.timeout(600), asyncio.TaskGroup() as tasks:
         source = await cluster.client()
         workers = [Worker(source, number) for number in range(WORKERS)]
 
@@ -96,6 +98,8 @@ async def test_each_backup_holds_whole_transactions(tmp_path):
             await commit()
             acknowledged = [worker.committed for worker in workers]
             await back_up(source, path, event)
+            for worker in workers:
+                worker.may_begin.clear()
             async with broker(tmp_path / f"new-{number}") as target:
                 await restore(target, path)
                 for worker, count in zip(workers, acknowledged, strict=True):

@@ -176,7 +176,6 @@ class TransactionFaults(Faults):
         for state in self._states():
             if not world.oracle.histories[state.id].unchecked:
                 world.readers.check_final_state(state.id, state.replicas)
-        # T12 belongs here: restore each backup that the run took, and check it against `world.attempts` at its index.
 
 
 class CompactingTransactionFaults(TransactionFaults, CompactingFaults):

@@ -22,13 +22,16 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from flyq.broker.services.admin import export
 from flyq.broker.transactions import decisions
 from flyq.broker.transactions.timeouts import TransactionTimeouts
+from flyq.client.backup.cut import PartitionCut
 from flyq.metadata.controller import transaction_offsets, transaction_topics, transactions
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.transaction_image import TransactionsImage
 from flyq.records import visibility
 from flyq.replica.core import admission
+from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.markers import Markers
 from flyq.storage.compaction.cleaner import CompactionPass
@@ -50,6 +53,7 @@ class Mutant(NamedTuple):
     protocol: str | None = None
     compact: bool = False
     trap: str | None = None
+    backups: bool = False
 
 
 _APPEND_IS_UNCHECKED = Edit(
@@ -195,7 +199,15 @@ MUTANTS = {
         [Edit(Markers._reason_to_sweep, "found.leader_epoch < state.recovery_epoch", "False")], trap="lost_tail"
     ),
     "t11_nothing_is_swept": Mutant([Edit(Markers.begin, "self._sweep(state)", "pass")], trap="lost_tail"),
-    # T12: mutants of the backup cut belong here, with its check in `TransactionFaults._check_replicas`.
+    "t12_a_restore_obeys_every_marker": Mutant(
+        [Edit(PartitionCut.scan, "decision_index(header) > self._cut", "False")], backups=True
+    ),
+    "t12_an_export_does_not_wait_for_markers": Mutant(
+        [Edit(export.read_for_cut, "cuts.check_marked(message.cut)", "pass")], backups=True
+    ),
+    "t12_compaction_after_the_cut_is_ignored": Mutant(
+        [Edit(BackupCuts.lowest_cut, "offset < self._compacted_below", "False")], compact=True, backups=True
+    ),
 }
 
 
@@ -227,7 +239,9 @@ def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, st
     """
     mutant = MUTANTS[name]
     for number in range(seeds):
-        run = partial(run_seed, first + number, steps, mutant.protocol, mutant.compact, mutant.trap)
+        run = partial(
+            run_seed, first + number, steps, mutant.protocol, mutant.compact, mutant.trap, backups=mutant.backups
+        )
         try:
             with applied(name):
                 run()

@@ -5,6 +5,7 @@
 Each seed chooses its features, unless a flag sets them for all seeds:
 - Each input's workers use Kafka's original protocol, version 2 or the native one (`--protocol`).
 - Every third seed has compacted topics (`--compact`, `--no-compact`).
+- Every second seed takes backups (`--backups`, `--no-backups`).
 - About a third of the seeds reassign partitions, as many report full disks, and a quarter run out of producer epochs.
 
 Prints the numbers of seeds, steps, steps per second and violations. For a failing seed, prints its last events and the
@@ -29,6 +30,7 @@ from tests.sim.replication.disks import DiskFaults
 from tests.sim.replication.liveness import Liveness
 from tests.sim.replication.moves import Moves
 from tests.sim.seeds import run_seeds, seed_options
+from tests.sim.transactions.backups import Backups
 from tests.sim.transactions.faults import CompactingTransactionFaults, TransactionFaults
 from tests.sim.transactions.traps import TRAPS
 from tests.sim.transactions.workers import PROTOCOLS
@@ -54,15 +56,17 @@ def run_seed(
     compact: bool | None = None,
     trap: str | None = None,
     evict: bool = False,
+    backups: bool | None = None,
 ) -> TransactionWorld:
     """Run one seed, then heal the cluster. Raises `AssertionError` with the command that replays the run.
 
-    For `protocol` and `compact`, None lets the seed decide. `trap` names one of `TRAPS`, which is then set often.
+    For `protocol`, `compact` and `backups`, None lets the seed decide. `trap` names one of `TRAPS`, to be set often.
     `evict` sets a producer limit that causes evictions.
     """
     rng = random.Random(f"transactions {seed}")
     brokers, moves, overflow = rng.choice((3, 3, 3, 3, 3, 3, 5, 1)), rng.random() < 0.3, rng.random() < 0.25
     compact = seed % COMPACT_EVERY == 1 if compact is None else compact
+    backups = seed % 2 == 1 if backups is None else backups
     world = (CompactingTransactionWorld if compact else TransactionWorld)(seed, brokers, protocol)
     faults = (CompactingTransactionFaults if compact else TransactionFaults)(world)
     if trap:
@@ -75,6 +79,8 @@ def run_seed(
     try:
         with _last_epoch(FEW_EPOCHS if overflow else transactions.LAST_EPOCH), world.clients.producers.patched_limits():
             faults.begin()
+            if backups:
+                Backups(world)
             world.run(steps)
             faults.heal()
             Liveness(faults).check_idle()
@@ -84,6 +90,7 @@ def run_seed(
             f"replay: python -m tests.sim.transactions.run --first {seed} --seeds 1 --steps {steps} "
             f"--{'' if compact else 'no-'}compact{f' --protocol {protocol}' if protocol else ''}"
             f"{f' --trap {trap}' if trap else ''}{' --evict' if evict else ''}"
+            f" --{'' if backups else 'no-'}backups"
         ) from error
     return world
 
@@ -94,11 +101,14 @@ def main() -> int:
     parser.add_argument("--compact", action=argparse.BooleanOptionalAction, help="compaction in every seed or in none")
     parser.add_argument("--trap", choices=TRAPS, help="set this trap often")
     parser.add_argument("--evict", action="store_true", help="limit each partition to two producers")
+    parser.add_argument("--backups", action=argparse.BooleanOptionalAction, help="backups in every seed or in none")
     options = parser.parse_args()
     logging.disable(logging.ERROR)  # full and failing disks are expected
     return run_seeds(
         options,
-        lambda seed: run_seed(seed, options.steps, options.protocol, options.compact, options.trap, options.evict),
+        lambda seed: run_seed(
+            seed, options.steps, options.protocol, options.compact, options.trap, options.evict, options.backups
+        ),
     )
 
 

@@ -63,5 +63,5 @@ def test_every_mutant_applies_to_the_current_source(name: str) -> None:
 
 
 def test_every_mutant_names_a_rule_and_every_rule_has_one() -> None:
-    assert {name.partition("_")[0] for name in MUTANTS} >= {f"t{number}" for number in range(1, 12)}
+    assert {name.partition("_")[0] for name in MUTANTS} >= {f"t{number}" for number in range(1, 13)}
     assert set(QUICK) <= set(MUTANTS)
