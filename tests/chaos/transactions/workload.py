@@ -28,15 +28,15 @@ _CONFIGS = {
     OUTPUT: {"segment.bytes": "64KiB"},
     STATE: {
         "cleanup.policy": "compact",
-        "segment.ms": 5000,
+        "segment.ms": 10_000,
         "min.cleanable.dirty.ratio": 0.1,
         "delete.retention.ms": 20_000,  # Markers expire during the run (T9).
     },
 }
 _INPUTS = [TopicPartition(INPUT, number) for number in range(PARTITIONS[INPUT])]
 _OUTPUTS = [TopicPartition(topic, number) for topic in (OUTPUT, STATE) for number in range(PARTITIONS[topic])]
-_INPUT_SECONDS = 0.25
-_INPUT_BURST = 2
+_INPUT_SECONDS = 0.5
+_INPUT_BURST = 3
 _POLL_SECONDS = 0.25
 _log = logging.getLogger("librdkafka")
 
