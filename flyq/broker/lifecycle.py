@@ -211,7 +211,7 @@ class BrokerCore:
             await create_first_user(settings.first_user, control_plane, self._fs, self._clock)
         )
         await self._partitions.start(control_plane.machine.image, lease, control_plane.machine.take_deleted_topics())
-        # `join` has reported the partitions that may have lost data, so they need no longer be marked as lossy (B3).
+        # `join` has reported the partitions that may have lost data, so that list can be cleared on disk (B3).
         await self._partitions.context.run(self._logs.clear_lossy)
         self._groups = Groups(control_plane, self._partitions, self._clock, settings.broker_id, self.cluster_id, lease)
         await self._groups.start()

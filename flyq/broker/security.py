@@ -48,7 +48,7 @@ class SecurityServices:
             session_ms=settings.session_ms,
             observer=self._on_login,
             starting=starting,
-            # `reachable` means that some broker of the cluster listens on a non-loopback address.
+            # `reachable` means that this broker listens for clients on a non-loopback address.
             hide_metrics_while_starting=settings.reachable or bool(settings.first_user),
         )
         self.isolation = Isolation(settings.validation)

@@ -56,7 +56,8 @@ _ESSENTIAL_COMMANDS = (
 )
 """Commands that may use the disk reserve. Without them, no broker could take over from a leader with a full disk."""
 _ESSENTIAL_OPERATIONS = (AbortTransaction, EndTransaction, ReportMarker, TimeOutTransaction)
-"""Without them, an open transaction would block readers and compaction for as long as the disk is full."""
+"""Transaction operations that may use the disk reserve. Without them, an open transaction would block readers and
+compaction for as long as the disk is full."""
 
 
 class DiskReserveProposer:

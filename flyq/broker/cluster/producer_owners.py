@@ -38,7 +38,10 @@ def producer_id_for(number: int, principal: str, image: MetadataImage) -> int:
 
 
 def owner_of(principal: str, image: MetadataImage) -> bytes:
-    """Return what a transactional id stores about `principal`. If it differs, the id needs a new producer id (T2)."""
+    """Return a hash of `principal`, to store as the owner of a transactional id.
+
+    A transactional id gets a new producer id when its owner changes (T2).
+    """
     if not ids_have_owners(image):
         return b""
     return blake2b(b"owner " + principal.encode(), key=image.security.secret, digest_size=_OWNER_BYTES).digest()

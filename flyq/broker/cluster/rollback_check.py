@@ -46,9 +46,9 @@ async def rollback_check(
         index = await asyncio.to_thread(read_metadata_index, fs, data_dir)
         accepted = await asyncio.to_thread(fs.exists, f"{data_dir}/{ACCEPT_OLDER_FILE}")
     # The metadata is up to date if it has reached the stored Raft `index` and this broker's last registered
-    # incarnation (a counter of its starts), which is the first entry of `tried`.
-    # The incarnation is not checked if `tried` is full, because that
-    # entry may have been dropped, or if the broker has no partitions (`owned`), because no data is then at risk.
+    # incarnation (a counter of its starts), which is the first entry of `tried`. The incarnation is not checked if
+    # `tried` is full, because that entry may have been dropped. Nor is it checked if the broker has no partitions
+    # (`owned`), because no data is then at risk.
     incarnation = tried[0][0] if logs.owned and len(tried) < MAX_TRIED_INCARNATIONS else 0
 
     def is_older() -> bool:

@@ -3,8 +3,8 @@
 Lag is measured in records, and in seconds as the age of the next unread record. It is computed locally on each metrics
 scrape: every broker has all committed offsets, and the leader has the watermarks and records.
 
-Lag counts up to the high watermark, so it includes the records behind an open transaction. It leaves out the holes,
-markers and aborted batches that follow a group's last record, because many clients never commit past them.
+Lag counts up to the high watermark, so it includes the records behind an open transaction. If only empty batches,
+transaction markers and aborted batches follow a group's offset, its lag is 0: many clients never commit past them.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class GroupLag:
         self.left_out = 0
         self._timestamp_cache: dict[tuple[PartitionId, int], int] = {}
         self._skip_cache: dict[tuple[PartitionId, int, int], int] = {}
-        """By partition, leader epoch and offset: how far the log is known to have no committed record from there."""
+        """Maps (partition, leader epoch, offset) to the end of a range from that offset with no committed records."""
         self._lock = asyncio.Lock()
         self._states = GroupStateCache()
         self._fresh_until = 0.0

@@ -19,14 +19,18 @@ _ABORT_LABELS = {
     "operator": "operator",
     "recovery": "recovery",
 }
-"""The label in `flyq_transaction_aborts_total` for each cause of an ending."""
+"""Maps the cause that ended a transaction to its label in `flyq_transaction_aborts_total`."""
 _IDS_PER_TURN = 500
 
 
 def transaction_snapshots(
     activity: TransactionActivity, image: MetadataImage, wall_ms: int, swept: int
 ) -> Iterator[Snapshot | None]:
-    """Yield all metrics, and None where other tasks may run. `swept` counts this broker's T11 aborts."""
+    """Yield all metrics. Each None marks a point at which the caller may let other tasks run.
+
+    `swept` counts the transactions that this broker aborted in a log on becoming its leader, because they predate a
+    possible data loss or are missing from the metadata (T11).
+    """
     transactions = image.transactions
     opened = unmarked = oldest_ms = 0
     longest_wait = 0.0

@@ -85,7 +85,10 @@ class ServedPartition(Protocol):
 
     @property
     def last_stable_offset(self) -> int:
-        """The end of `committed` reads (T7). Other reads end at the high watermark. Neither kind is filtered."""
+        """The offset at which `committed` reads end (T7). Other reads end at the high watermark.
+
+        Both kinds of read return batches as stored, including transaction markers and aborted batches.
+        """
 
     @property
     def log_start_offset(self) -> int: ...

@@ -1,10 +1,12 @@
-"""Holds transactional writes that this broker's metadata does not admit yet (T3, T5).
+"""Holds transactional writes until this broker's metadata allows them to be appended (T3, T5).
 
-A write is early if this broker lags behind the one that added the partition, if the leader must add the partition
-itself, or if the previous transaction's marker is not reported yet. Each producer's writes to a partition leave in the
-order in which they arrived. Other producers do not wait for them.
+A write is early, and is held, in three cases: this broker has not yet applied the change that added the partition to
+the transaction, this broker must add the partition itself, or the metadata does not yet show that the previous
+transaction's marker is replicated. Each producer's writes to a partition are released in the order in which they
+arrived. Other producers do not wait for them.
 
-The metadata may be outdated, so a refusal is final only after a barrier or the state machine's answer to `add`.
+The metadata may be outdated, so a write is refused only after a confirmation: either a Raft barrier, or the result of
+an `AddToTransaction` operation that this broker proposes.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ from flyq.replica.core.admission import Verdict, early_write, refusal
 
 HOLD_SECONDS = 5.0
 BARRIER_DELAY_SECONDS = 0.1
-"""How long a write waits for the metadata before a barrier. The change that admits it is usually on its way."""
+"""How long a write waits before it requests a Raft barrier. The metadata change that it needs usually arrives first."""
 _TIMEOUT_FRACTION = 0.9
 """A hold ends before the request's timeout, so that the client learns that nothing was written."""
 _FINAL_ERRORS = (FencedProducer, InvalidTransactionState, TransactionLimitReached, UnknownTransactionalId)
@@ -45,9 +47,9 @@ class TransactionMetadata(NamedTuple):
     """Access to the metadata. Deadlines are in event loop time.
 
     Attributes:
-        image: Returns the latest applied image.
+        image: Returns the latest applied metadata.
         barrier: Waits until everything committed so far is applied here, or until the deadline. Raises `FlyqError`.
-        submit: Proposes an operation. Its result comes once this broker has applied it. Raises `FlyqError`.
+        submit: Proposes an operation, and returns its result once this broker has applied it. Raises `FlyqError`.
         wait: Waits for the next change to a transactional id. Returns False if the deadline comes first.
     """
 
@@ -58,7 +60,7 @@ class TransactionMetadata(NamedTuple):
 
 
 class _Stream(NamedTuple):
-    """The writes that must stay in order. With the epoch in it, a fenced producer cannot delay its successor."""
+    """Identifies writes that stay in order. It includes the epoch, so a fenced producer cannot delay its successor."""
 
     transactional_id: bytes
     producer_id: int
@@ -68,7 +70,7 @@ class _Stream(NamedTuple):
 
 @dataclass(slots=True)
 class _Confirmation:
-    """One `add` or barrier for several partitions of a request. The first write that needs it starts `task`."""
+    """A barrier or `AddToTransaction` shared by a request's partitions. The first write that needs it starts `task`."""
 
     partitions: list[PartitionId] = field(default_factory=list)
     task: asyncio.Task[FlyqError | None] | None = None
@@ -85,12 +87,12 @@ class TransactionalRequest:
 
 
 class EarlyWrites:
-    """The held writes of one broker. The limit on request memory bounds them, because each keeps its request open."""
+    """The held writes of one broker. They count towards the request memory limit, because their requests stay open."""
 
     def __init__(self, metadata: TransactionMetadata) -> None:
         self._metadata = metadata
         self._last_held: dict[_Stream, asyncio.Future[FlyqError | None]] = {}
-        """For each stream, the end of its newest write's hold: None if the write was released, or else its error."""
+        """For each stream, a future for its newest held write. The result is None once released, or else the error."""
         self._confirming: set[asyncio.Task[FlyqError | None]] = set()
 
     def begin(self, transactional_id: bytes, message: ProduceRequest) -> TransactionalRequest:
@@ -105,10 +107,10 @@ class EarlyWrites:
         header: BatchHeader,
         append: Callable[[], Awaitable[Any]],
     ) -> asyncio.Task[Any] | None:
-        """Return None if the write may be appended now. Otherwise return a task that calls `append` once it may.
+        """Return None if the write may be appended now. Otherwise return a task that waits and then calls `append`.
 
-        `header` is that of the write's first batch. Call this for all partitions of a request without yielding to the
-        event loop, so that they share one `add`. Raises `InvalidRequest`.
+        `header` belongs to the write's first batch. Call this for all partitions of a request without yielding to the
+        event loop, so that they share one confirmation. Raises `InvalidRequest`.
         """
         if not header.attributes & TRANSACTIONAL:
             return None
@@ -154,8 +156,8 @@ class EarlyWrites:
         previous: asyncio.Future[FlyqError | None] | None,
         confirmation: _Confirmation,
     ) -> FlyqError | None:
-        """Return None once the write is admitted, or else its error. `name` is that of the partition."""
-        # The previous hold has its own deadline. Giving up before it would let a later write overtake that one.
+        """Return None once the write may be appended, or else its error. `name` names the partition in errors."""
+        # Wait for the previous write, which has its own deadline. A timeout here would let later writes overtake it.
         if previous is not None and (error := await asyncio.shield(previous)) is not None and error.retriable:
             return error  # the client resends the earlier batch first, so this one must not be written before it
         metadata, loop = self._metadata, asyncio.get_running_loop()
@@ -182,7 +184,7 @@ class EarlyWrites:
         """Wait for the confirmation, and return the write's error if it fails or is late."""
         task, loop = confirmation.task, asyncio.get_running_loop()
         if task is None:
-            # The task outlives a short hold, so that the client's retry finds the partition added.
+            # The task keeps running if this write times out, so that the client's retry finds the partition added.
             task = confirmation.task = loop.create_task(self._confirm(request, stream, confirmation.partitions))
             self._confirming.add(task)
             task.add_done_callback(self._confirming.discard)
@@ -190,13 +192,13 @@ class EarlyWrites:
         if not task.done():
             return _not_written(name, "this broker cannot reach the controller")
         error = task.result()
-        # Any other error of `add` may concern another of its partitions, such as one that was just deleted.
+        # Other errors become retriable, because they may concern a different partition, such as a deleted one.
         return error if error is None or isinstance(error, _FINAL_ERRORS) else _not_written(name, error.message)
 
     async def _confirm(
         self, request: TransactionalRequest, stream: _Stream, partitions: list[PartitionId]
     ) -> FlyqError | None:
-        """Add the partitions if the client asked for that, or else catch up with the metadata."""
+        """Add the partitions to the transaction if the client asked for that, or else wait for a Raft barrier."""
         metadata, add = self._metadata, request.message.add_partitions
         deadline = asyncio.get_running_loop().time() + HOLD_SECONDS
         unique = sorted({(topic_id, number) for topic_id, number in partitions})
@@ -208,7 +210,7 @@ class EarlyWrites:
             async with asyncio.timeout_at(deadline):
                 if not add or metadata.image().feature_level < TRANSACTIONS_LEVEL:
                     await metadata.barrier(deadline)
-                # Below the level, no transactional id exists, and older brokers could not decode the command.
+                # Below this feature level, no transactional id exists, and older brokers could not decode the command.
                 if not add or metadata.image().feature_level < TRANSACTIONS_LEVEL:
                     return None
                 operation = AddToTransaction(stream.transactional_id, stream.producer_id, stream.epoch, unique)

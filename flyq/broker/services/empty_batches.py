@@ -1,6 +1,7 @@
-"""Extends a read to the next record if the read found only empty batches, which compaction and T10 leave behind.
+"""Extends a read to the next record if the read found only empty batches.
 
-Some Kafka clients advance only by the records that they receive, and would fetch the same empty batches for ever.
+Compaction leaves empty batches behind, and so does hiding transaction markers and aborted records (T10). Some Kafka
+clients advance only by the records that they receive, and would fetch the same empty batches for ever.
 """
 
 from __future__ import annotations

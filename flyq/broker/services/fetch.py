@@ -3,7 +3,7 @@
 A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the partitions in
 turn, using a worker for disk reads. With too little data it sleeps, without polling, until a high watermark advances, a
 partition fails or the time is up. Buffers are returned without copying, unless `Converter` changes their format
-or `read_visible` hides some of their batches.
+or `read_visible` hides transaction markers and aborted batches.
 
 Memory is bounded in four ways. Only the first batch of a response may exceed a limit. A sleeping fetch drops its data
 and reads it again for the response. When many fetches wake together, only a few read in each event loop iteration, so
@@ -485,7 +485,8 @@ class WaitingFetch:
     def _is_skipping(self, slot: _Slot) -> bool:
         """Whether the slot may be short of `min_bytes` only because aborted batches were hidden.
 
-        Waiting would then limit the client to one read of aborted batches per `max_wait_ms`.
+        The fetch must not wait in that case, or the client would skip only one read's aborted batches per
+        `max_wait_ms`.
         """
         partition = slot.partition
         return (

@@ -44,7 +44,7 @@ from flyq.model.security import Operation, ResourceKind
 
 CREATE_OFFSETS_TOPIC_SECONDS = 10.0
 STABLE_WAIT_SECONDS = 0.5
-"""How long a read waits for the transactions that hold its offsets, before the client is told to retry (T6)."""
+"""How long an offset fetch waits for transactions with pending offsets to end, before the client must retry (T6)."""
 SHORT_METADATA_BYTES = 1_024
 """The size limit, in bytes, of a committed offset's metadata until the cluster's feature level reaches `KAFKA_LEVEL`,
 the level that Kafka clients need."""
@@ -227,8 +227,9 @@ async def fetch_offsets(
 ) -> Reply[OffsetFetchResponse]:
     """Read committed offsets after a Raft barrier, which makes the read linearizable (O2).
 
-    Return the offsets in request order. Raises `NotAvailable`, or `NotReady` if an open transaction still holds the
-    offset of a requested partition after a short wait (T6). Consumers name their partitions, so a listing never waits.
+    Return the offsets in request order. Raises `NotAvailable`, or `NotReady` if, after a short wait, an open
+    transaction still has a pending offset for a requested partition (T6). A request for all of the group's offsets
+    never waits, because consumers always name their partitions.
     """
     message, loop = request.message, asyncio.get_running_loop()
     timeout = message.timeout_ms / 1000
@@ -239,7 +240,8 @@ async def fetch_offsets(
     deadline = loop.time() + min(STABLE_WAIT_SECONDS, timeout / 2)
     results: dict[PartitionKey, CommittedPartition] = {}
     while True:
-        # Read each partition as soon as it is stable. With several busy producers, they may never all be at once.
+        # Read each partition as soon as it has no pending offset. With several busy producers, there may never be a
+        # moment when this is true of all partitions.
         image = context.image()
         pending = image.transactions.pending_partitions(message.group)
         results |= _read_offsets(image, message.group, [key for key in remaining if key not in pending])

@@ -81,7 +81,7 @@ class KafkaOffsetHandlers:
         results = []
         for item in requested:
             result = NamedOffset(topic=item.topic, partition=item.partition)
-            if (key := _key(image, item)) in unstable:  # T6
+            if (key := _key(image, item)) in unstable:  # an open transaction may change this offset (T6)
                 result.error = UnstableOffset.code
             elif key is not None and (entry := offsets.get(key)) is not None:
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
@@ -130,7 +130,7 @@ class NamedCommit:
 
     @classmethod
     async def resolve(cls, context: ClusterContext, items: list[NamedOffset]) -> NamedCommit:
-        """Look up the topics, after a Raft barrier if this broker does not know one. Raises `NotAvailable`."""
+        """Look up the topics, after a Raft barrier if any partition is unknown here. Raises `NotAvailable`."""
         image = context.image()
         return cls(image if all(_key(image, item) for item in items) else await _latest_image(context), items)
 

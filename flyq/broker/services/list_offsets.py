@@ -89,7 +89,7 @@ async def _look_up(partition: ServedPartition, target: int, committed: bool) -> 
 async def _max_timestamp(partition: ServedPartition, committed: bool) -> tuple[int, int]:
     """Find the record with the largest timestamp.
 
-    The largest timestamp in any segment is tried first. If that is the timestamp of a marker, or of a record that is
+    The largest timestamp in any segment is tried first. If it belongs to a transaction marker, or to a record that is
     deleted or not readable, a binary search over smaller timestamps follows.
     """
     best = -1, -1

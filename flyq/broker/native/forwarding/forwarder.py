@@ -312,7 +312,7 @@ class Forwarding:
         if self._received_bytes and self._received_bytes + size > MAX_RECEIVED_BYTES:
             raise BrokerBusy(f"{self._received_bytes} bytes of forwarded requests are in flight; retry with backoff")
         if payload.readonly:
-            payload = memoryview(bytearray(payload))  # a leader stamps offsets in place
+            payload = memoryview(bytearray(payload))  # the leader writes offsets into the batches
         request = Request(forwarded.api, forwarded.version, 0, forwarded.message, payload, forwarded.peer)
         result = self._handle(request)
         if forwarded.fetch_id and isinstance(result, asyncio.Future):

@@ -27,7 +27,10 @@ _KEEP_IMAGE_SECONDS = 60.0
 
 
 class MetadataExport:
-    """Serves the pages of the metadata. It keeps an image for a while if a client needs further pages of it (T12)."""
+    """Exports the metadata in pages.
+
+    All pages must show the same Raft index (T12), so that version of the metadata is kept for the later requests.
+    """
 
     def __init__(self, context: ClusterContext) -> None:
         self._context = context
@@ -154,7 +157,11 @@ async def export_records(
 async def read_for_cut(
     partition: ServedPartition, cuts: BackupCuts, message: b.ExportRecordsRequest, size_limit: int
 ) -> Reply[b.ExportRecordsResponse]:
-    """Read batches, and report what a backup needs to hold only whole transactions (T12). Raises `FlyqError`."""
+    """Read batches for a backup. Raises `FlyqError`.
+
+    A cut is the Raft index at which a backup is taken. The response reports the lowest cut at which the backup can use
+    these batches and still contain only whole transactions (T12).
+    """
     leader_epoch = partition.leader_epoch
     if message.cut is not None:
         cuts.check_marked(message.cut)

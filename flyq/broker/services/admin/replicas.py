@@ -19,7 +19,7 @@ from flyq.storage.log.log import Log
 MAX_DESCRIBED_PRODUCERS = 200_000
 """The most producers in one response. It allows twenty partitions at their producer limit, and takes about 40 MiB."""
 MAX_NATIVE_PRODUCERS = 30_000
-"""The same limit for the native protocol, whose responses hold 4 MiB. A producer takes up to 120 bytes."""
+"""The most producers in a native response, which is limited to 4 MiB. A producer takes up to 120 bytes."""
 
 
 class ReplicaHandlers:

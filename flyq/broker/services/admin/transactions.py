@@ -27,9 +27,9 @@ _log = logging.getLogger("flyq.broker")
 
 BARRIER_SECONDS = 10.0
 PAGE_BYTES = MIB
-"""A response takes no further descriptions once they exceed this size."""
+"""No more descriptions are added to a response once their total size exceeds this."""
 _IDS_PER_TURN = 500
-"""Ids that a listing checks before it lets other requests run."""
+"""The number of transactional ids that a listing checks before it lets other requests run."""
 
 
 class TransactionAdminHandlers:
@@ -51,7 +51,7 @@ class TransactionAdminHandlers:
     async def describe(
         self, request: ServiceRequest[t.DescribeTransactionsRequest]
     ) -> Reply[t.DescribeTransactionsResponse]:
-        """Describe ids after a Raft barrier, so that every acknowledged request shows. Raises `NotAvailable`."""
+        """Describe ids after a Raft barrier, to include every acknowledged change. Raises `NotAvailable`."""
         await self._proposer.refresh(asyncio.get_running_loop().time() + BARRIER_SECONDS)
         message, image = request.message, self._context.image()
         if message.transactional_ids is None:
