@@ -234,9 +234,9 @@ MAX_TRANSACTIONAL_ID = 1_024
 MAX_TRANSACTIONAL_IDS = 50_000
 """Transactional ids in the metadata, which every broker keeps in memory. A new id replaces the oldest idle one."""
 MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
-"""Ids that one request describes, and the size of a page."""
+"""Transactional ids that one request can name, and that one page of a listing holds."""
 MAX_TRANSACTION_TIMEOUT_MS = 900_000
-"""The default limit on transaction timeouts, as in Kafka. Readers wait this long for an abandoned transaction."""
+"""The default limit on transaction timeouts, as in Kafka. An abandoned transaction blocks readers this long."""
 MAX_GROUPS_PER_TRANSACTION = 100
 """Groups whose offsets one transaction commits, all in one metadata command."""
 MAX_PARTITIONS_PER_TRANSACTION = 10_000
@@ -244,7 +244,8 @@ MAX_PARTITIONS_PER_TRANSACTION = 10_000
 MAX_TRANSACTION_OPERATIONS = 1_000
 """Operations in one metadata command."""
 MAX_TRANSACTION_OFFSET_BYTES = 8 * MIB
-"""Estimated memory of one transaction's offsets, and of all that one command commits, so that they fit in a batch."""
+"""Estimated memory of one transaction's offsets. It also limits all the offsets that one metadata command commits, so
+that they fit in one batch of `__consumer_offsets`."""
 MAX_TRANSACTION_STATE_BYTES = 32 * MIB
 """Estimated memory of all open transactions and missing markers. At the limit, transactions can end but not grow."""
 

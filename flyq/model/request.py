@@ -38,8 +38,9 @@ class Peer(msgspec.Struct):
         binding: Type and data of the TLS channel binding.
         login: State of an authentication exchange in progress, owned by its handler.
         seen_index: The Raft index that this broker had applied when it accepted the connection, or last responded to
-            a transaction request on it (T1).
-        added_index: The Raft index of the last `add` that this connection sent for a transaction, or -1 (T1).
+            a transaction request on it. It is used to detect delayed duplicates of transaction requests (T1).
+        added_index: The Raft index at which this connection last added partitions or a group to a transaction, or -1
+            (T1).
     """
 
     remote: str = ""

@@ -5,9 +5,9 @@ from __future__ import annotations
 from flyq.model.messages.transaction import TransactionInfo
 
 LONG_OPEN_SECONDS = 300
-"""Readers wait for an open transaction, so this equals the time after which a group is late."""
+"""An open transaction blocks `read_committed` consumers, so this equals the threshold for a lagging consumer group."""
 MARKER_LATE_SECONDS = 30
-"""Markers normally take milliseconds. This allows for the election of a partition leader and a controller."""
+"""Markers normally take milliseconds. This leaves time to elect a partition leader and a controller."""
 
 
 def is_open_too_long(info: TransactionInfo) -> bool:
@@ -16,5 +16,5 @@ def is_open_too_long(info: TransactionInfo) -> bool:
 
 
 def has_late_markers(info: TransactionInfo) -> bool:
-    """Whether a decision has waited for its markers as long as the FlyqTransactionMarkers alert allows."""
+    """Whether a commit or abort has lacked markers for longer than the FlyqTransactionMarkers alert allows."""
     return info.unmarked_ms > MARKER_LATE_SECONDS * 1000

@@ -198,7 +198,7 @@ class ConnectionRegistry:
         self.wait_seconds_by_limit[limit] = self.wait_seconds_by_limit.get(limit, 0.0) + seconds
 
     def add(self, connection: TrackedConnection) -> None:
-        connection.peer.seen_index = self._applied_index()  # T1
+        connection.peer.seen_index = self._applied_index()  # for detecting delayed transaction requests (T1)
         self.connections.add(connection)
         self._begin_sweeping()
 

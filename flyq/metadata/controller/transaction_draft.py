@@ -1,4 +1,4 @@
-"""The pending transaction changes of one command, layered over the immutable metadata image."""
+"""The pending transaction changes of one command, layered over the immutable cluster metadata (the image)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from flyq.model.errors import TransactionLimitReached, TransactionNotReady
 from flyq.model.limits import MAX_TRANSACTION_OPERATIONS, MAX_TRANSACTION_STATE_BYTES, MAX_TRANSACTIONAL_IDS
 
 EVICTION_CANDIDATES = 2 * MAX_TRANSACTION_OPERATIONS
-"""One scan of all ids finds this many to evict. An operation changes at most two ids, so one command needs no more."""
+"""How many eviction candidates one scan of all ids collects. This is enough for a whole command, because each of its
+operations changes at most two ids."""
 
 
 class TransactionsDraft:
@@ -63,7 +64,7 @@ class TransactionsDraft:
         self._changes[name] = None
 
     def check_capacity(self, state: TransactionState) -> None:
-        """Raise `TransactionLimitReached` if storing `state` would take all transactions over their limit."""
+        """Raise `TransactionLimitReached` if storing `state` would exceed the memory limit for all transactions."""
         extra_bytes = transaction_cost(state) - transaction_cost(self.get(state.transactional_id))
         if extra_bytes > 0 and self._size + extra_bytes > MAX_TRANSACTION_STATE_BYTES:
             raise TransactionLimitReached(
@@ -72,10 +73,14 @@ class TransactionsDraft:
             )
 
     def make_room_for_id(self) -> None:
-        """At the limit, evict the idle id that was changed longest ago. Raises `TransactionLimitReached` if none is."""
+        """If the number of ids is at its limit, evict the idle id that was changed longest ago.
+
+        An id is idle if it has no open transaction and awaits no marker. Raises `TransactionLimitReached` if no id is
+        idle.
+        """
         while self._count >= MAX_TRANSACTIONAL_IDS:
             if not self._oldest and not self._scanned:
-                # An id that becomes idle later has a higher index than all of these, so they stay the oldest.
+                # An id that becomes idle later has a higher index than these candidates, so they stay the oldest.
                 idle = ((state.index, name) for name, state in self._before.ids.items() if not state.is_active)
                 self._oldest, self._scanned = tuple(reversed(heapq.nsmallest(EVICTION_CANDIDATES, idle))), True
             if not self._oldest:
@@ -87,7 +92,7 @@ class TransactionsDraft:
                 self.remove(name)
 
     def check_new_producer_id(self, producer_id: int | None) -> int:
-        """Return the proposer's new producer id. Raises `TransactionNotReady` if it is missing or already in use."""
+        """Claim and return the command's new producer id. Raises `TransactionNotReady` if it is missing or in use."""
         if (
             producer_id is None
             or producer_number(producer_id) in self._taken_numbers
@@ -105,9 +110,10 @@ class TransactionsDraft:
         return self._offsets_partitions[partition.number]
 
     def decide(self, state: TransactionState, cause: Cause) -> TransactionState:
-        """Return `state` with its open transaction, if any, decided (T4), and release the room for its offsets.
+        """Return `state` with any open transaction committed or aborted (T4). Free the memory reserved for its offsets.
 
-        A partition that still lacks an earlier marker keeps that decision: it has taken no writes since (T5).
+        A partition that still awaits the marker of an earlier transaction keeps that earlier decision, because it has
+        accepted no writes from this transactional id since then (T5).
         """
         for (group, _, _), pending in state.offsets.items():
             self.offsets_partition(group).reserved -= pending.reserved
@@ -115,7 +121,7 @@ class TransactionsDraft:
         return replace(
             state,
             ended=Ending(cause, state.producer_id, state.producer_epoch),
-            # T1: offsets that were sent for an aborted transaction must not join the next one.
+            # T1: delayed offsets of an aborted transaction must not be added to the next transaction.
             offsets_stamp=state.offsets_stamp if cause == "commit" else self.index,
             opened=0,
             started_ms=0,

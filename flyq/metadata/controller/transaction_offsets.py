@@ -1,4 +1,8 @@
-"""Validate and commit the offsets of transactions (T6)."""
+"""Validate and commit the offsets of transactions (T6).
+
+A Kafka client adds offsets to its open transaction, where they are *pending* until it commits. A native client sends
+its offsets with the request that commits the transaction. A *plain* commit is an offset commit outside a transaction.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ _NEW_GROUP_COST = 1_000
 def add_offsets(
     draft: TransactionsDraft, state: TransactionState, operation: AddOffsets
 ) -> tuple[TransactionState, tuple[int, ...]]:
-    """Reserve room for the offsets that are accepted. Return `state` with them, and an error code for each offset."""
+    """Reserve memory for the valid offsets. Return `state` with them added, and an error code for each offset."""
     partition = draft.offsets_partition(operation.group)
     group = partition.group(operation.group)
     offsets, codes, reserved = dict(state.offsets), [], 0
@@ -91,10 +95,10 @@ def _group_bytes(group: GroupDraft) -> int:
 
 
 def _check_commits(draft: TransactionsDraft, commits: Sequence[Commit]) -> None:
-    """Raise the error of the first offset that O1 refuses.
+    """Raise the error of the first offset that fails the checks of a plain commit (O1) or does not fit in memory.
 
-    Unlike a plain commit, an offset is never accepted as the retry of an applied one. Its member may have lost the
-    partition since, and the transaction's records would then be duplicates.
+    Unlike in a plain commit, the checks are not skipped for a retry of a commit that was already applied. The member
+    may have lost the partition since then, and the transaction's records would then be duplicates.
     """
     needed: Counter[PartitionDraft] = Counter()
     for commit in commits:
@@ -117,14 +121,14 @@ def _check_commits(draft: TransactionsDraft, commits: Sequence[Commit]) -> None:
 
 
 def _commit_pending(draft: TransactionsDraft, key: GroupPartition, pending: PendingOffset) -> None:
-    """Store a pending offset, unless one was committed after it was added."""
+    """Store a pending offset, unless the group committed another offset for the partition after it was added."""
     partition = draft.offsets_partition(key[0])
     group = partition.group(key[0])
     current = group.entry(key[1:])
     if current is not None and current.index > pending.index and current.member != START_MEMBER:
         return
-    # The entry gets the index at which it was added, which orders it against other transactions' pending offsets. It
-    # keeps the sequence number, so that a delayed plain commit stays superseded (O9).
+    # The stored entry gets the Raft index at which the offset was added, which orders it against other transactions'
+    # pending offsets. It keeps the current sequence number, so that a delayed plain commit cannot overwrite it (O9).
     seq = current.seq if current is not None and current.member in KAFKA_MEMBERS else 0
     offset = KafkaOffset(key[1], key[2], pending.offset, pending.leader_epoch, pending.metadata)
     store_kafka_offset(partition, group, offset, draft.time_ms, seq, pending.index, checked=True)
@@ -136,7 +140,7 @@ def _commit_native(draft: TransactionsDraft, commit: Commit) -> None:
     for offset in commit.offsets:
         key = (offset.topic_id, offset.partition)
         current = group.entry(key)
-        # The sequence number never decreases, so that a delayed plain commit stays superseded (O1).
+        # The sequence number never decreases, so that a delayed plain commit cannot overwrite this offset (O1).
         seq = max(commit.seq, current.seq) if current is not None and current.member == commit.member else commit.seq
         fields = (offset.offset, offset.leader_epoch, offset.metadata, commit.time_ms, commit.member, seq)
         group.write(key, OffsetEntry(*fields, draft.index, partition.next_offset), checked=True)

@@ -1,4 +1,7 @@
-"""Update transactions when a partition starts a recovery epoch (T11) or a topic is deleted."""
+"""Update transactions when a topic is deleted or a partition starts a recovery epoch (T11).
+
+A recovery epoch is a leader epoch whose election may have lost records.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from flyq.metadata.image.transaction_image import EMPTY, TransactionState
 
 
 def follow_topics(image: MetadataImage, index: int, records: Sequence[Record]) -> tuple[Record, ...]:
-    """Return the changes to transactions that follow from the `records` of any command.
+    """Return the changes to transactions that follow from the metadata `records` of any command.
 
     Looking at the records, and not at the command, covers every way to start a recovery epoch.
     """
@@ -28,7 +31,8 @@ def follow_topics(image: MetadataImage, index: int, records: Sequence[Record]) -
         state = image.transactions.active[name]
         if deleted:
             state = _without_topics(draft, state, deleted)
-        # A pending offset may point past the records that survived, and committing it would undo a rewind (O10).
+        # A pending offset may point past the surviving records. The recovery moves committed offsets back (O10), and
+        # committing the pending offset would undo that.
         if not recovered.isdisjoint(state.partitions) or any(key[1:] in recovered for key in state.offsets):
             draft.fence(state, "recovery")
     return draft.records()

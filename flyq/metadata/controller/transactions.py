@@ -1,4 +1,9 @@
-"""The handler for the operations on transactional ids (T1, T2, T4, T5)."""
+"""The handler for the operations on transactional ids (T1, T2, T4, T5).
+
+A *stamp* is the Raft index of an id's last operation of one kind. An operation's `seen` is the Raft index at which its
+connection was accepted or last got a transaction response. If the stamp is higher, the request may be a delayed
+duplicate, and is refused (T1). `version_2` selects Kafka's transaction protocol of KIP-890 over the original protocol.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,8 @@ from flyq.model.feature_levels import TRANSACTIONS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION
 
 _RESUMABLE: tuple[Cause, ...] = ("commit", "abort", "bump", "timeout", "recovery")
-"""After these, no other producer has the new epoch, so the producer of the previous epoch may continue in it (T2)."""
+"""If an epoch ended for one of these causes, no other producer has the new epoch. The producer of the ended epoch may
+therefore continue in the new one (T2)."""
 
 
 def change_transactions(image: MetadataImage, index: int, command: ChangeTransactions) -> Decision:
@@ -93,7 +99,7 @@ def _check_producer(state: TransactionState, producer_id: int, epoch: int) -> No
 def _in_epoch(
     draft: TransactionsDraft, state: TransactionState, epoch: int, operation: InitProducer | EndTransaction
 ) -> dict[str, Any]:
-    """Return the fields that move the id to `epoch`, or to a new producer id if it overflows or changes owner (T2)."""
+    """Return the state fields for `epoch`, with a new producer id if the epoch overflows or the owner changes (T2)."""
     if epoch <= LAST_EPOCH and (isinstance(operation, EndTransaction) or operation.owner == state.owner):
         return {"producer_epoch": epoch}
     producer_id = draft.check_new_producer_id(operation.new_producer_id)
@@ -182,11 +188,14 @@ def _end(draft: TransactionsDraft, operation: EndTransaction) -> OperationResult
 
 
 def _is_repeated(state: TransactionState, operation: EndTransaction) -> bool:
-    """T1: whether the transaction has already ended as requested. Raises `InvalidTransactionState` for the opposite."""
+    """T1: whether the transaction has already ended as requested.
+
+    Raises `InvalidTransactionState` if it has ended with the opposite outcome.
+    """
     cause = state.ending_of(operation.producer_id, operation.producer_epoch)
     is_current = (operation.producer_id, operation.producer_epoch) == (state.producer_id, state.producer_epoch)
     if is_current and (state.opened or operation.version_2):
-        return False  # In the original protocol, this epoch's last ending is that of an earlier transaction.
+        return False  # In the original protocol an epoch spans transactions, so `cause` is from an earlier one.
     if cause in ("timeout", "recovery"):
         return operation.version_2 and not operation.commit  # Only version 2 tells the producer its new epoch.
     if cause not in ("commit", "abort"):

@@ -159,8 +159,8 @@ class OffsetsPartition(msgspec.Struct, frozen=True):
     """A partition of `__consumer_offsets`.
 
     `epochs` holds (leader epoch, first log offset) in increasing order. `size` is the estimated memory use of the
-    groups in bytes, the sum of their `total_group_cost`. `reserved` is the room that is held for the pending offsets of
-    transactions (T6).
+    groups in bytes, the sum of their `total_group_cost`. `reserved` is the number of bytes set aside for the offsets
+    that open transactions will commit (T6).
     """
 
     number: int

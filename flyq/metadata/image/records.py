@@ -50,7 +50,7 @@ class GroupsChanged(msgspec.Struct, frozen=True):
 
     `written` is appended to the offsets log as one batch, at `base_offset` and in `leader_epoch`. Tombstones at log
     offsets below `tombstones_below` have expired. `size` is the new estimated memory use of all the partition's groups,
-    and `reserved` the new room for pending offsets (T6).
+    and `reserved` is the number of bytes now set aside for the offsets that open transactions will commit (T6).
     """
 
     partition: int

@@ -1,4 +1,8 @@
-"""The immutable state of transactional ids (T1-T6), with indexes so that no lookup scans all ids."""
+"""The immutable state of transactional ids (T1-T6), with indexes so that no lookup scans all ids.
+
+A *decision* is the commit or abort of a transaction. Each of its partitions is then *unmarked* until the partition's
+leader reports that it has written the transaction marker.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +18,14 @@ from flyq.model.errors import FencedProducer, FlyqError, UnknownTransactionalId
 from flyq.model.limits import PRODUCER_NUMBER_BITS
 
 Cause: TypeAlias = Literal["commit", "abort", "init", "bump", "timeout", "operator", "recovery"]
-"""What ended a transaction or an epoch. `init` is a new producer; `bump` is a producer that asked for a new epoch."""
+"""What ended a transaction or an epoch. `init` is a new producer, `bump` is a producer that asked for a new epoch, and
+`recovery` is a leader election that may have lost records."""
 GroupPartition: TypeAlias = tuple[bytes, int, int]
 """(group, topic id, partition)."""
 
 LAST_EPOCH = 32_766
-"""The highest epoch that a transactional producer gets. The one above it only fences, which needs no new id (T2)."""
+"""The highest epoch that a transactional producer gets. The next epoch is kept free, so that a producer can always be
+fenced without allocating a new producer id (T2)."""
 
 EMPTY: Mapping[Any, Any] = MappingProxyType({})
 NO_PARTITIONS: frozenset[PartitionKey] = frozenset()
@@ -57,7 +63,7 @@ class Ending(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 class PendingOffset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """An offset that the open transaction will commit (T6).
 
-    `index` is the Raft index at which it was added, and `reserved` the bytes held for it in the group state.
+    `index` is the Raft index at which it was added, and `reserved` the bytes set aside for it in the group state.
     """
 
     offset: int
@@ -73,16 +79,18 @@ class TransactionState(msgspec.Struct, frozen=True):
     Attributes:
         owner: Identifies the principal to which `producer_id` was issued. Empty if producer ids have no owners.
         index: The Raft index of the last change. The idle id with the lowest one is evicted first.
-        updated_ms: When the id was last used. It expires counting from then.
-        init_stamp: With `control_stamp` (`add` and `end`) and `offsets_stamp`, the Raft index of the last operation of
-            that kind, which a request must have seen (T1).
+        updated_ms: When the id was last used. Its expiry is counted from this time.
+        init_stamp: The Raft index at which a producer was last initialized. A request to initialize is refused if its
+            connection has not seen this index, because the request may be a delayed duplicate (T1).
+        control_stamp: Like `init_stamp`, for requests that add partitions or end the transaction.
+        offsets_stamp: Like `init_stamp`, for requests that add offsets.
         opened: The Raft index at which the open transaction began, or 0 if none is open.
         started_ms: When the open transaction began.
         partitions: The partitions of the open transaction.
         offsets: The pending offsets of the open transaction.
         unmarked: The decision for each partition whose leader has not yet reported its marker (T4).
-        aborted_epoch: The last epoch of `producer_id` that continued after an abort, or -1. Only the original protocol
-            keeps its epoch then.
+        aborted_epoch: The last epoch of `producer_id` that stayed in use after an abort, or -1. This happens only in
+            Kafka's original transaction protocol, because version 2 (KIP-890) raises the epoch.
     """
 
     transactional_id: bytes
@@ -126,7 +134,7 @@ class TransactionState(msgspec.Struct, frozen=True):
 
     @property
     def producer_ids(self) -> set[int]:
-        """The current producer id, the previous one until the next ending, and any that still await a marker."""
+        """The current producer id, the producer id in `ended`, and those of decisions that still await a marker."""
         ids = {self.producer_id, *(decision.producer_id for decision in self.unmarked.values())}
         return ids if self.ended is None else ids | {self.ended.producer_id}
 
@@ -141,7 +149,7 @@ class TransactionState(msgspec.Struct, frozen=True):
         )
 
     def ending_of(self, producer_id: int, epoch: int) -> Cause | None:
-        """Return the cause of the last ending, if it was that of this producer id and epoch."""
+        """Return the cause in `ended` if that field refers to this producer id and epoch, or else None."""
         ended = self.ended
         return ended.cause if ended and (ended.producer_id, ended.producer_epoch) == (producer_id, epoch) else None
 
@@ -173,7 +181,7 @@ def transaction_cost(state: TransactionState | None) -> int:
 
 
 def producer_number(producer_id: int) -> int:
-    """Return the producer id without the tag that binds it to a principal."""
+    """Return the producer id without its high bits, which identify the principal that owns it."""
     return producer_id % (1 << PRODUCER_NUMBER_BITS)
 
 
@@ -208,7 +216,7 @@ class TransactionsImage:
         return self.ids.get(transactional_id)
 
     def of_producer(self, producer_id: int) -> TransactionState | None:
-        """Return the transactional id that has this among its `producer_ids`. It need not be the current one."""
+        """Return the state whose `producer_ids` include `producer_id`, which need not be its current producer id."""
         name = self._by_number.get(producer_number(producer_id))
         if name is None:
             return None
@@ -216,7 +224,7 @@ class TransactionsImage:
         return state if state.producer_id == producer_id or producer_id in state.producer_ids else None
 
     def uses_number(self, producer_id: int) -> bool:
-        """Whether a transactional id has a producer id with the same number, whatever its owner."""
+        """Whether any transactional id has a producer id with the same `producer_number`, whatever its owner."""
         return producer_number(producer_id) in self._by_number
 
     def admits(self, partition: PartitionKey, producer_id: int, epoch: int) -> bool:
@@ -231,7 +239,10 @@ class TransactionsImage:
         )
 
     def unmarked_in(self, partition: PartitionKey) -> Mapping[bytes, TransactionDecision]:
-        """T4: return the decisions that await a marker in the partition, by id. It is one object until it changes."""
+        """T4: return the decisions that await a marker in the partition, by transactional id.
+
+        Successive images return the same object until those decisions change.
+        """
         return self._unmarked.get(partition, EMPTY)
 
     def open_transactions(self) -> Iterator[TransactionState]:
@@ -239,7 +250,7 @@ class TransactionsImage:
         return (state for state in self.active.values() if state.opened)
 
     def pending_partitions(self, group: bytes) -> Mapping[PartitionKey, int]:
-        """T6: return the group's partitions that have a pending offset, each with its number of transactions."""
+        """T6: return, for each partition, how many open transactions have a pending offset of the group in it."""
         return self._pending.get(group, EMPTY)
 
     def has_pending_offset(self, group: bytes, partition: PartitionKey) -> bool:

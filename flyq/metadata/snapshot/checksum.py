@@ -54,7 +54,7 @@ class ImageChecksum:
         return total
 
     def _sum_transactions(self, transactions: TransactionsImage) -> Generator[None, None, int]:
-        """Update the sum over all transactional ids. There are many, so the unchanged ones are not even visited."""
+        """Update the sum over all transactional ids. There can be many, so only the changed ones are visited."""
         before, total = self._transactions
         for name in transactions.changed_ids(before):
             for sign, state in ((-1, before.get(name)), (1, transactions.get(name))):

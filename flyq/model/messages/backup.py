@@ -83,8 +83,8 @@ class ClusterMetadata(Message):
 class ExportMetadataRequest(Message):
     """Requests one page of the cluster's metadata. Pages after the first contain only groups.
 
-    `index` is that of the first page's response, so that all pages show the same metadata (T12). The request must go to
-    the same broker. With 0, the page shows the latest metadata.
+    For later pages, pass the `index` of the first page's response and ask the same broker, so that all pages show the
+    same metadata (T12). With an `index` of 0, the page shows the latest metadata.
     """
 
     page: Number = 0
@@ -123,8 +123,9 @@ class ExportRecordsResponse(PartitionResult):
     Compaction may have removed a record because a newer one with the same key exists below `compactable_to`. A backup
     must therefore copy at least up to that offset. Tombstones below the offset `tombstone_horizon` may have expired.
 
-    The marker of every decision up to the cut is below `log_end_offset`, in the log of `leader_epoch`. The batches can
-    be part of a backup only if its cut is at least `lowest_cut`. They have no flags unless `transactional` is set.
+    A backup's *cut* is the Raft index of its metadata (T12). In the log of `leader_epoch`, every transaction that ended
+    by the cut has its marker below `log_end_offset`. A backup can use the batches only if its cut is at least
+    `lowest_cut`. Unless `transactional` is set, they include no transactional batches or markers.
     """
 
     log_start_offset: int = 0

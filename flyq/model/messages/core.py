@@ -276,7 +276,7 @@ class ProduceRequest(Message):
     """Appends batches. `format` is the magic number of all of them.
 
     `acks` is 0 for no response, 1 to wait for the leader's write, or -1 to wait for all in-sync replicas (L6).
-    Transactional batches need their `transactional_id`. With `add_partitions`, the leader adds its partitions to the
+    Transactional batches need their `transactional_id`. With `add_partitions`, the leader adds the partitions to the
     transaction, as in version 2 of Kafka's transaction protocol (T3).
     """
 
@@ -347,8 +347,8 @@ class FetchRequest(Message):
     Batches are never split, and only the first in the response may exceed a `max_bytes`. With `backwards`, the broker
     responds at once with as many batches directly before each `offset` as fit, oldest first.
 
-    Transaction markers arrive as holes. So do aborted batches, and reading ends at the last stable offset, unless
-    `read_uncommitted` is set (T10).
+    Transaction markers are returned as batches without records. Unless `read_uncommitted` is set, aborted batches are
+    returned in the same way, and reading ends at the last stable offset (T10).
     """
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -366,8 +366,8 @@ class FetchResult(PartitionResult):
     The first batch may start before the requested offset. If `lease` is False, the leader cannot prove that it still
     leads (L9), and the client should request newer metadata from other brokers.
 
-    `high_watermark` is where this reader's log ends: the last stable offset, unless it reads uncommitted records.
-    While an open transaction holds the last stable offset below the partition's high watermark, `undecided` gives both.
+    `high_watermark` is the offset at which reading ends. Without `read_uncommitted`, that is the last stable offset.
+    `undecided` is (last stable offset, the partition's high watermark), and is set only while the two differ.
     """
 
     size: int = 0

@@ -3,8 +3,8 @@
 Any broker serves any transactional id. A producer identifies itself with its transactional id, producer id and epoch.
 
 Kafka has two transaction protocols. In the original one, an epoch spans many transactions, and the client adds
-partitions before it writes to them. In version 2 (KIP-890), which the native client also uses, every decision raises
-the epoch, and leaders add partitions on the client's behalf.
+partitions before it writes to them. In version 2 (KIP-890), which the native client also uses, every commit or abort
+raises the epoch, and leaders add partitions on the client's behalf.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class FindTransactionCoordinatorRequest(Message):
 class InitTransactionsRequest(Message):
     """Aborts the id's open transaction, fences its earlier producers and returns a new epoch (T2).
 
-    A producer that already has an epoch sends it, so that it cannot fence a successor.
+    A producer that already has an id and epoch sends them, so that it cannot fence a producer that has replaced it.
     """
 
     transactional_id: TransactionalId
@@ -48,7 +48,7 @@ class InitTransactionsRequest(Message):
 
 
 class TransactionResponse(Message):
-    """The producer id and epoch for the producer's next request, and the Raft index at which this one was applied."""
+    """The producer id and epoch to use from now on, and the Raft index at which the request was applied."""
 
     producer_id: int
     producer_epoch: int
@@ -64,7 +64,10 @@ class TransactionRequest(Message):
 
 
 class AddPartitionsToTransactionRequest(TransactionRequest):
-    """Adds partitions in the original protocol. The response waits for their previous markers (T5)."""
+    """Adds partitions to the transaction in the original protocol.
+
+    The broker responds once those partitions have the markers of the id's previous transaction (T5).
+    """
 
     partitions: Partitions
 
@@ -92,8 +95,8 @@ class TransactionOffsetsRequest(TransactionRequest):
 class EndTransactionRequest(TransactionRequest):
     """Commits or aborts the open transaction. Repeating the request has the same result (T1).
 
-    With `version_2`, the epoch is raised. A native client sends its consumers' `offsets` here. If one is refused, the
-    request fails with that error and the transaction stays open (T6).
+    With `version_2`, the epoch is raised. A native client sends its consumers' `offsets` here. If any offset is
+    refused, the request fails with that offset's error and the transaction stays open (T6).
     """
 
     commit: bool
@@ -125,15 +128,15 @@ class TransactionInfo(Result):
     """The state of a transactional id, or the error `UnknownTransactionalId`.
 
     Attributes:
-        state: `empty`, `open`, `committing` or `aborting` (decided, but some partitions lack their marker),
-            `committed` or `aborted`.
+        state: `empty`, `open`, `committing`, `aborting`, `committed` or `aborted`. In `committing` and `aborting`, the
+            outcome is decided, but some partitions lack their marker.
         started_ms: When the open transaction began, or -1.
-        partitions: The (topic, partition) pairs of the open transaction, or else those that lack their marker.
+        partitions: The (topic, partition) pairs of the open transaction or, if none is open, those in `unmarked`.
         groups: The groups whose offsets the open transaction holds.
         coordinator: The broker that enforces the timeout, or -1.
         age_ms: How long the transaction has been open, by the broker's clock, or -1.
-        unmarked: The partitions that lack the marker of a decided transaction, even if the next one is open.
-        unmarked_ms: How long the broker has known the oldest of those decisions, or -1.
+        unmarked: The partitions that lack the marker of a decided transaction, even if a later transaction is open.
+        unmarked_ms: How long ago the broker learned of the oldest commit or abort that lacks a marker, or -1.
     """
 
     transactional_id: bytes = b""
@@ -151,7 +154,10 @@ class TransactionInfo(Result):
 
 
 class DescribeTransactionsResponse(Message):
-    """In request order, or else by id. If `more` is set, request the next page with the last id as `after`."""
+    """The results in request order or, if the request named no ids, sorted by id.
+
+    If `more` is set, request the next page with the last id as `after`.
+    """
 
     transactions: list[TransactionInfo] = field(default_factory=list)
     more: bool = False

@@ -122,7 +122,7 @@ class PersistentState:
             self.log.compact(base)
 
     def set_marker(self, full_member: bool) -> int:
-        """Write or remove the marker file, which marks a full member, and return the step's number.
+        """Write or remove the marker file, which records full membership, and return the step's number.
 
         Removing the file ends full membership at once. Writing it grants full membership only once the file is durable.
         """
