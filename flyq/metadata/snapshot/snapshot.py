@@ -109,7 +109,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def encode_image(image: MetadataImage) -> bytes:
-    """Encode the image in the lowest snapshot version that can hold it."""
+    """Encode the image. The module docstring says which snapshot version is written."""
     brokers = [broker_fields(broker) for _, broker in sorted(image.brokers.items())]
     topics = [topic_fields(topic) for _, topic in sorted(image.topics_by_id.items())]
     producers = [image.producers.next_id, [list(entry) for entry in image.producers.epochs.items()]]
