@@ -142,7 +142,7 @@ class StandaloneNode(ClusterNode):
         self._writer.resume()
         machine, applied = driver.engine.machine, self._applier.index
         self._restart_index = applied
-        # The snapshot's body can be empty, because Raft would only use it to send it to other nodes.
+        # The snapshot's body can be empty, because Raft needs the body only to send it to other nodes.
         base = SnapshotData(applied, STANDALONE_TERM, b"") if applied else None
         unapplied = machine.entries(applied + 1, machine.commit)
         return self._start_engine(LoadedState(snapshot=base, entries=unapplied, commit=machine.commit))

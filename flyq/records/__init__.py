@@ -1,5 +1,5 @@
 """Record batches: header, columnar body, builder, compression and validation.
 
 In names, "plain" means uncompressed. A "CRC-verified" batch has passed `header.check_batch`: bounds, magic and CRC.
-A "hole" is a batch without records that stands for offsets whose records compaction removed.
+A "hole" is a batch without records that stands for offsets whose records were removed, as by compaction.
 """

@@ -1,7 +1,7 @@
 """Transaction markers: the batches that end a producer's transaction in one partition (T4).
 
-A marker has one offset and no records, so released clients that meet one skip it. Its base timestamp holds the Raft
-index of the decision, and its maximum timestamp the time at which it was written.
+A marker has one offset and no records, so clients that predate transactions skip it. Its base timestamp field holds the
+Raft index of the decision to commit or abort. Its maximum timestamp is the time at which the marker was written.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from flyq.records.markers import commits, is_marker
 NONE_OPEN = 2**63 - 1
 """`TransactionFold.first_open_offset` while no transaction is open. It exceeds every offset."""
 _ENTRY = struct.Struct(">qqqq")
-"""Producer id, first offset, marker offset, and the offset below which no later abort has a batch."""
+"""An aborted range: producer id, first offset, marker offset, and a lower bound for the start of all later ranges."""
 
 
 class OpenTransaction(NamedTuple):
@@ -41,7 +41,8 @@ class AbortedRanges:
     def __init__(self) -> None:
         self._entries = bytearray()
         self._bounds: dict[int, array[int]] = {}
-        """Each producer's first and marker offsets, alternating. They are sorted, because its ranges do not overlap."""
+        """By producer id, the first offset and marker offset of each range, in one flat array. The array is sorted,
+        because a producer's ranges do not overlap."""
         self._lock = threading.Lock()
 
     def __len__(self) -> int:
@@ -72,7 +73,7 @@ class AbortedRanges:
 
     def covers(self, producer_id: int, offset: int) -> bool:
         """Return whether the producer's transactional batch that starts at `offset` is aborted."""
-        # `overlapping` would visit every abort that happened while an older transaction was open.
+        # `overlapping` is too slow here: it would visit every abort that happened while an older transaction was open.
         with self._lock:
             return bisect_right(self._bounds.get(producer_id, ()), offset) % 2 == 1
 
@@ -92,7 +93,7 @@ class AbortedRanges:
             return bytes(self._entries[self._position(start) : self._position(end)])
 
     def extend(self, packed: bytes) -> None:
-        """Append the result of `packed`. Raises `ValueError`, and adds nothing, if it has a partial entry."""
+        """Append ranges encoded by the `packed` method. Raises `ValueError`, and adds nothing, for a partial entry."""
         if len(packed) % _ENTRY.size:
             raise ValueError(f"{len(packed)} bytes are not a whole number of aborted ranges")
         with self._lock:
@@ -111,7 +112,7 @@ class TransactionFold:
 
     Attributes:
         open: The open transactions by producer id, oldest first.
-        first_open_offset: The first offset of the oldest one, or `NONE_OPEN`. Other threads may read it.
+        first_open_offset: Where the oldest open transaction starts, or `NONE_OPEN`. Other threads may read it.
         aborted: The aborted ranges. A range is added before `first_open_offset` passes it.
     """
 
@@ -130,8 +131,8 @@ class TransactionFold:
             if not marker and header.producer_epoch == ended.producer_epoch:
                 return None
             del self.open[producer_id]
-            # A marker always precedes a new epoch's records (T5). If it was lost, the old records may have been
-            # aborted, so they must not join the new transaction (T11).
+            # A marker always precedes the records of a new producer epoch (T5). If that marker was lost, the old
+            # records may have been aborted, so they must not join the new transaction (T11).
             if not (marker and commits(header)):
                 stable = min(self._oldest(), offset)
                 self.aborted.add(AbortedRange(producer_id, ended.first_offset, offset), stable)

@@ -28,8 +28,8 @@ def check_produced(
 ) -> list[tuple[int, BatchHeader]]:
     """Validate `data`, which must consist only of batches of format `magic`, and return each (position, header).
 
-    `magic` is `MAGIC` for FlyQ's own format, or 2 for Kafka's. With `transactional`, the batches may be transactional,
-    but then all must be, with one producer id and epoch (T3). Markers are never accepted.
+    `magic` is `MAGIC` for FlyQ's own format, or 2 for Kafka's. `transactional` allows transactional batches. If one
+    batch is transactional, all must be, with the same producer id and epoch (T3). Transaction markers are refused.
 
     Raises `RecordTooLarge`, `CorruptBatch`, `InvalidBatch` or `UnsupportedCodec`; then nothing may be appended.
     """
@@ -70,7 +70,7 @@ def _check_one_transaction(batches: list[tuple[int, BatchHeader]]) -> None:
 
 
 def _check_flags(header: BatchHeader, transactional: bool) -> None:
-    """Check attributes that include more than a codec."""
+    """Validate a batch whose attributes have flags set in addition to the codec bits."""
     flags = header.attributes & ~CODEC_MASK
     if flags != TRANSACTIONAL:
         problem = "; only brokers write control batches" if flags & CONTROL else ""

@@ -1,7 +1,7 @@
-"""Removes transaction markers and aborted batches from what a reader gets (T10). No I/O.
+"""Removes transaction markers and aborted batches from the data that is sent to a reader (T10). No I/O.
 
-Other batches are passed on unchanged. They keep their transactional flag: FlyQ clients ignore it, and Kafka clients
-drop such a batch only if the response lists its transaction as aborted, which it never does.
+Other batches are passed on unchanged, including their transactional flag. FlyQ clients ignore the flag. Kafka clients
+drop a flagged batch only if the response lists its transaction as aborted, and FlyQ never lists any.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ class Visible(NamedTuple):
 def with_holes(data: Buffer, is_aborted: IsAborted, magic: int = MAGIC) -> Buffer:
     """Replace the markers and aborted batches in `data` with holes of the format `magic`, for a FlyQ client.
 
-    The result covers the same offsets with the same leader epochs (C3), and is never larger.
+    A hole is a batch that covers offsets but has no records. The result covers the same offsets as `data`, with the
+    same leader epochs (C3), and is never larger.
     """
     view = memoryview(data)
     pieces: list[Buffer] = []

@@ -45,7 +45,7 @@ class ReplicaContext:
         self.damaged_replicas = 0
         """Metric: replicas found damaged, at startup or later."""
         self.swept_transactions = 0
-        """Metric: transactions that a new leader aborted in its log (T11)."""
+        """Metric: transactions that a new leader aborted because the metadata did not show their outcome (T11)."""
         self.disk_reserve = disk_reserve
         self.maintenance_requested = asyncio.Event()
         """Set to start the next housekeeping round immediately."""

@@ -87,8 +87,8 @@ class ReplicationDriver:
     """Feeds inputs to the replication engine and executes its outputs.
 
     `propose` submits a metadata command without waiting. `on_advanced` is called with each partition whose high
-    watermark or last stable offset rose, `on_change` after each completed step, and `on_event` with the text and topic
-    of an event for operators.
+    watermark or last stable offset rose, and `on_change` after each completed step. `on_event` reports an event to
+    operators, and receives the event's text and topic.
     """
 
     def __init__(

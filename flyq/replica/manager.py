@@ -58,8 +58,8 @@ class PartitionManager:
     """Owns the partitions of one broker.
 
     Call `open`, `start`, `apply` for every delta, and finally `stop`. `peers` sends frames to other brokers, and
-    `propose` submits metadata commands without waiting. A single broker needs neither. `on_event` gets the
-    text and topic of each event for operators.
+    `propose` submits metadata commands without waiting. A single broker needs neither. `on_event` reports an event to
+    operators, and receives the event's text and topic.
     """
 
     def __init__(

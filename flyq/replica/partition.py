@@ -1,7 +1,7 @@
 """A partition as used by requests: appends, reads below the high watermark, and log maintenance.
 
-A `committed` read ends at the last stable offset instead (T7). Reads return batches as stored, including markers and
-aborted batches, which the caller must filter (T10).
+With `committed=True`, a read ends at the last stable offset (LSO) instead of the high watermark (T7). Reads return
+batches as stored, including transaction markers and aborted batches, which the caller must filter out (T10).
 
 All methods run on the event loop and hand blocking disk work to worker threads.
 """
@@ -245,10 +245,10 @@ class Partition:
     def read(
         self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True
     ) -> ReadResult | asyncio.Future[ReadResult]:
-        """Read whole batches below the high watermark (C1). Return a future if they are not in the page cache.
+        """Read whole batches below the LSO or high watermark (C1). Return a future if they are not in the page cache.
 
         `last_epoch` is the leader epoch of the last record that the client read, and is used to detect truncation.
-        The result is empty if `offset` has no committed record yet (C2). The call or the future raises `NotLeader`,
+        The result is empty if `offset` has no readable record yet (C2). The call or the future raises `NotLeader`,
         `PartitionOffline`, `OffsetOutOfRange` (details: start, end), `FencedLeaderEpoch`, `NotReady`, `LogTruncated`
         (C3), `CorruptLog` or `LogClosed`.
         """
@@ -331,7 +331,10 @@ class Partition:
         return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, end, committed)
 
     def latest_offset(self, committed: bool = True) -> int:
-        """Return the readable end for ListOffsets. Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`."""
+        """Return the LSO if `committed`, and otherwise the high watermark, for ListOffsets.
+
+        Raises `NotAvailable` (C2), `LeaseExpired` (L9), `NotLeader`.
+        """
         self._check_open()
         self.check_restored()
         return self.replica.leader.latest_offset(-1, self._driver.now(), committed)

@@ -150,7 +150,7 @@ _HANDLERS: dict[type[Step], Callable[[Log, MarkerStore, Any, int], Any]] = {
     ReadAhead: _read_ahead,
     MarkUnflushed: lambda log, markers, step, wall_ms: markers.mark_unflushed([log.identity.partition_id]),
     MarkDamaged: lambda log, markers, step, wall_ms: markers.mark_damaged([log.identity.partition_id]),
-    ReleaseReserve: lambda log, markers, step, wall_ms: None,  # `StepRunner` owns the reserve
+    ReleaseReserve: lambda log, markers, step, wall_ms: None,  # `StepRunner` releases the disk reserve itself
     Roll: _roll,
     Prepare: lambda log, markers, step, wall_ms: log.prepare_append(step.size, wall_ms),
     BeginEpoch: lambda log, markers, step, wall_ms: log.begin_epoch(step.epoch, step.start),

@@ -38,7 +38,8 @@ class Query(msgspec.Struct, frozen=True):
 
     `start` is the inclusive lower offset bound, or the exclusive upper bound if `newest_first`. `max_bytes` limits the
     size of the response's batches, although one batch is always allowed. `max_scan_bytes` limits the bytes read, and
-    `limit` the number of matching records. `end` is the offset below which the client may read (T7).
+    `limit` the number of matching records. `end` is the offset below which the client may read, such as the last
+    stable offset (T7).
     """
 
     field: IndexField

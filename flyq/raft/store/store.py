@@ -137,7 +137,7 @@ class RaftStore(ABC):
 
     @abstractmethod
     def execute(self, step: Step) -> None:
-        """Carry out one step of the Raft state machine. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
+        """Execute one step (a disk write) for Raft. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
     def save_snapshot(self, index: int, term: int, body: bytes) -> None:
         """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.

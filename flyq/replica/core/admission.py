@@ -1,7 +1,8 @@
 """Decide whether a producer's batches may be written, given the state of its transaction (T3, T5).
 
 The produce service uses `early_write` to hold a request until the metadata admits it. The leader then calls
-`check_admitted` immediately before the append, because the request may have waited in workers and queues since.
+`check_admitted` immediately before the append, because the transaction may have changed while the request waited in
+workers and queues. The image is this broker's copy of the cluster metadata, and may lag behind the controller's.
 """
 
 from __future__ import annotations
@@ -16,19 +17,24 @@ from flyq.replica.core.store import ReplicaLog
 
 
 class Verdict(enum.Enum):
-    """What an image says about a transactional write."""
+    """What to do with a transactional write, according to the local metadata."""
 
     ADMIT = enum.auto()
     WAIT = enum.auto()
-    """The transaction includes the partition, but the previous one's marker is not reported yet (T5)."""
+    """The transaction includes the partition, but the previous transaction's marker there is not yet reported to the
+    metadata as replicated (T5)."""
     CONFIRM = enum.auto()
-    """The image may be outdated. Propose `add` or a barrier; if the verdict then stays, `refusal` is final."""
+    """The metadata does not admit the write, but may be outdated. Propose `AddToTransaction` or wait for a Raft
+    barrier. If the verdict is still `CONFIRM` after that, fail the write with the error from `refusal`."""
 
 
 def early_write(
     transactions: TransactionsImage, transactional_id: bytes, partition: PartitionId, producer_id: int, epoch: int
 ) -> Verdict:
-    """Return what to do with a write. The producer id must belong to `transactional_id`, which was authorized."""
+    """Return what to do with a write. It is admitted only if the producer id belongs to `transactional_id`.
+
+    The caller has authorized the client to use `transactional_id`.
+    """
     state = transactions.get(transactional_id)
     if state is None or (state.producer_id, state.producer_epoch) != (producer_id, epoch):
         return Verdict.CONFIRM
@@ -38,7 +44,7 @@ def early_write(
 
 
 def refusal(state: TransactionState | None, partition: str, producer_id: int, epoch: int) -> FlyqError:
-    """Return the error for a write that current metadata does not admit. `state` is that of the request's id."""
+    """Return the error for a write that current metadata does not admit. `state` is that of its transactional id."""
     if state is None:
         return UnknownTransactionalId("the transactional id does not exist or has expired; initialize the producer")
     if (error := producer_error(state, producer_id, epoch)) is not None:
@@ -53,8 +59,8 @@ def check_admitted(
 ) -> None:
     """Check a batch immediately before its append. Raises `TransactionNotReady` or `InvalidTransactionState`.
 
-    A transactional batch gets a retriable error, because the image may be outdated. That includes a duplicate whose
-    transaction has ended: it must not be acknowledged, since it may have been aborted.
+    A transactional batch that is not admitted gets a retriable error, because the image may be outdated. A duplicate
+    whose transaction has ended is refused too: it must not be acknowledged, since it may have been aborted.
     """
     producer_id = header.producer_id
     if header.attributes & TRANSACTIONAL:
@@ -72,13 +78,13 @@ def check_admitted(
 
 
 def check_duplicate(log: ReplicaLog, header: BatchHeader, offset: int) -> None:
-    """Check an admitted batch whose original is at or below `offset`. Raises `InvalidTransactionState`.
+    """Check a duplicate batch whose first copy in the log is at or below `offset`. Raises `InvalidTransactionState`.
 
     A producer that keeps its epoch can repeat a sequence number of an earlier transaction. Acknowledging that batch
-    would tell it that the records are part of the open transaction.
+    would tell the producer that the records are part of the open transaction.
     """
     if not header.attributes & TRANSACTIONAL or offset < log.log_start_offset:
-        return  # a replica may not know where a transaction began below the log start
+        return  # if a transaction began below the log start offset, a replica may not know where
     found = log.open_transactions.get(header.producer_id)
     if found is None or offset < found.first_offset:
         raise InvalidTransactionState(

@@ -1,4 +1,7 @@
-"""Decide for which cuts a leader's log can be exported (T12). A cut is the Raft index at which a backup is taken."""
+"""Decide whether a leader's log can be exported for a backup (T12).
+
+A cut is the Raft index at which a backup is taken. A restore keeps only the transactions that were committed by then.
+"""
 
 from __future__ import annotations
 
@@ -22,30 +25,31 @@ class BackupCuts:
 
     @property
     def transactions_in_use(self) -> bool:
-        """Whether a backup without a cut could hold part of a transaction."""
+        """Whether transactions are in use, so that a backup without a cut could hold only part of one."""
         return self._store.log.has_transactions or bool(self._shared.image.transactions.ids)
 
     def check_marked(self, cut: int) -> None:
-        """Raise `NotReady` unless the log has the marker of every decision up to `cut`."""
+        """Raise `NotReady` unless the log has the marker of every transaction that was decided up to `cut`."""
         if self._shared.image.index < cut:
             raise NotReady(f"the leader of partition {self._store.id} has not applied the backup's metadata yet")
         if any(marker.decision.index <= cut for marker in self._markers.unwritten):
             raise NotReady(f"partition {self._store.id} lacks a transaction marker; check its leader's disk")
 
     def compacting(self, end_offset: int) -> None:
-        """Record that a compacted segment, which ends at `end_offset`, is about to replace its sources."""
+        """Record that a compacted segment, which ends at `end_offset`, is about to replace the original segments."""
         self._compacted_at = self._shared.image.index
         self._compacted_below = max(self._compacted_below, end_offset)
 
     def lowest_cut(self, offset: int, is_compacted: bool) -> int:
-        """Return the lowest cut of a backup that can hold the batches which were just read at `offset`.
+        """Return the lowest cut that a backup may have if it includes the batches just read at `offset`.
 
-        Compaction clears the flag of committed batches and removes the records that they replace (T9), so a restore
-        can no longer leave those transactions out. `is_compacted` says whether the topic is or was compacted.
+        Compaction clears the transactional flag of committed batches, and removes older records with the same keys
+        (T9). A restore can then no longer leave those transactions out. `is_compacted` says whether the topic is or
+        was compacted.
         """
         if not self.transactions_in_use:
             return 0
         if offset < self._compacted_below:
             return self._compacted_at
-        # Any replica may have compacted any part of the log before the election.
+        # Any replica may have compacted any part of the log before this leader was elected.
         return self._elected_at if is_compacted else 0

@@ -44,7 +44,8 @@ class Outputs(msgspec.Struct, frozen=True):
     """The work that the driver must carry out.
 
     `frames` are (peer, frame) pairs. `outcomes` are the results of write requests. `advanced` lists the partitions
-    whose high watermark or last stable offset has advanced, and `swept` the transactions that T11 aborts.
+    whose high watermark or last stable offset has advanced. `swept` lists the transactions that a new leader aborts
+    because the metadata does not show their outcome (T11).
     """
 
     frames: list[tuple[int, PeerFrame]]
@@ -107,7 +108,7 @@ class ReplicationEngine:
                 if partition not in updated:
                     replica.refresh(now)
             self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
-        # After the role changes, so that a deposed leader writes no marker.
+        # This must follow the role changes above, so that a deposed leader writes no transaction marker.
         for key in sorted(image.transactions.affected_partitions(transactions_before)):
             replica = self.replicas.get(PartitionId(*key))
             if replica is not None and isinstance(replica.role, Leader) and image.partition(replica.id) is not None:

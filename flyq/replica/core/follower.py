@@ -259,7 +259,8 @@ class Follower:
         if first_new < len(batches):
             begin = max(log_end, log_start)
             data, new_batches = clip_to_offset(memoryview(push.data), batches[first_new:], begin)
-            # Markers may use the disk reserve, so that they do not push a follower out of the ISR (T4).
+            # Transaction markers may use the disk space that is kept in reserve, so that they do not make a follower
+            # with a full disk fall out of the ISR (T4).
             if not self._shared.admit(len(data)) and not all(is_marker(header) for _, header in new_batches):
                 return self._drop_records(push)
             try:

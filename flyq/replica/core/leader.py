@@ -118,7 +118,7 @@ class Leader:
             self._schedule_push()
 
     def transactions_changed(self, now: Now) -> None:
-        """Write the markers of new decisions in the image (T4)."""
+        """Write a marker for each transaction that the metadata newly shows as committed or aborted (T4)."""
         if self.serving:
             self.markers.update(now)
             if self.markers.unwritten and self.produce_queue.drain(now):
@@ -349,7 +349,7 @@ class Leader:
         if not self.serving:
             return
         if isinstance(step, ReleaseReserve) and now.seconds < self.markers.retry_at:
-            self.resign(now)  # the reserve did not help an earlier attempt, so another replica may do better
+            self.resign(now)  # releasing the disk reserve did not make room for a marker; another replica may have room
         self._maybe_move_log_start()
         if self.produce_queue.drain(now):
             self._schedule_push()
@@ -485,7 +485,7 @@ class Leader:
         if not committed:
             return self._store.log.high_watermark
         if self.markers.inherited:
-            raise NotAvailable  # the previous leader may have had these markers, and so a higher LSO
+            raise NotAvailable  # the previous leader may have written the pending markers, and so had a higher LSO
         return self._store.log.last_stable_offset
 
     def check_epoch(self, leader_epoch: int) -> None:

@@ -1,10 +1,12 @@
 """Decide which transaction markers a leader writes, and report them to the metadata (T4, T11).
 
-A decision is the outcome of a transaction, which the metadata keeps for each partition until its leader reports the
-marker. `ProduceQueue` appends the markers, ahead of all queued requests.
+A decision is the outcome of a transaction: commit or abort. The metadata keeps it for each partition until the
+partition's leader reports that the marker is replicated. `ProduceQueue` appends the markers, ahead of all queued
+requests. The image is this broker's copy of the metadata.
 
-Invariant: each decision gets one marker in this leader epoch, even if the log has no open transaction for it. That
-marker displaces any unreplicated batch that a former leader holds, which could otherwise join the next transaction.
+Invariant: each decision gets one marker in this leader epoch, even if the log has no open transaction for it. A former
+leader may hold an unreplicated batch of that transaction. The marker makes it truncate the batch, which could otherwise
+join the producer's next transaction.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ MAX_MARKERS_PER_APPEND = 256
 REPORT_RETRY_SECONDS = 1.0
 DISK_RETRY_SECONDS = 1.0
 _NO_DECISION = 0
-"""The index in a marker that no metadata command has decided (T11)."""
+"""The Raft index in an abort marker that a leader writes on its own, without a decision in the metadata (T11)."""
 
 
 class _Marker(NamedTuple):
@@ -42,8 +44,8 @@ class Markers:
 
     Attributes:
         unwritten: The markers that are not in the log yet, in order.
-        uncommitted: (end offset, marker) for those that are in the log and are not reported yet, in order.
-        inherited: How many of `unwritten` date from before this leader epoch.
+        uncommitted: (end offset, marker) for the markers that are in the log but not reported yet, in order.
+        inherited: How many of `unwritten` were already due when this leader epoch began.
         retry_at: When to append again after the disk was full.
     """
 
@@ -67,7 +69,7 @@ class Markers:
         self.inherited = len(self.unwritten)
 
     def _sweep(self, state: PartitionState) -> None:
-        """Abort the log's open transactions whose outcome the metadata cannot tell (T11).
+        """Abort the log's open transactions whose outcome cannot be determined from the metadata (T11).
 
         The image cannot be too old for this: it shows this leader's election, and every earlier leader admitted its
         batches from an image that preceded that election.
@@ -80,13 +82,14 @@ class Markers:
 
     def _reason_to_sweep(self, state: PartitionState, producer_id: int, found: OpenTransaction) -> str:
         if found.leader_epoch >= state.leader_epoch:
-            return ""  # admitted from an image that may be newer than this one
+            return ""  # begun in this leader epoch, under metadata that may be newer than the current image
         transactions = self._shared.image.transactions
         owner = transactions.of_producer(producer_id)
         if owner is not None and owner.commits_whole_epoch(state.id, producer_id, found.producer_epoch):
-            return ""  # committed, even if a recovery has lost the markers of earlier transactions
+            return ""  # committed, even if an unclean recovery has lost the markers of earlier transactions
         if found.leader_epoch < state.recovery_epoch:
-            # Its abort marker may be lost, and a decision in the metadata may be that of a later transaction.
+            # The transaction predates an unclean recovery, which may have lost its abort marker. A decision in the
+            # metadata may therefore belong to a later transaction.
             return "its outcome may have been lost in an unclean recovery"
         decision = None if owner is None else owner.unmarked.get(state.id)
         if decision is not None and decision.producer_id == producer_id:
@@ -94,7 +97,7 @@ class Markers:
         return "" if transactions.admits(state.id, producer_id, found.producer_epoch) else "the metadata lacks it"
 
     def update(self, now: Now) -> None:
-        """Queue a marker for each new decision in the image, and stop reporting those that have left it."""
+        """Queue a marker for each new decision in the image, and stop reporting the decisions that it no longer has."""
         before, decisions = self._decisions, self._shared.image.transactions.unmarked_in(self._store.id)
         if decisions is before:
             return
@@ -103,7 +106,7 @@ class Markers:
         if not self._reports:
             self._resend_at = FOREVER
         new = [_Marker(name, decision) for name, decision in decisions.items() if before.get(name) != decision]
-        # The order of the image's entries differs between brokers.
+        # Sort, because the order of the image's entries differs between brokers.
         new.sort(key=lambda marker: (marker.decision.index, marker.decision.producer_id))
         if self._store.log.config.restoring and self._is_restoring():
             # No producer has written to the topic, and a marker would take the offset of a restored record (M11).
@@ -148,7 +151,7 @@ class Markers:
         del self.unwritten[:count]
         self.inherited = max(0, self.inherited - count)
         self.retry_at = -FOREVER
-        self._store.out.advanced.append(self._store.id)  # T7: the LSO does not wait for replication
+        self._store.out.advanced.append(self._store.id)  # a marker advances the LSO before it is replicated (T7)
 
     # -- reporting ----------------------------------------------------------------------------------------------
 
@@ -176,7 +179,7 @@ class Markers:
             self._store.out.marker_reports += self._reports.values()
 
     def next_due(self) -> float:
-        """Return when to resend reports or to try an append. The end of a step also triggers an append."""
+        """Return when to resend reports or to try an append. A finished disk operation also triggers an append."""
         if self.unwritten and self._store.busy is None and self._store.syncing is None:
             return min(self._resend_at, self.retry_at)
         return self._resend_at

@@ -126,8 +126,8 @@ class ProduceQueue:
     def _append_markers(self, now: Now) -> bool:
         """Append the next markers, and return whether they were written.
 
-        Markers do not need a large enough ISR, a lease or spare disk space: readers wait for them, and their decision
-        is already final (T4).
+        Unlike records, markers are written even if the ISR is too small, the leader's lease has expired or disk space
+        is low. Readers are waiting for them, and the transaction's outcome is already final (T4).
         """
         data, batches = self.markers.encode_next(now)
         try:

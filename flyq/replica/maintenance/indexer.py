@@ -152,7 +152,7 @@ class Indexer:
         return False
 
     def _index_in_worker(self, log: Log, index: PartitionIndex) -> tuple[bool, object]:
-        """Index in the worker thread. Return whether work remains, and `_state_of(log)` from before the last `step`."""
+        """Index in a worker. Return whether work remains, and `_state_of(log)` from before the last `index.step`."""
         clock, io_throttle = (
             self._context.clock,
             IoThrottle(self._context.clock, log, self.lookups.stopping, self._throttle, SLEEP_RATIO),
