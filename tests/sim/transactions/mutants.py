@@ -118,7 +118,9 @@ MUTANTS = {
                 "**state.unmarked}",
                 "**state.unmarked, **dict.fromkeys(state.partitions, decision)}",
             )
-        ]
+        ],
+        ORIGINAL,
+        trap="returning_leader",
     ),
     "t4_deleted_topics_await_markers": Mutant([Edit(transaction_topics.follow_topics, "if deleted:", "if False:")]),
     "t5_writes_do_not_wait": Mutant(

@@ -81,7 +81,7 @@ class TransactionTraps:
                 world.counts["trap returning leader"] += 1
                 world.muted_until[state.leader] = world.now + 0.25
                 world.after(0.04, self._propose_at_epoch, state.id, False)
-                world.after(0.06, self._abort_all)
+                world.after(self._rng.choice((0.025, 0.06)), self._abort_all)  # before or after the election
                 world.after(0.2, self._propose_at_epoch, state.id, True)
                 return
 
