@@ -267,15 +267,15 @@ class Consumer(Generic[K, V]):
             shutdown_timeout_ms: How long records in flight may take once the run is stopping.
             handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
             executor: A pool to use instead of `concurrency` new threads. The caller shuts it down.
-            exactly_once: A producer with a `transactional_id`. What handlers send with it, dead letters and offsets are
-                committed together, every 100 ms.
+            exactly_once: A producer with a `transactional_id`. The records that handlers send with it are committed
+                every 100 ms, in one transaction with the dead letters and the consumer's offsets.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or the consumer has no group.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
-            TransactionAborted: With `exactly_once`: the brokers rejected a record or an offset for good.
+            TransactionAborted: With `exactly_once`: the brokers permanently rejected a record or an offset.
             OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """

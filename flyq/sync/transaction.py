@@ -19,9 +19,9 @@ from flyq.sync.wrappers import same_doc
 
 
 class SendGate:
-    """Admits the sends of all threads while a transaction is open, and counts those in progress.
+    """Allows sends from any thread only while a transaction is open, and counts the send calls in progress.
 
-    A record passes through the inbox, so it could otherwise reach the producer in a later transaction.
+    Records are queued for the asyncio producer, so without this gate a record could reach it in a later transaction.
     """
 
     def __init__(self) -> None:
@@ -94,7 +94,7 @@ class Transaction:
         if not self._gate.in_use.acquire(blocking=False):
             raise UsageError(ALREADY_OPEN)
         try:
-            self._gate.wait_for_sends()  # of an aborted transaction
+            self._gate.wait_for_sends()  # sends of an earlier, aborted transaction may still be in progress
             self._background.run_cancellable(self._begin, lambda _: self._inner._abort(TimeoutError()))
         except BaseException:
             self._gate.in_use.release()
@@ -119,7 +119,7 @@ class Transaction:
             else:
                 self._abort_soon(error)
         except BaseException as failure:
-            self._abort_soon(failure)  # an interrupted call may not have started
+            self._abort_soon(failure)  # if interrupted, the commit or abort above may not have started
             raise
         finally:
             self._gate.in_use.release()

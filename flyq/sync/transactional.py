@@ -22,7 +22,10 @@ T = TypeVar("T")
 
 
 class TransactionalProducer(Producer[Any, Any]):
-    """Passes sends to the open transaction, or to the handler attempt of an exactly-once run."""
+    """Sends records in the open transaction.
+
+    Records that a handler sends under `consumer.run(exactly_once=...)` are buffered until that handler call succeeds.
+    """
 
     def __init__(
         self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer], serializer: RecordSerializer
@@ -32,7 +35,7 @@ class TransactionalProducer(Producer[Any, Any]):
         self._gate = SendGate()
 
     def _claim(self) -> AsyncTransactionalProducer:
-        """Return the asyncio producer. Forked children cannot use it afterwards, because they would fence it."""
+        """Return the asyncio producer and mark it as used, so that a forked child cannot reconnect and fence it."""
         self._check_open()
         self._inbox.used = True
         return self._transactional
@@ -127,7 +130,7 @@ class TransactionalProducer(Producer[Any, Any]):
         partition: int | None,
         timestamp: int | datetime | None,
     ) -> Delivery | None:
-        """Add the record to the calling handler's attempt. Return None if the caller is not such a handler."""
+        """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""
         inner = self._transactional
         if (attempt := inner._attempt()) is None:
             return None

@@ -224,7 +224,7 @@ async def _require_no_lag(admin: Admin, name: str, topics: Sequence[str]) -> Non
     committed = {tp: commit.offset for tp, commit in group.offsets.items()}
     ranges = await _offset_ranges(admin, topics, "read_uncommitted")
     behind = {tp: committed.get(tp, 0) for tp, offsets in ranges.items() if committed.get(tp, -1) < offsets.stop}
-    # The offsets that are left may hold no records, such as the marker of the last transaction.
+    # Measure the lag in records, because the remaining offsets may hold none, for example only a transaction marker.
     lags = await admin._groups.measure_lag(behind, timeout=_GRACE_SECONDS)
     lagging = [
         f"\n  {tp.topic}-{tp.partition}: committed {committed.get(tp, 'nothing')}, end offset {ranges[tp].stop}"

@@ -62,7 +62,7 @@ class Permission(NamedTuple):
         on_any_resource: An operation that must be allowed on at least one resource of the kind.
         operator_field: A field of a listing's response, emptied for principals without DESCRIBE on the cluster.
         on_transactional_id: An operation that is required on the request's `transactional_id`, unless that is None.
-        instead: A permission that replaces `on_transactional_id`.
+        instead: An alternative permission. A principal that has it does not need `on_transactional_id`.
     """
 
     whole: Needs | None = None
@@ -164,7 +164,7 @@ def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
 
 
 def transactional(permission: Permission) -> Permission:
-    """Add what a transactional producer needs to `permission`: WRITE on its transactional id."""
+    """Return `permission`, extended to require WRITE on the request's transactional id."""
     return permission._replace(on_transactional_id=Operation.WRITE)
 
 
@@ -225,7 +225,8 @@ FIND_TRANSACTION_COORDINATOR = Permission(on_transactional_id=Operation.DESCRIBE
 INIT_TRANSACTIONS = transactional(Permission())
 END_TRANSACTION = transactional(Permission(_transaction_offsets_needs))
 ABORT_TRANSACTION = transactional(Permission(instead=(Operation.ALTER, ResourceKind.CLUSTER, CLUSTER)))
-"""As in Kafka, where WRITE on the id allows fencing its producer, and ALTER on the cluster allows writing markers."""
+"""Either permission is enough, as in Kafka: WRITE on the transactional id allows fencing its producer, and ALTER on the
+cluster allows writing transaction markers."""
 DESCRIBE_TRANSACTIONS = Permission(
     each=PerItem(
         "transactional_ids",
@@ -234,7 +235,7 @@ DESCRIBE_TRANSACTIONS = Permission(
         lambda item, fields: t.TransactionInfo(transactional_id=item, **fields),
     )
 )
-"""The handler filters a listing of all ids."""
+"""For a request that lists all transactional ids, the handler omits the ids that the principal may not describe."""
 ALTER_USERS = Permission(
     each=PerItem("users", "users", _user_change_needs, lambda item, fields: s.UserResult(name=item.name, **fields))
 )

@@ -50,7 +50,8 @@ class PassSource(msgspec.Struct, frozen=True):
         evicted_producers: The ids of producers evicted from the producer table. Their batch headers are kept too.
         min_free_bytes: The disk space that must remain free.
         new_segment: Creates the segment object for a replacement with the given base offset.
-        is_aborted: `Log.is_aborted`. All of `segments` is below the last stable offset (T9).
+        is_aborted: Returns whether a batch's transaction was aborted. Every transaction in `segments` has ended,
+            because they are below the last stable offset (T9).
     """
 
     fs: FileSystem
@@ -72,8 +73,8 @@ class PassSource(msgspec.Struct, frozen=True):
 class PreparedSwap(msgspec.Struct, eq=False):
     """A new segment, written durably to files with the suffix `.swap`, that is ready to replace its `sources`.
 
-    `horizon` is the offset after the last expired tombstone or marker that was removed, or 0. `swapped` is None
-    until the swap has been attempted, and then says whether the segment was installed.
+    `horizon` is the offset after the last expired tombstone or transaction marker that was removed, or 0. `swapped` is
+    None until the swap has been attempted, and then says whether the segment was installed.
     """
 
     sources: tuple[Segment, ...]
@@ -116,7 +117,7 @@ class CompactionPass:
         self.source = source
         self.report = PassReport()
         self.last_tombstone = -1
-        """The offset of the last tombstone or marker that was kept."""
+        """The offset of the last tombstone or transaction marker that was kept."""
         self.end_offset = max(source.compacted_to, source.segments[0].base_offset)
         """The end of the range that this pass compacts. `build_key_map` advances it."""
         self._pace = pace
@@ -154,12 +155,15 @@ class CompactionPass:
                 self.end_offset = header.next_offset
 
     def _is_discarded(self, header: BatchHeader) -> bool:
-        """Return whether the batch is transactional, and aborted or deleted. A deleted one's outcome is unknown."""
+        """Return whether the batch is transactional and its records must be dropped.
+
+        That is the case if it was aborted, or if it is below the log start offset, where outcomes are no longer known.
+        """
         if not is_transactional_data(header):
             return False
         try:
             return header.next_offset <= self.source.log_start or self.source.is_aborted(header)
-        except NotReady:  # retention or a truncation overtook the pass
+        except NotReady:  # retention or a truncation changed the log during the pass
             raise CompactionAborted from None
 
     def _map_batch(self, header: BatchHeader, batch: memoryview) -> bool:

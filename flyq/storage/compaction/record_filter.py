@@ -6,7 +6,8 @@
 - The last batches of each unexpired producer keep their batch headers even if no record remains, so that retries can
   still be deduplicated (P2).
 - Records without a key and batches that cannot be decoded are unchanged.
-- Aborted batches are emptied, and no batch stays transactional. A marker expires like a tombstone (T9).
+- Aborted batches are emptied, and data batches lose their transactional flag. A transaction marker expires like a
+  tombstone (T9).
 """
 
 from __future__ import annotations
@@ -51,8 +52,8 @@ class CompactionFilter:
         log_start: Holes are not merged across this offset.
         evicted: The ids of producers evicted from the partition's producer state. Their batch headers are kept too.
             Otherwise a replica that catches up would mistake a retry for a new batch.
-        is_aborted: Tells whether a transactional batch is aborted. All others are taken as committed.
-        end: The end offset of the pass's segments. A marker that ends there is kept.
+        is_aborted: Returns whether a transactional batch is aborted. If it is not, the batch is treated as committed.
+        end: The end offset of the last segment being compacted. A transaction marker that ends there is kept.
     """
 
     def __init__(
@@ -102,12 +103,14 @@ class CompactionFilter:
         return self._filter_records(header, batch)
 
     def _filter_marker(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
-        """Remove an expired marker. It expires only after a whole pass has resolved the batches before it.
+        """Remove a transaction marker if it has expired.
 
-        The horizon rises, because a follower that has those batches but not the marker could never decide them.
+        A marker expires only after an earlier compaction pass has applied its outcome to the transaction's batches.
+        Removing it raises `tombstone_horizon`, because a follower that has those batches but not the marker could never
+        learn the outcome.
 
-        The last batch stays, because some Kafka clients stall on a log that ends in holes (T10). It does not count as
-        a tombstone then, or it would make a pass due again and again.
+        An expired marker is kept if it is the last batch, because some Kafka clients stall on a log that ends in holes
+        (T10). Such a marker does not update `last_tombstone`, or it would trigger compaction repeatedly.
         """
         if header.base_offset >= self._tombstones_expired_below:
             self.last_tombstone = max(self.last_tombstone, header.base_offset)
@@ -117,7 +120,7 @@ class CompactionFilter:
         return self._emit(header, batch, unchanged=True)
 
     def _resolve(self, header: BatchHeader, batch: memoryview) -> list[OutputBatch]:
-        """Filter a transactional batch as an ordinary one, without its records if it is aborted."""
+        """Clear a batch's transactional flag, drop its records if it is aborted, and filter it like any other."""
         if self._is_aborted is None:
             raise ValueError(f"the outcome of the transactional batch at offset {header.base_offset} is unknown")
         if self._is_aborted(header):

@@ -101,7 +101,7 @@ COMPACTION_STRATEGIES.register("eager", Eager())
 def compactable(
     segments: Sequence[SegmentInfo], config: TopicConfig, now_ms: int, stable_offset: int
 ) -> tuple[SegmentInfo, ...]:
-    """Return the oldest segments that are sealed, below the LSO (T9) and older than min.compaction.lag.ms."""
+    """Return the oldest sealed segments that are below the last stable offset (T9) and past min.compaction.lag.ms."""
     found = []
     for segment in deletable(segments, stable_offset):
         if config.min_compaction_lag_ms and segment.max_timestamp > now_ms - config.min_compaction_lag_ms:

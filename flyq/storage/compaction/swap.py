@@ -56,8 +56,8 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
 def compacted_end(fs: FileSystem, directory: str, bases: Iterable[int]) -> int:
     """Infer the end of the compacted range from the sealed segments, when the log's state file is lost.
 
-    Returns the offset after the last batch that has fewer records than offsets and is not a marker. The true end may be
-    higher, because compaction does not remove records from every batch.
+    Returns the offset after the last batch that has fewer records than offsets and is not a transaction marker. The
+    true end may be higher, because compaction does not remove records from every batch.
 
     The rest of a corrupt segment is skipped; a later read of the log reports the corruption. Raises `OSError`.
     """

@@ -149,7 +149,8 @@ class Log:
         self.producers = recovered.producers
         """The idempotent producers' state, derived from the log (P2). It follows the log's threading rules."""
         self.has_transactions = recovered.transactions_from != NO_TRANSACTIONS
-        """False if the log has never had a transactional batch or a marker, so that no read needs filtering (T10)."""
+        """Whether the log has ever had a transactional batch or transaction marker. If not, reads need no filtering of
+        aborted batches and markers (T10)."""
         self._transactions = recovered.transactions
         self._transactions_from = recovered.transactions_from
         self.producers.in_transaction = self._transactions.open
@@ -383,26 +384,30 @@ class Log:
 
     @property
     def last_stable_offset(self) -> int:
-        """The high watermark, or the first offset of an open transaction if lower, but at least the log start (T7)."""
+        """The lower of the high watermark and the first offset of the oldest open transaction (T7).
+
+        It is never below the log start offset.
+        """
         return max(min(self._high_watermark, self._transactions.first_open_offset), self._range.start)
 
     @property
     def open_transactions(self) -> Mapping[int, OpenTransaction]:
-        """The transactions without a marker by producer id, oldest first. Appends change the mapping."""
+        """The open transactions, keyed by producer id, oldest first. Appends change the mapping in place."""
         return self._transactions.open
 
     def aborted_ranges(self, start: int, end: int) -> list[AbortedRange]:
-        """Return the aborted ranges that include an offset in [start, end). Does no I/O.
+        """Return the offset ranges of the aborted transactions that overlap [start, end). Does no I/O.
 
-        Compaction, retention and truncation drop ranges, so filter the result of an earlier read with `is_aborted`.
+        To filter batches that were read earlier, use `is_aborted` instead: compaction, retention or truncation may have
+        dropped their ranges since the read.
         """
         return self._transactions.aborted.overlapping(start, end)
 
     def is_aborted(self, header: BatchHeader) -> bool:
-        """Return whether a batch that was read below the last stable offset is aborted. Does no I/O, in any thread.
+        """Return whether a batch that was read below the last stable offset is aborted. Thread-safe; does no I/O.
 
-        Raises `NotReady` if the outcome is no longer known, because the batch was compacted or deleted, or its marker
-        truncated, after the read. A new read then gives the right result.
+        Raises `NotReady` if the outcome is no longer known. That happens if, after the read, the batch was compacted or
+        deleted, or its transaction marker was truncated. The caller should then read again.
         """
         return self._transactions.is_aborted(header, self._range.end)
 
@@ -586,10 +591,10 @@ class Log:
             self._snapshots_dropped_below = first
 
     def _save_transactions(self) -> None:
-        """Save the transactions of the active segment, which must be flushed (T8). Raises `OSError`.
+        """Save the transaction state of the active segment (T8). The segment must be flushed. Raises `OSError`.
 
-        This precedes every producer snapshot: recovery finds a log's first transaction only in the state file or among
-        the batches after the newest snapshot.
+        Call this before writing any producer snapshot. Recovery learns that a log has transactions only from the state
+        file, or from the batches after the newest snapshot.
         """
         if self._transactions_from == NO_TRANSACTIONS:
             return
@@ -649,7 +654,7 @@ class Log:
         leader_epoch: int,
         now_ms: int,
     ) -> AppendResult:
-        """Stamp offsets and the leader epoch into `data` in place (L2), and append it with one all-or-nothing write.
+        """Write offsets and the leader epoch into `data` in place (L2), and append it with one all-or-nothing write.
 
         `batches` holds the (position, header) of every batch in `data`, already validated. Raises `StorageFull`,
         `StorageFailed`, `LogClosed`, `FencedLeaderEpoch`, or `NotReady` if `begin_epoch` was not called.
@@ -735,7 +740,7 @@ class Log:
         return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
 
     def _fold(self, header: BatchHeader, offset: int) -> bool:
-        """Apply a transactional batch (T8), and return whether it has a sequence number, which a marker lacks."""
+        """Update the transaction state with a batch (T8). Return False for a marker, which has no sequence number."""
         if self._transactions_from == NO_TRANSACTIONS:
             self._transactions_from, self.has_transactions = self._segments.active.base_offset, True
         self._transactions.apply(header._replace(base_offset=offset, leader_epoch=self.leader_epochs.epoch_at(offset)))
@@ -850,10 +855,10 @@ class Log:
     def offset_for_timestamp(
         self, timestamp_ms: int, up_to: int | None = None, committed: bool = True
     ) -> tuple[int, int] | None:
-        """See `LogReader.offset_for_timestamp`. Markers never match.
+        """See `LogReader.offset_for_timestamp`. Transaction markers never match.
 
         With `committed`, the search skips aborted batches, stops at the last stable offset if a transaction is open,
-        and raises like `is_aborted`.
+        and may raise `NotReady`, as `is_aborted` does.
         """
         if not committed:
             return self._reader.offset_for_timestamp(timestamp_ms, up_to)
@@ -1462,7 +1467,7 @@ class Log:
             )
             state = msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)
             resolved = state.transactions_from != NO_TRANSACTIONS and state.transactions_from < state.compacted_to
-            if resolved:  # the pass left no transactional batch, so later passes may remove the markers (T9)
+            if resolved:  # no compacted batch is transactional now, so later passes may remove the markers (T9)
                 state = msgspec.structs.replace(state, transactions_from=state.compacted_to)
             try:
                 self._save_state(state)

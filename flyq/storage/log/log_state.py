@@ -38,8 +38,9 @@ class LogState(msgspec.Struct, frozen=True):
         compacted_to: Compaction has processed everything below this offset.
         marks: (end offset, wall time) pairs that record when each range was first compacted.
         swap_base: A pending swap replaces the segments from this offset to `pending_offset` with one compacted segment.
-        transactions_from: No batch below this offset needs a marker to decide it (T8). `NO_TRANSACTIONS`, which is not
-            stored, means that no transactional batch precedes the newest producer snapshot.
+        transactions_from: The offset from which recovery rebuilds the transaction state (T8). No earlier batch depends
+            on a transaction marker for its outcome. The value `NO_TRANSACTIONS` is omitted from the file, and means
+            that no transactional batch precedes the newest producer snapshot.
     """
 
     log_start_offset: int = 0

@@ -63,7 +63,7 @@ class Recovered(msgspec.Struct):
     producers: ProducerTable
     transactions: LogTransactions
     transactions_from: int = NO_TRANSACTIONS
-    """The current value of the field in `state`, which holds the saved one."""
+    """The offset from which the transaction state was rebuilt. `state.transactions_from` may hold an older value."""
 
 
 class Recovery:
@@ -309,10 +309,10 @@ class Recovery:
     # -- Transactions -----------------------------------------------------------------------------------------
 
     def _transactions_from(self, state: LogState, segments: tuple[Segment, ...]) -> int:
-        """Return the offset from which the batches must be folded (T8), or `NO_TRANSACTIONS`."""
+        """Return the offset from which the transaction state must be rebuilt (T8), or `NO_TRANSACTIONS`."""
         if not self._state_lost:
             return min(state.transactions_from, segments[-1].next_offset)
-        # Without the state file, it is unknown which files compaction has made obsolete.
+        # Without the state file, it is unknown which `.txn` files compaction has made obsolete, so remove them all.
         names = [name for name in self._file_names if name.endswith(TRANSACTIONS_SUFFIX)]
         for name in names:
             self._fs.unlink(f"{self._directory}/{name}")
@@ -385,7 +385,7 @@ class Recovery:
             transactions_from=transactions_from,
         )
         # Overwrite a saved high watermark above the log end offset, or it would later cover new, uncommitted records.
-        # `transactions_from` would likewise hide new transactions.
+        # Likewise, a saved `transactions_from` above the log end offset would make recovery skip new transactions.
         if state.pending or self._state_lost or max(state.high_watermark, state.transactions_from) > end:
             write_state(self._fs, self._directory, recovered)
             return recovered

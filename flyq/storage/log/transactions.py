@@ -1,8 +1,8 @@
-"""The transaction state of a log (T7, T8), and the `<base offset>.txn` files that save a scan at startup.
+"""The transaction state of a log (T7, T8), and the `<base offset>.txn` files that avoid a log scan at startup.
 
-A file holds the aborts of a prefix of its segment and the transactions open at the end of that prefix. It is written
-after that prefix is flushed. Whatever no valid file covers is folded again from the batches, so losing a file costs
-only time. `LogState.transactions_from` tells which segments need that: none, if the log never had a transaction.
+Each file covers a prefix of its segment, and is written after that prefix is flushed. It lists the transactions aborted
+in the prefix and those still open at its end. Recovery replays the batches that no valid file covers, so losing a file
+only slows startup. Replay starts at `LogState.transactions_from`, and is skipped if the log never had a transaction.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class SavedTransactions(msgspec.Struct, forbid_unknown_fields=True):
     Attributes:
         base_offset: The base offset of the segment.
         end_offset: The end of the prefix that the file covers.
-        leader_epoch: The leader epoch of the last offset in the prefix. A log that was truncated and written again has
-            another one there.
+        leader_epoch: The leader epoch of the last offset in the prefix. If the log now has a different epoch at that
+            offset, it was truncated and rewritten, and the file is stale.
         open: (producer id, first offset, producer epoch, leader epoch) of each transaction open at `end_offset`.
-        aborted: The packed ranges whose marker is in the prefix.
+        aborted: The encoded offset ranges of the aborted transactions whose marker is in the prefix.
     """
 
     base_offset: int
@@ -71,18 +71,19 @@ def read_transactions(fs: FileSystem, path: str, base_offset: int, next_offset: 
 
 
 class LogTransactions(TransactionFold):
-    """The fold over a log's batches. The thread that appends changes it; `forget_below` may run in any thread."""
+    """A log's open and aborted transactions. The appending thread updates them; any thread may call `forget_below`."""
 
     def __init__(self, known_from: int = 0) -> None:
         super().__init__()
         self.known_from = known_from
-        """Aborts below this offset are forgotten, because their batches were deleted or compacted."""
+        """Aborted transactions below this offset are forgotten, because their batches were deleted or compacted."""
 
     def is_aborted(self, header: BatchHeader, log_end: int) -> bool:
         """See `Log.is_aborted`."""
         if not is_transactional_data(header):
             return False
-        # The checks are in the reverse order of the changes that other threads make, so an abort cannot be missed.
+        # Check `open`, then `aborted`, then `known_from`. Other threads raise `known_from` before they drop aborted
+        # ranges, so a concurrent `forget_below` cannot make an aborted batch look committed.
         current = self.open.get(header.producer_id)
         undecided = current is not None and current.first_offset <= header.base_offset
         if not undecided and self.aborted.covers(header.producer_id, header.base_offset):
@@ -92,15 +93,15 @@ class LogTransactions(TransactionFold):
         return False
 
     def forget_below(self, offset: int) -> None:
-        """Drop the aborts that end below `offset`. One that only starts below it still hides its other batches."""
+        """Forget the aborted transactions that end below `offset`. A transaction that spans `offset` is kept."""
         if offset > self.known_from:
             self.known_from = offset
             self.aborted.forget_below(offset)
 
     def save(self, fs: FileSystem, segment: Segment, epochs: LeaderEpochCache) -> None:
-        """Write the file of a flushed segment, at whose end the fold must be. A full disk is ignored.
+        """Write the `.txn` file of a flushed segment. This object must hold the state as of the end of that segment.
 
-        Raises `OSError`.
+        A full disk is ignored. Raises `OSError`.
         """
         base, end = segment.base_offset, segment.next_offset
         if base == end:
@@ -117,8 +118,8 @@ class LogTransactions(TransactionFold):
 class TransactionLoader:
     """Restores the transaction state of a log from its files and batches.
 
-    `transactions_from` is the field of `LogState`. Methods raise `OSError`, or `CorruptLog` if a batch that must be
-    read is damaged: skipping it could lose a marker.
+    Batches below the offset `transactions_from` are not replayed. Methods raise `OSError`, or `CorruptLog` if a batch
+    that must be read is damaged, because skipping it could lose a transaction marker.
     """
 
     def __init__(self, fs: FileSystem, epochs: LeaderEpochCache, transactions_from: int, log_start: int) -> None:
@@ -134,7 +135,7 @@ class TransactionLoader:
         """Return the state at the batch boundary `end`. Call this once.
 
         With `repair`, `end` must be the log end offset. Invalid files are then durably removed, because new batches
-        could make them look valid, and the files of sealed segments are completed.
+        could make them look valid. Missing or incomplete files of sealed segments are written again.
         """
         for segment in segments if self._from != NO_TRANSACTIONS else ():
             stop = min(segment.next_offset, end)
@@ -152,7 +153,7 @@ class TransactionLoader:
         return self._state
 
     def _load_file(self, segment: Segment, stop: int) -> tuple[int, str]:
-        """Apply a segment's file. Return the offset from which batches must be replayed, and why it is invalid."""
+        """Load a segment's `.txn` file. Return the offset to replay from, and the reason if the file is invalid."""
         base, path = segment.base_offset, segment.stem + TRANSACTIONS_SUFFIX
         try:
             saved = read_transactions(self._fs, path, base, stop)
@@ -193,5 +194,5 @@ def any_transactional(segments: Iterable[Segment]) -> bool:
             if any(fields[ATTRIBUTES] & TRANSACTIONAL for _, fields, _ in batches):
                 return True
         except Damage:
-            continue  # a read reports it
+            continue  # a later read of the segment reports the damage
     return False

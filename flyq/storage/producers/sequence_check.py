@@ -83,8 +83,8 @@ def check_sequences(
 def _fenced_by_eviction(table: ProducerTable, header: BatchHeader) -> bool:
     """Return whether the batch's producer was evicted, so that the batch could be an undetected retry.
 
-    A transactional producer keeps its id for life, so it counts as unknown instead. It was evicted only after its
-    transaction had ended, and T3 refuses retries from an ended transaction.
+    A transactional producer cannot change its id, so after an eviction it is treated as unknown instead of fenced. That
+    is safe: it is evicted only after its transaction has ended, and a leader refuses that transaction's batches (T3).
     """
     return header.producer_id in table.evicted and not header.attributes & TRANSACTIONAL
 

@@ -98,8 +98,8 @@ def restore(
 ) -> ProducerTable:
     """Return the producer state at the batch boundary `end`, from the latest usable snapshot and the later batches.
 
-    Damaged snapshots are skipped and reported in `notes`. `in_transaction` becomes the table's attribute.
-    Raises `OSError`, or `CorruptLog` for a corrupt batch.
+    Damaged snapshots are skipped and reported in `notes`. `in_transaction` holds the ids of the producers with an open
+    transaction, which the table never expires or evicts. Raises `OSError`, or `CorruptLog` for a corrupt batch.
     """
     first = segments[0].base_offset
     for offset in reversed(snapshot_offsets(fs.list_dir(directory))):
@@ -135,7 +135,7 @@ def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int
                     continue
                 if fields[ATTRIBUTES] & TRANSACTIONAL:
                     table.replayed_transactions = True
-                if not fields[ATTRIBUTES] & CONTROL:  # a marker has no sequence number (T8)
+                if not fields[ATTRIBUTES] & CONTROL:  # a transaction marker has no sequence number (T8)
                     table.appended(
                         fields[PRODUCER_ID],
                         fields[PRODUCER_EPOCH],

@@ -70,7 +70,7 @@ class ProducerTable:
         self.in_transaction: Container[int] = ()
         """The ids of the producers with an open transaction in the log. They neither expire nor are evicted (T8)."""
         self.replayed_transactions = False
-        """Whether a transactional batch or a marker was among the batches from which the table was restored."""
+        """Whether any batch that was replayed to restore the table was transactional or a transaction marker."""
         self._states: OrderedDict[int, ProducerState] = OrderedDict()
 
     def __len__(self) -> int:
@@ -127,7 +127,9 @@ class ProducerTable:
         newest = next(reversed(self._states))
         while len(self._states) > self.limit:
             producer_id, state = next(self._evictable(), (newest, self._states[newest]))
-            if producer_id == newest:  # the metadata limits the number of open transactions
+            # If every other producer has an open transaction, exceed the limit. The table is still bounded, because
+            # the cluster limits the number of open transactions.
+            if producer_id == newest:
                 return
             # Add before deleting, so that a worker thread always finds the id in `_states` or in `evicted`.
             self.evicted.add(producer_id, state.seen_ms)

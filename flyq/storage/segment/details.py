@@ -36,8 +36,9 @@ class SegmentDetails(NamedTuple):
 def details_of(fs: FileSystem, segment: Segment, sparse_below: int, has_time: Callable[[], bool]) -> SegmentDetails:
     """Read a segment's details. Runs in a worker thread.
 
-    A segment that starts below the offset `sparse_below` may have holes or markers, so its records are counted from the
-    headers. If `has_time` returns False during that scan, the count is -1. In other segments every offset is a record.
+    A segment that starts below the offset `sparse_below` may have offsets without a record, because of compaction or
+    transaction markers. Its records are therefore counted from the batch headers, and the count is -1 if `has_time`
+    returns False during that scan. In other segments every offset is a record.
     If the segment is deleted concurrently, the times that could not be read are -1.
     """
     is_open, index = segment.file_if_open() is not None, segment.index
