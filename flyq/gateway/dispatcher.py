@@ -1,4 +1,4 @@
-"""Execute native requests on behalf of HTTP clients, on one broker or on all of them."""
+"""Execute requests of FlyQ's native protocol on behalf of HTTP clients, on one broker or on all of them."""
 
 from __future__ import annotations
 

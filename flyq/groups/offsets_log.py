@@ -1,8 +1,8 @@
 """Derive the log of a `__consumer_offsets` partition from the metadata, one batch per command (O5).
 
 The log is not replicated. Each broker appends a batch for each metadata command that it applies. A broker that has
-missed commands rebuilds the log from the metadata image. Log offsets are assigned in the metadata, so they are the same
-on every broker.
+missed commands rebuilds the log from its current metadata. Log offsets are assigned in the metadata, so they are the
+same on every broker.
 """
 
 from __future__ import annotations

@@ -63,10 +63,14 @@ def supported_versions(error: Code) -> ApiVersionsResponse:
 
 
 def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
-    """List the API versions and the features. `group.version` 1 enables KIP-848, `transaction.version` 2 KIP-890."""
+    """List the API versions and the features.
+
+    `group.version` 1 enables KIP-848, and `transaction.version` 2 enables KIP-890.
+    """
     response, image = supported_versions(Code.NONE), call.broker.image
     level = image.feature_level
-    # Clients choose their transaction protocol before their first InitProducerId, which raises the feature level.
+    # Check what the brokers support, not the cluster's feature level: only the first InitProducerId raises that level,
+    # and clients choose their transaction protocol before they send it.
     has_transactions = all(broker.level >= TRANSACTIONS_LEVEL for broker in image.brokers.values())
     features = (
         ("flyq.feature.level", HIGHEST_LEVEL, level),

@@ -2,8 +2,9 @@
 
 A partition that has no state for a Kafka producer may accept any sequence number. If it accepted the second batch
 without the first, the first could never be written, and librdkafka would report it as delivered. So only the client's
-oldest unacknowledged batch may set the starting sequence of such a producer. That batch may have gone to another
-leader, so a batch is known to be the oldest only if it starts a retry after this leader's refusal.
+oldest unacknowledged batch may set the starting sequence of such a producer. The first batch on this connection need
+not be the oldest, because an older one may have gone to another leader. A batch is known to be the oldest only if this
+leader has refused a batch, and the client then begins its retry with this one.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class BatchOrder:
     def __init__(self) -> None:
         self._newest_sequence: dict[int, int] = {}
         self.refused_in_epoch: dict[int, int] = {}
-        """For streams whose producer the partition did not know, the leader epoch of the latest refusal."""
+        """For each stream that was refused because its producer is unknown, the leader epoch of the latest refusal."""
 
     def received(self, stream: int, sequence: int) -> bool:
         """Record a batch, and return whether no earlier batch on this connection is unacknowledged.

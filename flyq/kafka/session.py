@@ -75,7 +75,7 @@ class KafkaBroker:
         """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
         the backoff after a failed login."""
         self.pattern_matching = asyncio.Lock()
-        """Allows one ListTransactions request at a time to start a process for its regular expression."""
+        """Serializes the ListTransactions requests that have a regular expression, because each starts a process."""
         digest = hashlib.sha256(core.cluster_id.encode()).digest()
         # With the top bit clear, a topic UUID in base64 cannot start with "-", which tools take for an option.
         self._uuid_prefix = bytes((digest[0] & 127,)) + digest[1:8]

@@ -125,9 +125,9 @@ class RestGroups:
         )
 
     async def _group_lags(self, request: web.Request) -> tuple[dict[bytes, GroupTrend], int]:
-        """Return each group's lag, summed over the leaders that respond, and the ms between the samples of a trend.
+        """Return each group's lag, summed over the leaders that respond, and the sampling interval of the trends.
 
-        A trend is the list of a group's earlier lag values.
+        A trend is the list of a group's earlier lag values. The interval is in milliseconds.
 
         `GroupTrend.partitions` counts the partitions included in the sum. If the group has committed offsets in more
         partitions than that, its total lag is unknown.

@@ -20,7 +20,7 @@ from flyq.model.transaction_health import LONG_OPEN_SECONDS, MARKER_LATE_SECONDS
 from flyq.protocol import apis
 
 HEALTH_SECONDS = 2.0
-"""How long a health check waits for descriptions, which need a controller."""
+"""How long a health check waits for the list of transactions, which cannot be read without a controller."""
 
 
 class RestTransactions:
@@ -56,7 +56,7 @@ class RestTransactions:
         """Return the subject, code and reason for each overdue transaction that the caller may see."""
         problems: list[tuple[str, str, str]] = []
         message = t.DescribeTransactionsRequest(active_only=True)
-        # The other health checks report why this can fail, and must not wait for it.
+        # Ignore errors and timeouts: the other health checks report their causes, and must not be delayed.
         with contextlib.suppress(FlyqError, TimeoutError):
             async with asyncio.timeout(HEALTH_SECONDS):
                 while True:

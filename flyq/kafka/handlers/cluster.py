@@ -110,7 +110,7 @@ async def elect_leaders(call: Call, request: t.ElectLeadersRequest) -> t.ElectLe
         for requested in named or ()
     ]
     try:
-        # An empty request checks the client's permission before the metadata image is read.
+        # An empty request checks the client's permission before the cluster metadata is read below.
         await call.run(KafkaElectLeadersRequest([], validate_only=True), c.ElectLeadersResponse)
         if request.election_type not in (_PREFERRED, _UNCLEAN):
             raise e.InvalidRequest(f"unknown election type {request.election_type}")

@@ -115,7 +115,8 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
     isolated: bool | None = None
     errors = _UUID_ERRORS if version >= _FIRST_UUID_VERSION else _ERRORS
     tags = b"\0" * flexible
-    # Every partition reports no preferred read replica, and no aborted transactions: the broker hides them (T10).
+    # Every partition reports no preferred read replica. Its list of aborted transactions is also empty, because the
+    # broker itself filters out aborted batches (T10).
     fixed_fields = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
     no_records = fixed_fields + pack_length(0, flexible) + tags
     body: list[Buffer] = []

@@ -46,7 +46,8 @@ class _Write(msgspec.Struct, gc=False):
 
     `stream` identifies an idempotent producer's batches to this partition, and is None for other producers.
     `is_oldest_unacked` is true for the stream's oldest unacknowledged batch. See `BatchOrder`.
-    `is_retry` is true if it also follows a refusal in the current leader epoch, so no earlier batch is elsewhere.
+    `is_retry` is true if the batch is the oldest and the stream was refused in the current leader epoch. No earlier
+    batch can then be in flight to another leader.
     `may_resume` lets the batch start at any sequence number if the partition does not know its producer (P6).
     """
 

@@ -26,7 +26,7 @@ def _timeout_ms(requested: int) -> int:
 async def alter(call: Call, request: t.AlterPartitionReassignmentsRequest) -> t.AlterPartitionReassignmentsResponse:
     timeout_ms, may_resize = _timeout_ms(request.timeout_ms), request.allow_replication_factor_change
     deadline = asyncio.get_running_loop().time() + timeout_ms / 1000
-    # An empty, validate-only request checks the client's permission and updates `call.broker.image`, read below.
+    # An empty, validate-only request checks the client's permission and refreshes the metadata that is read below.
     await call.run(r.AlterReassignmentsRequest([], None, timeout_ms, True), r.AlterReassignmentsResponse)
     responses, entries = [], []
     for topic in request.topics:

@@ -80,9 +80,9 @@ async def list_transactions(call: Call, request: t.ListTransactionsRequest) -> t
 
 
 async def _coordinated_here(call: Call) -> AsyncIterator[m.TransactionInfo]:
-    """Yield this broker's share of the transactional ids. Clients concatenate the lists of all brokers."""
+    """Yield the transactional ids that this broker coordinates. Clients concatenate the lists of all brokers."""
     nodes, after, more = call.nodes(), b"", True
-    # The broker with the lowest id also lists the ids whose coordinator clients cannot ask.
+    # If an id's coordinator is down or has no Kafka listener, the broker with the lowest broker id lists it instead.
     substitute = min(nodes, default=call.broker.broker_id)
     while more:
         page = await call.run(m.DescribeTransactionsRequest(after=after), m.DescribeTransactionsResponse)
@@ -106,7 +106,11 @@ async def _matching(call: Call, pattern: str, listed: list[t.ListedTransaction])
 
 
 async def write_markers(call: Call, request: t.WriteTxnMarkersRequest) -> t.WriteTxnMarkersResponse:
-    """Abort transactions for an operator. Only leaders write markers (T4), so the whole transaction is aborted."""
+    """Abort transactions for an operator.
+
+    A partition's leader writes a marker only after the whole transaction has ended (T4). The transaction is therefore
+    aborted in all its partitions, not only in those that the request names.
+    """
     results = []
     async for marker in with_loop_yields(request.markers):
         try:
@@ -122,7 +126,7 @@ async def write_markers(call: Call, request: t.WriteTxnMarkersRequest) -> t.Writ
 
 
 async def _abort(call: Call, marker: t.Marker) -> Code:
-    # An empty request checks for `alter` on the cluster before the metadata image is read.
+    # This empty request only checks the `alter` permission on the cluster, before the metadata is read below.
     await call.run(KafkaElectLeadersRequest([], validate_only=True), ElectLeadersResponse)
     if marker.transaction_result:
         return Code.INVALID_REQUEST

@@ -10,7 +10,8 @@ from flyq.model.limits import MAX_TRANSACTIONAL_ID
 from flyq.model.security import Operation, ResourceKind, resource_name
 
 _RETRY = Code.COORDINATOR_LOAD_IN_PROGRESS
-"""Every client retries this code in every transaction API, on the same connection (T1)."""
+"""The code for temporary failures. Every client retries it in every transaction API, and keeps its connection. The
+connection matters because the broker detects delayed duplicates by what each connection has seen (T1)."""
 _ERRORS: Overrides = {
     **{kind: _RETRY if code is Code.COORDINATOR_NOT_AVAILABLE else code for kind, code in GROUP_ERRORS.items()},
     e.QuotaExceeded: _RETRY,
@@ -32,7 +33,7 @@ def transactional_id(name: str) -> bytes:
 
 
 def may_use(call: Call, name: str) -> bool:
-    """Return whether the client may write with a transactional id. That denial precedes any other error."""
+    """Return whether the client may write with a transactional id. Callers report a denial before other errors."""
     return call.allows(Operation.WRITE, ResourceKind.TRANSACTIONAL_ID, resource_name(name.encode()))
 
 

@@ -30,7 +30,8 @@ _COMMIT_CODES = {
     Code.GROUP_ID_NOT_FOUND: Code.ILLEGAL_GENERATION,
     Code.GROUP_MAX_SIZE_REACHED: Code.INVALID_COMMIT_OFFSET_SIZE,
 }
-"""Producers abort the transaction after ILLEGAL_GENERATION, but treat the codes of KIP-848 as fatal."""
+"""Error codes that TxnOffsetCommit replaces. Producers treat KIP-848's codes as fatal, whereas after
+ILLEGAL_GENERATION they only abort the transaction."""
 
 
 async def init_producer_id(call: Call, request: InitProducerIdRequest) -> InitProducerIdResponse:
@@ -63,7 +64,7 @@ async def _init_idempotent_producer(call: Call) -> InitProducerIdResponse:
 
 
 async def add_partitions(call: Call, request: t.AddPartitionsToTxnRequest) -> t.AddPartitionsToTxnResponse:
-    """If some partitions are unknown or denied, the others get OPERATION_NOT_ATTEMPTED."""
+    """Add partitions. If some are unknown or not authorized, the others get OPERATION_NOT_ATTEMPTED."""
     wanted = dict.fromkeys((topic.name, number) for topic in request.v3_and_below_topics for number in topic.partitions)
     code = await _add(call, request, wanted)
     at_fault = {}
@@ -146,7 +147,9 @@ async def end_transaction(call: Call, request: t.EndTxnRequest) -> t.EndTxnRespo
         ended = await call.run(message, m.TransactionResponse)
     except e.FlyqError as error:
         if call.version >= 5 and request.committed and error.details.get("cause") in ("timeout", "recovery"):
-            return t.EndTxnResponse(0, Code.INVALID_TXN_STATE)  # the producer has no successor, and may abort
+            # The broker aborted the transaction, but no other producer has taken over the transactional id. This
+            # producer is therefore not reported as fenced: it may still abort and continue.
+            return t.EndTxnResponse(0, Code.INVALID_TXN_STATE)
         return t.EndTxnResponse(0, transaction_code(call, error, knows_producer_fenced=call.version >= 2))
     return t.EndTxnResponse(0, 0, ended.producer_id, ended.producer_epoch)
 

@@ -15,7 +15,7 @@ class AddedTopic(Message):
 
 
 class AddPartitionsToTxnRequest(Message):
-    """Later versions are for brokers only, and have other fields. That explains the names in Kafka's schema."""
+    """Versions 0 to 3, with Kafka's field names. Later versions have other fields, and only brokers send them."""
 
     v3_and_below_transactional_id: str = ""
     v3_and_below_producer_id: Int64 = -1

@@ -1,9 +1,12 @@
-"""The metadata command for transactions: a batch of operations, each of which succeeds or fails alone (T1).
+"""The metadata command for transactions: a batch of operations, each of which succeeds or fails separately (T1).
 
 Operations are encoded as arrays that start with the operation's name, because a command can hold a thousand.
 
-`seen` is the Raft index that the request's connection has seen (T1). None skips that check, which is right for all
-operations of version 2 except `init`.
+"Version 2" is Kafka's transaction protocol of KIP-890, which raises the producer epoch after every transaction.
+
+`seen` is the Raft index at which the request's connection was accepted or last got a transaction response. If the
+transactional id has had a conflicting operation since then, the request may be a delayed duplicate, and is refused
+(T1). None skips that check. In version 2, only `InitProducer` needs it.
 
 `new_producer_id` is an unused producer id that the proposer has allocated for the principal that `owner` identifies.
 It is used only if the transactional id needs a new one (T2).
@@ -40,7 +43,10 @@ class _Operation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
 
 class InitProducer(_Operation, frozen=True, tag="init"):
-    """T2: abort what is open, and raise the epoch or create the id. A new producer sends -1 as its id and epoch."""
+    """T2: create the transactional id, or abort its open transaction and raise its epoch.
+
+    A new producer sends -1 as its producer id and epoch.
+    """
 
     new_producer_id: NewProducerId
     timeout_ms: Int32
@@ -60,7 +66,10 @@ class AddToTransaction(_Operation, frozen=True, tag="add"):
 
 
 class AddOffsets(_Operation, frozen=True, tag="offsets"):
-    """T6: add a Kafka client's offsets, each validated independently. Only version 2 may open a transaction."""
+    """T6: add a Kafka client's offsets, each validated independently.
+
+    If no transaction is open, version 2 opens one, and the original protocol fails.
+    """
 
     producer_id: Int64
     producer_epoch: ProducerEpoch
@@ -74,10 +83,10 @@ class AddOffsets(_Operation, frozen=True, tag="offsets"):
 
 
 class EndTransaction(_Operation, frozen=True, tag="end"):
-    """T4, T6: commit or abort. Version 2 raises the epoch, and needs `new_producer_id` at `LAST_EPOCH`.
+    """T4, T6: commit or abort. Version 2 raises the epoch, and needs `new_producer_id` if the epoch would overflow.
 
-    `offsets` are a native client's. If one is refused, the operation fails with that error and changes nothing. An
-    abort ignores them.
+    `offsets` are the consumer offsets that a client of FlyQ's own protocol commits with the transaction. If one is
+    refused, the operation fails with that error and changes nothing. An abort ignores them.
     """
 
     producer_id: Int64
@@ -104,7 +113,7 @@ class AbortTransaction(_Operation, frozen=True, tag="abort"):
 
 
 class ReportMarker(_Operation, frozen=True, tag="report"):
-    """T4: the marker for the decision at Raft `index` is below the partition's high watermark."""
+    """T4: report that the marker of the transaction that ended at Raft `index` is below the high watermark."""
 
     topic_id: TopicId
     partition: PartitionNumber
@@ -112,7 +121,7 @@ class ReportMarker(_Operation, frozen=True, tag="report"):
 
 
 class ExpireTransactionalId(_Operation, frozen=True, tag="expire"):
-    """Remove the id if it is idle and was last used before `before_ms`."""
+    """Remove the transactional id if it is idle and was last used before `before_ms`."""
 
     before_ms: TimeMs
 
@@ -143,10 +152,11 @@ class OperationResult(msgspec.Struct, frozen=True, array_like=True):
     """The result of one operation.
 
     Attributes:
-        index: The Raft index of the command. It is also set on failure, for the connection's `seen` (T1).
-        producer_id: With `producer_epoch`, what the producer must send next. Both are -1 on failure.
-        codes: For `offsets`, an error code for each offset.
-        changed: Whether the operation had an effect. It is False for a repeated `end` and for a late `timeout`.
+        index: The Raft index of the command. Even on failure, it becomes the connection's next `seen` (T1).
+        producer_id: The producer id to use from now on, or -1 on failure. The same applies to `producer_epoch`.
+        codes: For `AddOffsets`, an error code for each offset.
+        changed: Whether the operation had an effect. It is False for a repeated `EndTransaction`, and for a
+            `TimeOutTransaction` whose transaction has already ended.
     """
 
     index: int

@@ -47,7 +47,7 @@ def bump_producer_epoch(image: MetadataImage, index: int, command: BumpProducerE
     if command.producer_id >= producers.next_id:
         raise InvalidRequest(f"producer id {command.producer_id} was never allocated")
     epoch = next_epoch(producers, command.producer_id, command.epoch)
-    # Only `init` and decisions change the epoch of a transactional producer (T2).
+    # A transactional producer gets a new id instead, because only transaction operations may change its epoch (T2).
     if epoch is None or image.transactions.uses_number(command.producer_id):
         new_id = producers.next_id
         epochs = {pid: e for pid, e in producers.epochs.items() if pid != command.producer_id}

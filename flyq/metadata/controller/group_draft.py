@@ -34,7 +34,7 @@ class PartitionDraft:
         self.size_delta = 0
         """The change in the estimated size of the partition's groups, in bytes."""
         self.reserved = partition.reserved
-        """The bytes that are held for the pending offsets of transactions (T6)."""
+        """The bytes reserved for the offsets of open transactions, so that a commit cannot run out of room (T6)."""
         self.written: list[WrittenOffset] = []
         self._before = partition
         self._groups: dict[bytes, GroupDraft] = {}
@@ -229,7 +229,7 @@ class GroupDraft:
     def write(self, key: PartitionKey, entry: OffsetEntry, *, checked: bool = False) -> None:
         """Store a committed offset. Its `log_offset` must be `PartitionDraft.next_offset`.
 
-        Raises `GroupFull`, unless the caller has `checked` or reserved the room.
+        Raises `GroupFull` if there is no room. Set `checked` if the room has already been checked or reserved.
         """
         before = self.entry(key)
         extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)

@@ -109,7 +109,7 @@ def _commit(
 
 
 def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, requested: CommittedOffset) -> int:
-    """Return the error code with which O1 rejects one offset of a commit, or `OK_CODE`."""
+    """Return `OK_CODE` if the partition exists and the committer may set its offset, or else an error code (O1)."""
     key = (requested.topic_id, requested.partition)
     return check_partition_exists(image, key) or (
         _check_member_commit(group, commit, key)
@@ -263,8 +263,8 @@ def expire_offsets(image: MetadataImage, index: int, command: ExpireOffsets) -> 
     """Delete the listed offsets and unused groups if they are still expired, and drop old tombstones.
 
     Each offset is checked again, because a commit or a join may have happened since the coordinator listed it. An
-    offset's age counts from its commit or from when its group became empty, whichever is later. A group with pending
-    offsets does not expire (T6).
+    offset's age counts from its commit or from when its group became empty, whichever is later. A group does not
+    expire while an open transaction has offsets to commit for it (T6).
     """
     groups = groups_of(image)
     if command.partition >= len(groups.partitions):

@@ -114,7 +114,10 @@ def store_kafka_offset(
     *,
     checked: bool = False,
 ) -> int:
-    """Store an offset and return `index`, or delete it and return 0. See `GroupDraft.write` for `checked`."""
+    """Store an offset and return `index`. A negative offset other than -2 deletes the stored one, and returns 0.
+
+    With `checked`, the size limit of the group state is not checked again.
+    """
     key = (requested.topic_id, requested.partition)
     earliest = requested.offset == KAFKA_EARLIEST_OFFSET
     if requested.offset < 0 and not earliest:
@@ -151,8 +154,8 @@ def _check_coordinator(image: MetadataImage, commit: KafkaCommit) -> int:
 def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: PartitionKey) -> int:
     """Return the error code that rejects an offset in a transaction, or `OK_CODE` (T6).
 
-    As in Kafka, the producer need not name a member, a rebalance is no obstacle, and a stale member epoch counts as an
-    illegal generation. A partition that a native client owns stays protected (O1).
+    As in Kafka, the producer need not name a member, and it may add offsets during a rebalance. A stale member epoch is
+    reported as an illegal generation. If a native client owns the partition, only that client may commit (O1).
     """
     if operation.generation < 0 and not operation.member and operation.instance is None:
         owner = group.member(group.owner(key) or b"")
