@@ -2,7 +2,8 @@
 
 On the hot path, batches are validated on the event loop and the append happens before the handler returns, which
 preserves a connection's order. Batches that take longer to validate are prepared in a worker thread, and each append
-then waits for the previous append to the same partition. A transactional write may first be held by `EarlyWrites`.
+then waits for the previous append to the same partition. A transactional write may first wait in `EarlyWrites` until
+this broker's metadata allows it to be appended.
 """
 
 from __future__ import annotations

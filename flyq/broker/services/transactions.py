@@ -1,4 +1,8 @@
-"""Handles the requests of transactional producers. Any broker serves any id, and the state machine answers (T1)."""
+"""Handles the requests of transactional producers.
+
+Any broker serves any transactional id. It proposes each request as an operation for the metadata state machine and
+responds with the result, because its own copy of the metadata (the image) may be stale (T1).
+"""
 
 from __future__ import annotations
 
@@ -31,13 +35,13 @@ R = TypeVar("R", bound=Message)
 TIMEOUT_MS = 15_000
 """For requests that carry no timeout. Kafka clients wait at least 30 seconds for a response."""
 MARKER_WAIT_SECONDS = 5.0
-"""How long adding partitions waits for their previous markers, before the client is told to retry (T5)."""
+"""How long `add_partitions` waits for the previous transaction's markers before it tells the client to retry (T5)."""
 
 
 class TransactionHandlers:
-    """Each handler raises the state machine's refusal, or `OutcomeUnknown`, after which the request can be repeated.
+    """Handlers raise the state machine's error if it refuses a request. After `OutcomeUnknown`, a retry is safe.
 
-    Handlers that take `seen` are called through `tracked`.
+    Handlers that take `seen` must be wrapped with `tracked`, which supplies that argument.
     """
 
     def __init__(
@@ -51,7 +55,11 @@ class TransactionHandlers:
         self._proposer = Proposer(context)
 
     def tracked(self, handler: Callable[[ServiceRequest[Q], int], Awaitable[R]]) -> ServiceHandler[Q, R]:
-        """T1: call `handler` with the connection's `seen` as the request arrives, and advance it with the response."""
+        """Wrap `handler` to add a timeout, and to pass the connection's `seen_index` as `seen`.
+
+        `seen` is the Raft index that this broker had applied at the connection's previous transaction response, or when
+        it accepted the connection. The state machine uses it to detect a delayed duplicate of an earlier request (T1).
+        """
 
         async def run(request: ServiceRequest[Q], seen: int) -> Reply[R]:
             try:
@@ -62,7 +70,7 @@ class TransactionHandlers:
             finally:
                 request.peer.seen_index = self._context.image().index
 
-        # A coroutine starts later, when another response may already have advanced the index.
+        # Read the index now: by the time `run` starts, another response may already have advanced it.
         return lambda request: run(request, request.peer.seen_index)
 
     async def find_coordinator(
@@ -72,7 +80,7 @@ class TransactionHandlers:
         return Reply(await self._directory.find_coordinator(request.message.transactional_id, request))
 
     async def init(self, request: ServiceRequest[t.InitTransactionsRequest], seen: int) -> t.TransactionResponse:
-        """Start a new epoch (T2). The cluster's first call raises the feature level, or raises `NotAvailable`."""
+        """Start a new epoch (T2), increasing the feature level first if needed. Raises `NotAvailable` if that fails."""
         message = request.message
         decisions.check_producer(message.producer_id, message.producer_epoch)
         decisions.check_timeout(message.transaction_timeout_ms, self._context.max_transaction_timeout_ms)
@@ -83,7 +91,7 @@ class TransactionHandlers:
     async def add_partitions(
         self, request: ServiceRequest[t.AddPartitionsToTransactionRequest], seen: int
     ) -> t.TransactionResponse:
-        """Add all partitions or none, and wait until they have reported their previous markers (T5)."""
+        """Add all partitions or none, and wait until the previous transaction's markers in them are replicated (T5)."""
         message = request.message
         operation = decisions.add_operation(message, seen, [(p.topic_id, p.partition) for p in message.partitions])
         result = await self.apply(operation)
@@ -100,9 +108,10 @@ class TransactionHandlers:
     async def add_group(
         self, request: ServiceRequest[t.AddGroupToTransactionRequest], seen: int
     ) -> t.TransactionResponse:
-        """Open the transaction. The group is recorded only with its offsets."""
+        """Open the transaction if needed. The group itself is recorded later, when its offsets are added."""
         message, image = request.message, self._context.image()
-        # T1: if the producer has used another broker, the image may show its previous transaction.
+        # T1: trust the image only if this connection made the latest addition to the transaction. If the producer has
+        # used another broker, the image may still show its previous transaction.
         state = image.transactions.get(message.transactional_id)
         if state is not None and state.control_stamp == request.peer.added_index and decisions.is_open(image, message):
             return t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
@@ -118,7 +127,7 @@ class TransactionHandlers:
         for part in commit.parts() or [[]]:
             result = await self.apply(decisions.offsets_operation(request.message, seen, part))
             commit.record(part, result.codes)
-            seen = result.index  # the next part follows this one
+            seen = result.index  # so that the next part is not mistaken for a delayed duplicate
         return commit.response()
 
     async def end(self, request: ServiceRequest[t.EndTransactionRequest], seen: int) -> t.TransactionResponse:
@@ -128,7 +137,7 @@ class TransactionHandlers:
         return _response(await self.apply(decisions.end_operation(message, seen, self._context.wall_ms(), candidate)))
 
     async def apply(self, operation: TransactionOperation) -> OperationResult:
-        """Return the operation's result once this broker has applied it. Raises its error."""
+        """Propose the operation, and return its result once this broker has applied it. Raises if it is refused."""
         if not self._level.is_active:
             await self._proposer.refresh(asyncio.get_running_loop().time() + TIMEOUT_MS / 1000)
             if not self._level.is_active:

@@ -1,4 +1,4 @@
-"""Reads a partition for a client: up to the client's end offset, without markers or aborted batches (T10).
+"""Reads a partition for a client, hiding the transactional data that its isolation level excludes (T10).
 
 Batches are filtered after they are read. If compaction, retention or truncation removes the outcome of their
 transaction in between, the read fails with `NotReady`, which every client retries.
@@ -60,8 +60,8 @@ async def read_visible_backwards(
     if not log.has_transactions or not batches:
         return batches
     check_not_truncated(partition, epoch)
-    # A new leader's last stable offset may briefly be below `before`. Clients retry after an empty result (C2), but
-    # would take batches that stop short of `before` for corruption.
+    # A new leader's last stable offset may briefly be below `before`. Return nothing then, so that the client retries
+    # (C2). It would treat batches that end below `before` as corruption.
     return [] if before > end else [_with_holes(b"".join(batches), log, reader)]
 
 

@@ -16,7 +16,7 @@ MAX_SAMPLES = 3_600
 
 
 class TransactionActivity:
-    """Counts the transactions that end, and estimates how long decisions have waited for their markers (T4).
+    """Counts the transactions that end, and estimates how long commits and aborts have waited for their markers (T4).
 
     Pass every metadata change to `changed`. Only the controller counts, so the sum over all brokers includes each
     transaction once, and a broker that catches up with the Raft log adds nothing.
@@ -27,7 +27,8 @@ class TransactionActivity:
         self._monotonic = monotonic
         self._is_controller = is_controller
         self._applied = deque([(0, monotonic())], MAX_SAMPLES)
-        """(Raft index, time at which it was applied), at most once a second. A decision stores only its index."""
+        """Samples of (Raft index, time at which it was applied), taken at most once a second. They give the age of a
+        decision to commit or abort, for which the metadata stores only the Raft index."""
 
     def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
         """Apply a metadata change."""
@@ -44,12 +45,13 @@ class TransactionActivity:
     def _count(self, old: TransactionState | None, new: TransactionState | None) -> None:
         if old is None or new is None or new.ended is None or new.ended is old.ended:
             return
-        # An epoch can end without a transaction. A native commit of only offsets is never open.
+        # Do not count an epoch that ends without a transaction. Always count a commit: if a FlyQ client commits only
+        # offsets, its transaction is never recorded as open.
         if old.opened or new.ended.cause == "commit":
             self.endings[new.ended.cause] += 1
 
     def unmarked_seconds(self, state: TransactionState) -> float:
-        """Return how long the id's oldest decision has lacked a marker, or 0 if none does.
+        """Return how long the id's oldest commit or abort has waited for a marker, or 0 if no marker is missing.
 
         The result can be a second too high. It is too low for a decision that is older than the samples, which begin
         when this broker starts and cover at least an hour.

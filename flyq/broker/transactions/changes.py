@@ -51,7 +51,7 @@ class TransactionChanges:
                 _wake(futures, True)
 
     def stop(self) -> None:
-        """End all waits, now and in future."""
+        """End all current waits, and make later waits return False immediately."""
         self._stopped = True
         for futures in (*self._by_id.values(), *self._by_group.values()):
             _wake(futures, False)

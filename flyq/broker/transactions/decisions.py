@@ -1,7 +1,8 @@
-"""Turns transaction requests into operations, and decides what an image can answer, without I/O (T1, T2, T5).
+"""Turns transaction requests into metadata operations, and checks them against the metadata, without I/O (T1, T2, T5).
 
-`seen` is the connection's `Peer.seen_index` when the request arrived. Version 2 needs it only for `init`, because each
-of its transactions has its own epoch.
+`seen` is the connection's `Peer.seen_index` when the request arrived. The state machine uses this Raft index to detect
+a delayed duplicate of an earlier request. In version 2 of Kafka's transaction protocol, each transaction has its own
+epoch, so adding offsets and ending a transaction do not need `seen`.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ from flyq.model.messages.producer import NO_ID
 
 
 class Candidate(NamedTuple):
-    """An unused producer id for the principal that `owner` identifies. The state machine takes it if it needs one."""
+    """An unused producer id, in case the state machine needs a new one. `owner` identifies the caller's principal."""
 
     producer_id: int
     owner: bytes = b""
 
 
 def check_producer(producer_id: int, epoch: int) -> None:
-    """Raise `InvalidRequest` if only one of the two is given."""
+    """Raise `InvalidRequest` if only one of `producer_id` and `epoch` is given."""
     if (producer_id == NO_ID) != (epoch == NO_ID):
         raise InvalidRequest(f"producer_id {producer_id} and producer_epoch {epoch}: give both, or neither")
 
@@ -55,7 +56,7 @@ def init_operation(request: t.InitTransactionsRequest, seen: int, candidate: Can
 
 
 def add_operation(request: t.TransactionRequest, seen: int, partitions: Iterable[PartitionKey]) -> AddToTransaction:
-    """Without partitions, the operation only opens the transaction."""
+    """Build the operation that adds `partitions`. If there are none, it only opens the transaction."""
     return AddToTransaction(
         request.transactional_id, request.producer_id, request.producer_epoch, sorted(set(partitions)), seen
     )
@@ -69,7 +70,7 @@ def offsets_operation(request: t.TransactionOffsetsRequest, seen: int, offsets: 
 
 
 def needs_candidate(request: t.EndTransactionRequest) -> bool:
-    """T2: whether ending the transaction uses up the producer's last epoch."""
+    """Return whether ending the transaction uses up the last epoch, so that a new producer id is needed (T2)."""
     return request.version_2 and request.producer_epoch >= LAST_EPOCH
 
 
@@ -85,7 +86,7 @@ def end_operation(
 
 
 def offset_commit(request: OffsetCommitRequest, wall_ms: int) -> Commit:
-    """Convert a native offset commit, inside a transaction or not, to its form in a command."""
+    """Convert a FlyQ client's offset commit, transactional or not, to the `Commit` of a metadata command."""
     offsets = [
         CommittedOffset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.previous)
         for p in request.partitions
@@ -94,7 +95,7 @@ def offset_commit(request: OffsetCommitRequest, wall_ms: int) -> Commit:
 
 
 def is_open(image: MetadataImage, request: t.TransactionRequest) -> bool:
-    """T1: whether the image shows the producer's transaction open, so that adding a group needs no operation."""
+    """Return whether the metadata shows the producer's transaction as open, so adding a group changes nothing (T1)."""
     state = image.transactions.get(request.transactional_id)
     return (
         state is not None
@@ -104,6 +105,9 @@ def is_open(image: MetadataImage, request: t.TransactionRequest) -> bool:
 
 
 def awaited_markers(image: MetadataImage, operation: AddToTransaction) -> list[PartitionKey]:
-    """T5: return the added partitions that have not reported. The client gets no response while there are any."""
+    """Return the added partitions in which the previous transaction's marker is not yet known to be replicated.
+
+    The response waits until there are none, so that new writes cannot count as part of the previous transaction (T5).
+    """
     state = image.transactions.get(operation.transactional_id)
     return [key for key in operation.partitions if key in state.unmarked] if state is not None else []

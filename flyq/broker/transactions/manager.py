@@ -24,7 +24,7 @@ COMMAND_SECONDS = 10.0
 
 
 class Transactions(NamedTuple):
-    """What request handlers use."""
+    """The transaction components that request handlers use."""
 
     proposer: TransactionProposer
     changes: TransactionChanges
@@ -32,7 +32,10 @@ class Transactions(NamedTuple):
 
 
 class TransactionManager:
-    """Create it before the partitions, whose leaders report markers. `make_room` releases the disk reserve (S7)."""
+    """Owns a broker's transaction components. `make_room` releases the disk reserve when the disk is full (S7).
+
+    Create the manager before the partitions, because their leaders use it to report replicated markers.
+    """
 
     def __init__(self, control_plane: ControlPlane, clock: Clock, make_room: Callable[[], bool]) -> None:
         self._control_plane = control_plane
@@ -51,7 +54,7 @@ class TransactionManager:
         self._control_plane.add_listener(self._timeouts.changed)
 
     def propose(self, command: Command) -> None:
-        """Like `ControlPlane.propose`, but transaction operations share commands with those of clients."""
+        """Like `ControlPlane.propose`, but transaction operations are batched with the operations of clients."""
         if isinstance(command, ChangeTransactions):
             for operation in command.operations:
                 self._proposer.submit(operation).add_done_callback(_ignore_error)

@@ -1,7 +1,7 @@
 """Batches a broker's transaction operations into metadata commands (T1).
 
-A transaction needs several operations in a row, so none waits for others to batch with. Only while two commands are in
-flight do operations collect, and they then share the next command.
+A transaction needs several operations in a row, so each operation is normally proposed without delay. While two
+commands are in flight, new operations are queued, and are then proposed together in the next command.
 """
 
 from __future__ import annotations
@@ -35,17 +35,18 @@ from flyq.model.limits import MAX_COMMAND_BYTES, MAX_TRANSACTION_OPERATIONS
 from flyq.raft.interfaces import Applied
 
 PROMPT_COMMANDS = 2
-"""Commands that may be in flight before operations collect. With two, a lone producer's `add` overlaps its `report`."""
+"""The number of commands in flight at which new operations start to be queued. With two, a single producer can add
+partitions while the markers of its previous transaction are still being reported."""
 BUSY_LINGER_SECONDS = 0.02
-"""The longest that operations collect, so that a lost command does not delay the following ones."""
+"""The longest time that an operation stays queued, so that a lost command does not hold up later operations."""
 BATCH_BYTES = MAX_COMMAND_BYTES // 4
-"""The size of a full command, unless a single operation is larger."""
+"""The size limit of a batch of operations. A larger operation gets a command of its own."""
 MAX_OPERATION_BYTES = MAX_COMMAND_BYTES // 2 - 1024
-"""Sizes are measured in MessagePack, which is fast to produce. A command's CBOR is at most twice as large."""
+"""Operations are measured as MessagePack, which is fast to encode. Commands use CBOR, which is up to twice as large."""
 MAX_PENDING_BYTES = 8 * MAX_COMMAND_BYTES
 """The limit on operations that are queued or in flight. Further ones fail with `BrokerBusy`."""
 _OVERHEAD_BYTES = 256
-"""Added to each operation's size for its future and its result."""
+"""Added to each operation's size, to account for the memory of its future and its result."""
 
 
 class _Pending(NamedTuple):
@@ -55,7 +56,7 @@ class _Pending(NamedTuple):
 
 
 class TransactionProposer:
-    """One for each broker. `propose` commits a command, and returns once this broker has applied it."""
+    """Batches one broker's operations. `propose` must commit a command and return once this broker has applied it."""
 
     def __init__(
         self,
@@ -76,8 +77,8 @@ class TransactionProposer:
     def submit(self, operation: TransactionOperation) -> asyncio.Future[OperationResult]:
         """Queue an operation. Cancelling the future withdraws it, unless it has already been proposed.
 
-        The state machine's refusal is in the result. The future raises `OutcomeUnknown` if the operation may have been
-        applied, and any other `FlyqError` only if it was not.
+        If the state machine refuses the operation, the error is in the result. The future raises `OutcomeUnknown` if
+        the operation may have been applied. Any other `FlyqError` means that it was not applied.
         """
         future: asyncio.Future[OperationResult] = self._loop.create_future()
         try:
@@ -138,7 +139,7 @@ class TransactionProposer:
     async def _commit(self, command: ChangeTransactions) -> list[OperationResult]:
         try:
             outcome = (await self._propose(encode_command(command))).result
-        except (RequestTimedOut, BrokerShuttingDown) as error:  # both are also raised after the commit
+        except (RequestTimedOut, BrokerShuttingDown) as error:  # the command may have been committed anyway
             raise OutcomeUnknown(f"the request was not confirmed ({error.message}); repeat it") from None
         return operation_results(outcome.reply.unwrap())
 

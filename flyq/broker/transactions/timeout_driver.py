@@ -1,4 +1,4 @@
-"""Runs `TransactionTimeouts` on a timer, and proposes what it decides. Without transactional ids there is no timer."""
+"""Periodically proposes transaction timeouts and the expiry of idle ids. The timer runs only while ids exist."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class TimeoutDriver:
         self._timeouts = TransactionTimeouts(broker_id, image, clock.monotonic())
         self._timer: asyncio.TimerHandle | None = None
         self._is_ticking = False
-        """Whether the timer runs every `TICK_SECONDS`, rather than only for expiry."""
+        """Whether the timer runs every `TICK_SECONDS`, rather than at the longer interval for expiring idle ids."""
         self._stopped = False
         self._schedule()
 

@@ -1,8 +1,9 @@
 """Decides which transactions have timed out and which idle ids have expired, without I/O (T2).
 
-The coordinator of `partition_of(id)` is responsible. It measures a timeout on its own monotonic clock, so brokers need
-not agree on the time. A new coordinator starts the timeouts again, which gives producers time to reconnect. So that
-repeated restarts cannot keep a transaction open, it also ends those that the wall clock shows open for twice as long.
+Like a group, each transactional id maps to an offsets partition, and that partition's coordinator is responsible for
+it. The coordinator measures timeouts on its own monotonic clock, so brokers need not agree on the time. A new
+coordinator restarts the timeouts, which gives producers time to reconnect. It still ends a transaction that has been
+open for twice its timeout by the wall clock, so that repeated restarts cannot keep the transaction open.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ EXPIRY_INTERVAL_SECONDS = 60.0
 IDLE_ID_MS = 7 * 86_400_000
 """How long an unused id is kept: the default of Kafka's `transactional.id.expiration.ms`."""
 MAX_EXPIRED_IDS = 2_000
-"""Ids that are expired in one pass, which leaves most of the proposer's capacity to clients."""
+"""The limit on ids expired in one pass. It leaves most of the proposer's capacity to clients."""
 
 
 class TransactionTimeouts:
@@ -29,12 +30,16 @@ class TransactionTimeouts:
         """For each offsets partition that this broker coordinates: its leader epoch, and the Raft index at which this
         broker first saw that epoch."""
         self._deadlines: dict[tuple[bytes, int], float] = {}
-        """When to propose a timeout, by transactional id and opening index."""
+        """When to propose a timeout, by transactional id and the Raft index at which the transaction began."""
         self._expiry_due = now + EXPIRY_INTERVAL_SECONDS
         self.observe(image)
 
     def observe(self, image: MetadataImage) -> None:
-        """Note what this broker coordinates. Transactions that open after `image` do not count as taken over."""
+        """Record which offsets partitions this broker coordinates in the metadata `image`.
+
+        Transactions that open after `image` get their full timeout, because they are not taken over from another
+        coordinator.
+        """
         terms = {}
         for partition in image.groups.partitions if image.groups is not None else ():
             if partition.coordinator == self._broker_id:
@@ -44,7 +49,7 @@ class TransactionTimeouts:
         self._terms = terms
 
     def due(self, image: MetadataImage, now: float, wall_ms: int) -> list[TimeOutTransaction | ExpireTransactionalId]:
-        """Return the operations to propose. Call it regularly: a timeout starts at the first call that sees it."""
+        """Return the operations to propose. Call regularly: a transaction is timed from the first call that sees it."""
         self.observe(image)
         operations: list[TimeOutTransaction | ExpireTransactionalId] = []
         previous, self._deadlines = self._deadlines, {}

@@ -203,7 +203,7 @@ def _row(info: TransactionInfo, offsets: _FirstOffsets, only: set[TopicPartition
 
 
 def _partition_rows(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return a row for each partition of each transaction. In a partition, the one that holds back readers is first."""
+    """Return a row per transaction and partition. The transaction that blocks a partition's readers comes first."""
     found = [row | partition for row in rows for partition in row["partitions"]]
     return sorted(found, key=lambda r: (r["topic"], r["partition"], r["first_offset"] is None, r["first_offset"] or 0))
 

@@ -116,7 +116,8 @@ class GroupEnd:
             if committed is not None and committed.offset >= self._ends[tp]:
                 del self._ends[tp]
             elif committed is not None:
-                # A member that has stopped committing may have only markers and aborted records left.
+                # If the committed offset has stopped moving, only transaction markers and aborted records may be left.
+                # Measuring the lag detects this, because the lag excludes them.
                 if self._committed.get(tp) == committed.offset:
                     behind[tp] = committed.offset
                 self._committed[tp] = committed.offset

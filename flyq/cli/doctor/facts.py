@@ -94,7 +94,7 @@ class Facts(msgspec.Struct):
     failed_checks: dict[str, str] = {}
     accelerator_problem: str | None = None
     transactions: list[TransactionInfo] = []
-    """Only the unfinished ones."""
+    """Only transactions that are open or wait for markers."""
 
 
 async def collect(target: Target, *, metrics: bool) -> Facts:
@@ -195,7 +195,7 @@ async def _lagging_positions(client: Client) -> list[Position]:
 
 
 async def _transactions(client: Client, cluster: c.DescribeClusterResponse | None) -> list[TransactionInfo]:
-    """A broker that is too old to list transactions reports no transactional ids, and is not asked."""
+    """List unfinished transactions. Skip the request if no transactional ids are reported, as with older brokers."""
     if cluster is None or not cluster.transactional_ids:
         return []
     return await client.admin.list_transactions(active_only=True)

@@ -15,12 +15,12 @@ from flyq.model.messages.transaction import TransactionInfo
 from flyq.model.transaction_health import has_late_markers, is_open_too_long
 
 MAX_LISTED = 5
-"""Transactions with the same problem that get a finding of their own. The oldest are listed."""
+"""For each problem, this many of the oldest transactions get a finding of their own. The rest share one finding."""
 ID_WARNING_RATIO = 0.8
 
 
 def unfinished(facts: Facts) -> Iterator[Finding]:
-    """Report transactions that are open for long, and decisions whose markers are late."""
+    """Report transactions that have been open for too long, and commits or aborts whose markers are late."""
     if facts.cluster is None or not facts.cluster.transactional_ids or "transactions" in facts.failed_checks:
         return
     old = sorted(filter(is_open_too_long, facts.transactions), key=lambda info: -info.age_ms)

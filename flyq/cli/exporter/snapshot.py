@@ -95,7 +95,7 @@ class ClusterPoller:
         self._timestamps: dict[tuple[int, int, int], int] = {}
         """Record timestamps by topic ID, partition and offset."""
         self._skipped: dict[tuple[int, int, int], int] = {}
-        """By the same key, the end of the offsets that are known to hold no committed records."""
+        """By topic ID, partition and offset: the end of the range from that offset that holds no committed records."""
 
     async def poll(self, client: Client) -> ClusterSnapshot:
         """Take a snapshot. Raises `FlyqError` if no broker responds in time."""

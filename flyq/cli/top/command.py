@@ -128,7 +128,8 @@ async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[s
             seconds = [lag_seconds(lag if isinstance(lag, OffsetLag) else None, wall_ms) for lag in lags]
             known = [value for value in seconds if value is not None]
             row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
-            if all(isinstance(lag, OffsetLag) for lag in lags):  # these leave out final offsets that hold no records
+            # Prefer the measured lags, which exclude trailing offsets without records, such as transaction markers.
+            if all(isinstance(lag, OffsetLag) for lag in lags):
                 row["lag_records"] = min(row["lag_records"], sum(lag.lag for lag in lags if isinstance(lag, OffsetLag)))
 
 

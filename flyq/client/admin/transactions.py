@@ -20,7 +20,7 @@ from flyq.protocol import apis
 
 TransactionalIdName: TypeAlias = str | bytes
 _IDS_PER_REQUEST = 128
-"""This many of the longest ids fit into one request."""
+"""A number of transactional ids that fits in one request, even if all have the maximum length."""
 
 
 class TransactionAdmin:
