@@ -44,9 +44,6 @@ class ScanStart(NamedTuple):
     next_position: int | None
 
 
-START = ScanStart(0, 0, None)
-
-
 class ActiveIndex:
     """A segment's index in memory. The predicate `wants` selects the batches that get an entry.
 
@@ -102,7 +99,7 @@ class ActiveIndex:
     def locate_position(self, position: int) -> ScanStart:
         """The last entry at or below a position of the file."""
         i = bisect_right(self._positions, position, 0, len(self._relative_offsets))
-        return ScanStart(self._relative_offsets[i - 1], self._positions[i - 1], None) if i else START
+        return self.locate(self._relative_offsets[i - 1] if i else -1)
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`."""

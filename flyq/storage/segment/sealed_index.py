@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right
 
 from flyq.host.filesystem import Buffer, FileSystem, MappedFile, write_new
 from flyq.storage.files.file_cache import FileCache, Token
-from flyq.storage.segment.active_index import START, ScanStart
+from flyq.storage.segment.active_index import ScanStart
 from flyq.storage.segment.index_format import (
     FOOTER_SIZE,
     MAX_RELATIVE,
@@ -99,10 +99,7 @@ class SealedIndex:
         view = self._entries(OFFSETS, self._offset_token)
         unpack, width = OFFSET_ENTRY.unpack_from, OFFSET_ENTRY.size
         i = bisect_right(range(len(view) // width), position, key=lambda n: unpack(view, n * width)[1])
-        if not i:
-            return START
-        relative, indexed = unpack(view, (i - 1) * width)
-        return ScanStart(relative, indexed, None)
+        return self.locate(unpack(view, (i - 1) * width)[0] if i else -1)
 
     def locate_time(self, timestamp: int) -> int:
         """A relative offset before which every record is older than `timestamp`. Raises `IndexDamaged`."""

@@ -358,6 +358,23 @@ def test_damage_met_by_a_read_is_corrupt_log(tmp_path: Any) -> None:
     check_dense(log)
 
 
+@pytest.mark.parametrize("sealed", [False, True])
+@pytest.mark.parametrize("damaged", [0, 100])
+def test_a_reader_resumes_soon_after_a_damaged_batch(tmp_path: Any, sealed: bool, damaged: int) -> None:
+    log = new_log(tmp_path, config(segment_bytes=1 << 20))
+    fill(log, 300)
+    size = log.size_bytes // 300
+    if sealed:
+        log.roll()
+    flip(f"{log.directory}/{0:020d}.log", damaged * size + 100)
+    with pytest.raises(CorruptLog) as error:
+        log.read(damaged, 100, FAR)
+    resume = error.value.details["next"]
+    assert damaged < resume <= damaged + 4096 // size + 1, "at most one index interval is skipped"
+    rest = log.read(resume, 1 << 20, FAR)
+    assert rest is not None and rest.next_offset == 300
+
+
 def flip(path: str, at: int) -> None:
     with open(path, "r+b") as file:
         file.seek(at)
