@@ -1,5 +1,6 @@
 """Run the same scenarios against Apache Kafka and FlyQ, and report every difference.
 
+The exactly-once applications run on three FlyQ brokers instead, and must produce exact totals.
 Exits with 1 for a difference that differences.toml does not list, and with 2 if a scenario cannot run.
 """
 
@@ -16,26 +17,32 @@ from bench.options import Options
 from bench.systems.kafka import Kafka
 from bench.systems.programs import Unavailable
 from bench.systems.system import running
+from tests.kafka_compat.exactly_once import APPLICATIONS, check_exactly_once
 from tests.kafka_compat.results import compare, load_differences, load_recording, save_recording
 from tests.kafka_compat.scenarios import SCENARIOS, ScenarioFailed, run_scenario
 from tests.support.kafka import kafka_broker
 
+NAMES = [*SCENARIOS, *APPLICATIONS]
+
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.kafka_compat", description=__doc__)
-    parser.add_argument("scenarios", nargs="*", help=f"default: all of {', '.join(SCENARIOS)}")
+    parser.add_argument("scenarios", nargs="*", help=f"default: all of {', '.join(NAMES)}")
     parser.add_argument("--kafka", metavar="HOST:PORT", help="use this disposable Kafka broker instead of starting one")
     recordings = parser.add_mutually_exclusive_group()
     recordings.add_argument("--recorded", action="store_true", help="use Kafka's results in recorded/")
     recordings.add_argument("--record", action="store_true", help="save Kafka's results in recorded/")
     options = parser.parse_args()
-    if unknown := set(options.scenarios) - set(SCENARIOS):
-        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(SCENARIOS)}")
+    if unknown := set(options.scenarios) - set(NAMES):
+        parser.error(f"unknown scenario {', '.join(sorted(unknown))}; choose from {', '.join(NAMES)}")
     return options
 
 
 async def check(name: str, options: argparse.Namespace, directory: Path) -> bool:
     """Print a scenario's differences, and return whether they are the documented ones."""
+    if name in APPLICATIONS:
+        print(f"{name}: {await check_exactly_once(name, directory / name)}", flush=True)
+        return True
     command = SCENARIOS[name]()
     expected = load_recording(name) if options.recorded else await run_scenario(command, "Kafka", options.kafka)
     if options.record:
@@ -49,17 +56,17 @@ async def check(name: str, options: argparse.Namespace, directory: Path) -> bool
 
 
 async def main(options: argparse.Namespace) -> int:
-    failed, skipped = [], []
+    names, failed, skipped = dict.fromkeys(options.scenarios or NAMES), [], []
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kafka-compat-")))
-        if not (options.recorded or options.kafka):
+        if names.keys() & SCENARIOS and not (options.recorded or options.kafka):
             try:
                 kafka = await stack.enter_async_context(running(Kafka, Options(directory, nodes=1)))
             except Unavailable as error:
                 print(f"Cannot start Kafka: {error}. Use --recorded to run without it.")
                 return 2
             [options.kafka] = (await kafka.make_topic(1)).addresses
-        for name in dict.fromkeys(options.scenarios or SCENARIOS):
+        for name in names:
             try:
                 if not await check(name, options, directory):
                     failed.append(name)

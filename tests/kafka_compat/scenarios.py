@@ -65,14 +65,14 @@ def node(script: str) -> list[str]:
     return [runtime, str(build("node", npm, "install", "--ignore-scripts", "--no-audit") / script)]
 
 
-def quix() -> list[str]:
+def quix(module: str) -> list[str]:
     """Quix Streams pins its own confluent-kafka, so it gets a virtual environment."""
 
     def fetch(directory: Path) -> None:
         run([sys.executable, "-m", "venv", str(directory)], directory)
         run([str(directory / "bin/python"), "-m", "pip", "install", f"quixstreams=={QUIX_VERSION}"], directory)
 
-    return [str(cached(f"quixstreams-{QUIX_VERSION}", fetch) / "bin/python"), *python("python.with_quix")[1:]]
+    return [str(cached(f"quixstreams-{QUIX_VERSION}", fetch) / "bin/python"), *python(f"python.{module}")[1:]]
 
 
 def readers() -> dict[str, list[str]]:
@@ -103,7 +103,7 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "java-connect": partial(java, "Connect"),
     "franz-go": partial(go, "kafkacompat"),
     "kafkajs": partial(node, "scenario.mjs"),
-    "quix-streams": quix,
+    "quix-streams": partial(quix, "with_quix"),
     **{f"{client}-transactions": partial(python_transactions, client) for client in PYTHON_CLIENTS},
     "java-transactions": partial(java, "Transactions"),
     "franz-go-transactions": partial(go, "transactions"),
