@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import Iterable, Sequence, Sized
+from collections.abc import Container, Iterable, Sequence, Sized
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -14,6 +14,7 @@ from flyq.broker.groups.offsets_topic import name_of_id, topic_named
 from flyq.broker.lifecycle import BrokerCore
 from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
+from flyq.kafka.lost_brokers import LostBrokers
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS
@@ -71,6 +72,7 @@ class KafkaBroker:
         self.execute = core.execute
         self.logins = core.logins
         self.registry = core.registry
+        self.lost_brokers = LostBrokers()
         self.password_check = asyncio.Lock()
         """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
         the backoff after a failed login."""
@@ -173,12 +175,12 @@ class Call:
         )
         return min(math.ceil(bounded_throttle_time(wait, self.rate_quotas) * 1000), 2**31 - 1)
 
-    def nodes(self) -> dict[int, Node]:
-        """Return this broker and the other live brokers that have a Kafka listener."""
+    def nodes(self, also: Container[int] = ()) -> dict[int, Node]:
+        """Return this broker, the other live brokers and those in `also`, if they have a Kafka listener."""
         nodes = {}
         for broker_id, state in sorted(self.broker.image.brokers.items()):
             is_local, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(ENDPOINT)
-            if endpoint is not None and (is_local or not state.fenced):
+            if endpoint is not None and (is_local or not state.fenced or broker_id in also):
                 host = self.peer.host if is_local and self.broker.settings.advertise_local else endpoint.host
                 nodes[broker_id] = Node(host, endpoint.port, state.rack)
         return nodes

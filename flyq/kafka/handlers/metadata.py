@@ -34,7 +34,7 @@ async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse
         if request.allow_auto_topic_creation and broker.settings.auto_create_topics:
             topics = await _create_missing(call, topics)
         topics += await _describe_ids(call, by_id)
-    nodes = call.nodes()
+    nodes = call.nodes(_recently_lost(call) if request.topics else ())
     # Every broker accepts admin requests, so any live one can be named as the controller.
     response = t.MetadataResponse(
         0, [t.MetadataBroker(key, *node) for key, node in nodes.items()], broker.cluster_id, broker.broker_id, topics
@@ -46,6 +46,14 @@ async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse
             if topic.name and not topic.error_code:
                 topic.topic_authorized_operations = call.authorized_operations(ResourceKind.TOPIC, topic.name)
     return response
+
+
+def _recently_lost(call: Call) -> Container[int]:
+    """Only transactional producers need these, and they name their topics. Admin tools try every listed broker."""
+    image = call.broker.image
+    if not image.transactions.ids:
+        return ()
+    return call.broker.lost_brokers.recent(image.brokers.values(), asyncio.get_running_loop().time())
 
 
 async def describe_topics(call: Call, names: Sequence[str] | None) -> list[t.MetadataTopic]:
