@@ -45,6 +45,8 @@ Handler: TypeAlias = Callable[[ConsumerRecord[K, V]], Any]
 class RecordMetadata(msgspec.Struct, gc=False, frozen=True):
     """The acknowledgement of a produced record.
 
+    In a handler of `run(exactly_once=...)`, the record is not written yet, so partition, offset and timestamp are -1.
+
     Attributes:
         topic: The topic name.
         partition: The partition number.

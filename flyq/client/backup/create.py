@@ -1,7 +1,7 @@
 """Creates or updates a backup.
 
 The metadata, which includes committed offsets, is read before the records, so no offset is ahead of the copied records.
-Its Raft index is the cut: a restore keeps the transactions that had committed by then (T12).
+The Raft index of that metadata is the backup's *cut*: a restore keeps only the transactions committed by then (T12).
 """
 
 from __future__ import annotations
@@ -73,9 +73,10 @@ class BackupRun:
         return manifest
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
-        """Copy all partitions, and return the metadata at a cut that compaction has not overtaken (T12).
+        """Copy all partitions, and return the metadata at the cut that the copies are consistent with (T12).
 
-        Each new cut continues the copies of the previous one, so it reads only the newest records.
+        If compaction may have replaced records with ones committed after the cut, another attempt uses a newer cut.
+        Each attempt extends the copies of the previous attempt, so it reads only the newest records.
         """
         for _ in range(_MAX_CUTS):
             self._cut = self._remote.index
@@ -143,7 +144,7 @@ def _identity(topic: ExportedTopic) -> tuple[str, int, int]:
 
 
 def _compacted_and_other_topics(metadata: ClusterMetadata) -> tuple[list[ExportedTopic], list[ExportedTopic]]:
-    """Split the topics. Copying the compacted ones first leaves compaction the least time to overtake the cut."""
+    """Split the topics. Compacted topics are copied first, so that compaction has less time to invalidate the cut."""
     default = (metadata.broker_configs | metadata.configs).get("cleanup.policy", "")
     compacted: list[ExportedTopic] = []
     other: list[ExportedTopic] = []

@@ -1,4 +1,7 @@
-"""Turns the batches in a backup into those of the transactions that had committed at its cut (T12). No I/O."""
+"""Removes the transactions that had not committed at a backup's cut from the batches to restore (T12). No I/O.
+
+The *cut* is the Raft index of the backup's metadata. A *hole* is a batch without records that covers removed offsets.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +20,16 @@ class PartitionCut:
         self._fold = TransactionFold()
 
     def scan(self, data: Buffer) -> None:
-        """Note the outcomes in the next batches. A commit after the cut counts as an abort."""
+        """Record the transaction outcomes in the next batches. A commit after the cut counts as an abort."""
         for _, header in iter_headers(data):
             is_late = is_marker(header) and decision_index(header) > self._cut
             self._fold.apply(header._replace(attributes=header.attributes & ~COMMIT) if is_late else header)
 
     def resolve(self, data: Buffer) -> Buffer:
-        """Return batches for the same offsets, with committed ones unflagged, and holes for the others and markers."""
+        """Return the batches to restore, which cover the same offsets as `data`.
+
+        Committed batches lose their transactional flag. Other transactional batches, and all markers, become holes.
+        """
         view = memoryview(with_holes(data, self._is_left_out))
         pieces: list[Buffer] = []
         for position, header in iter_headers(view):

@@ -41,7 +41,8 @@ class DataFile(msgspec.Struct):
 class PartitionBackup(msgspec.Struct, omit_defaults=True):
     """The files of one partition; an empty partition has none. The first file may begin before `start_offset`.
 
-    `transactional` is set if the files may hold markers and batches of transactions, with any outcome.
+    `transactional` is set if the files may hold transaction markers, or batches of committed, aborted or open
+    transactions.
     """
 
     start_offset: Id
@@ -60,7 +61,8 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
 class Manifest(msgspec.Struct, omit_defaults=True):
     """The contents of one backup. `partitions` is keyed by topic name. `created_ms` is when the backup began.
 
-    `cut` is the Raft index of `metadata` (T12), or 0 if no partition is `transactional`.
+    `cut` is the Raft index of `metadata`, or 0 if no partition is `transactional`. A restore keeps only the
+    transactions that had committed by that index (T12).
     """
 
     backup_id: BackupId

@@ -31,7 +31,8 @@ _MAX_ATTEMPTS = 5
 class PartitionCopy:
     """Copies one partition into the backup. A worker thread writes each chunk while the next one is requested.
 
-    `cut` is the Raft index of the backup's metadata. The copy includes every marker up to it (T12).
+    `cut` is the Raft index of the backup's metadata. The copy includes the marker of every transaction that had ended
+    by that index (T12).
     """
 
     def __init__(
@@ -54,7 +55,8 @@ class PartitionCopy:
         self.truncated = False
         """Whether the cluster has lost records that were already copied."""
         self.lowest_cut = 0
-        """The lowest cut of a backup that can hold the copy. Compaction can raise it above `cut`."""
+        """The lowest cut for which the copy is valid. It exceeds `cut` if compaction may have replaced records with
+        ones committed after `cut`."""
 
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
@@ -112,7 +114,7 @@ class PartitionCopy:
             if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
             harmless_horizon = min(harmless_horizon, log.tombstone_horizon)
-            if log.leader_epoch != leader_epoch:  # a new leader may have written the cut's markers at higher offsets
+            if log.leader_epoch != leader_epoch:  # a new leader may hold the needed markers at higher offsets
                 target, leader_epoch = MAX_OFFSET, log.leader_epoch
             # Compaction may have removed a record in favour of a newer one below `compactable_to`, so copy that far.
             target = max(min(target, log.log_end_offset), log.compactable_to)

@@ -161,7 +161,7 @@ class RestoreRun:
 
 
 def _resolved(chunks: Iterable[Chunk], cut: PartitionCut | None) -> Iterator[tuple[Chunk | None, int]]:
-    """Yield each chunk as it is restored, with its size in the backup."""
+    """Yield each chunk without its uncommitted transactions, together with its original size in the backup."""
     for chunk in chunks:
         yield chunk if cut is None else chunk._replace(data=memoryview(cut.resolve(chunk.data))), len(chunk.data)
 

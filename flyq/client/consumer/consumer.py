@@ -379,7 +379,7 @@ class Consumer(Generic[K, V]):
 
         Returns:
             The offset up to which each partition can be read. That is its high watermark or, with `read_committed`,
-            the first offset of its oldest open transaction.
+            its last stable offset, where the oldest open transaction begins.
 
         Raises:
             FlyqError: A topic or partition does not exist, or its leader did not respond in time.
@@ -648,8 +648,8 @@ class Consumer(Generic[K, V]):
     ) -> None:
         """Call `handler(record)` for every record until `aclose()`, SIGTERM or cancellation.
 
-        Commits every `auto_commit_interval_ms`, never past an unfinished record. The handler is never called for a
-        record before the earlier records of its key (or partition) are finished, even while the run is stopping.
+        Commits every `auto_commit_interval_ms`, never past an unfinished record. A record's handler never starts
+        before the earlier records of its key (or partition) are finished, even while the run is stopping or failing.
 
         Requires a `group_id`; otherwise it raises `UsageError`.
 
@@ -661,24 +661,24 @@ class Consumer(Generic[K, V]):
             retry: When to call a handler again after it raised. The default is `Retry()`.
             dead_letter_topic: The topic that receives a record after its last attempt.
             shutdown_timeout_ms: How long records in flight may take once the run is stopping.
-            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other handler is installed.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
             executor: A thread or process pool in which to call a plain function. The caller shuts it down.
-            exactly_once: A producer with a `transactional_id`. What handlers send with it, dead letters and offsets are
-                committed together, every 100 ms.
+            exactly_once: A producer with a `transactional_id`. The records that handlers send with it are committed
+                every 100 ms, in one transaction with the dead letters and the consumer's offsets.
 
         Raises:
             HandlerFailed: A record was neither handled nor sent to the dead-letter topic. It is not committed.
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or `run` is already active.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
-            TransactionAborted: With `exactly_once`: the brokers rejected a record or an offset for good.
+            TransactionAborted: With `exactly_once`: the brokers permanently rejected a record or an offset.
             OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """
         raise _group_required("run")
 
     def _offset_source(self, cluster: Cluster) -> OffsetSource:
-        """Return this consumer's side of the transactions of a producer that uses `cluster`."""
+        """Return the object through which a transaction commits this consumer's offsets. `cluster` is the producer's."""
         raise _group_required("add_offsets")
 
     def _on_poll(self) -> None:
@@ -819,7 +819,8 @@ class Consumer(Generic[K, V]):
             return None
         if state.generation != generation or state.paused:
             return None
-        # With its last record, the position moves past a transaction's marker, and so can reach the end offset.
+        # Include any empty batches that follow, such as transaction markers, so that the position can reach the end
+        # offset when the last record is returned.
         size, next_offset = skip_empty(data, size, next_offset)
         if self._deserializer is not None and not self._skips_deserialization:
             records, failure = self._deserializer.until_error(records[:])
@@ -831,7 +832,7 @@ class Consumer(Generic[K, V]):
         if fetcher.state.take(state, size):
             fetcher.send_fetches()
         if not records:
-            # These batches are holes. Remember their offsets, so that a commit can move past them.
+            # These batches have no records to return. Remember their offsets, so that a commit can move past them.
             first = state.compacted_offsets.start if state.compacted_offsets.stop == state.position else state.position
             state.compacted_offsets = range(first, next_offset)
             state.position = next_offset

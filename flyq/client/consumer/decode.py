@@ -112,7 +112,7 @@ read_run = compiled_read_run if accelerator.ENABLED else python_read_run
 
 
 def skip_empty(data: memoryview, position: int, next_offset: int) -> tuple[int, int]:
-    """Return the position and offset after the intact empty batches that start at `position`, if there are any."""
+    """Skip any valid batches without records at byte `position`. Return the new byte position and next offset."""
     while position < len(data):
         header = parse_header(data, position)
         if header.record_count or computed_crc(data, position, header.size) != header.crc:

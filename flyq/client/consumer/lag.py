@@ -2,8 +2,9 @@
 
 The result for an unavailable partition is an error. Such a partition delays the others by at most one request.
 
-Lag counts up to the high watermark, so it includes the records behind an open transaction. It leaves out the holes,
-markers and aborted batches that follow the last record read, because many clients never commit past them.
+Lag counts up to the high watermark, so it includes records that an open transaction keeps unreadable. If only empty
+batches, transaction markers and aborted batches remain, they are not counted, because many clients never commit past
+them.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class OffsetLag(msgspec.Struct, frozen=True):
     """The lag of an offset in a partition whose log spans `start` to `end` (exclusive).
 
     `lag` counts offsets. `next_timestamp_ms` is the timestamp of the first record at or after the offset, or None
-    at the end of the log or if it is unknown. `undecided` means that an open transaction holds that record back.
+    at the end of the log or if it is unknown. `undecided` means that an open transaction keeps that record unreadable.
     """
 
     start: int

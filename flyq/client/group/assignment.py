@@ -72,7 +72,7 @@ class AssignedPartition:
         ready: Whether records may be delivered.
         reset_offset: The target of an offset reset. `done` is set to it once the earlier records are processed.
         has_uncommitted: Whether the application has received records that no commit covers.
-        rewind_offset: Where those records start, or -1 before there is a position.
+        rewind_offset: The offset to return to if a transaction aborts, or -1 before there is a position.
         is_removed: Whether the partition has been released or lost.
     """
 
@@ -166,7 +166,7 @@ class AssignedPartition:
             self.has_uncommitted = latest is not None and latest.offset > offset.offset
 
     def rewind(self) -> int | None:
-        """Forget the uncommitted records after an abort. Return the offset to seek to, or None if there were none."""
+        """Discard uncommitted progress after a transaction aborts. Return the offset to seek to, if one is needed."""
         if not self.has_uncommitted:
             self.sync_with_tracker()
             self.finish()
@@ -271,7 +271,8 @@ class AssignmentState:
         self.lost_uncommitted: dict[TopicPartition, None] = {}
         """Partitions that were lost while they had records being processed, or processed but uncommitted."""
         self.removed_uncommitted: set[TopicPartition] = set()
-        """Partitions that were lost or released with uncommitted records, whose output a transaction may hold."""
+        """Partitions that were lost or released with uncommitted records. An open transaction may contain the output
+        of those records, and must then not commit."""
         self.topics_read: set[str] = set()
         """The topics of all current and former partitions."""
 

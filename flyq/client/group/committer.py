@@ -49,9 +49,9 @@ class Committer:
         is_member: bool,
     ) -> None:
         self.redirect: Callable[[], Awaitable[None]] | None = None
-        """During an exactly-once run, this replaces every commit, because only transactions may commit offsets."""
+        """During `run(exactly_once=...)`, `commit` calls this instead, because only transactions may commit offsets."""
         self.refusal: FlyqError | None = None
-        """The error for every commit while a transaction with this consumer's offsets is undecided."""
+        """If set, commits fail with this error, because a transaction that commits the offsets has no outcome yet."""
         self._cluster = cluster
         self._group = group
         self._get_identity = get_identity

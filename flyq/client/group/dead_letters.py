@@ -44,9 +44,10 @@ class DeadLetters:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
 
     async def send(self, record: ConsumerRecord, attempts: int, error: Exception, write: Write | None = None) -> None:
-        """Write the record to the dead-letter topic, and wait until all in-sync replicas have it, or call `write`.
+        """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
 
-        Raises `error` if no topic is configured, or the producer's error. The record then stays unprocessed.
+        If `write` is given, it is called instead of this object's own producer. Raises the error of a failed write, or
+        `error` if no topic is configured. The record then stays unprocessed.
         """
         if self._topic is None:
             raise error

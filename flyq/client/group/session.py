@@ -266,7 +266,11 @@ class GroupSession:
                 self.rebalance.notify_changed()
 
     def check(self) -> None:
-        """Raise a pending `OffsetConflict`, or the group's rejection of a member that has no partitions."""
+        """Raise the error, if any, that a poll must report.
+
+        That is an `OffsetConflict`, a transaction outcome that can never be known, or the group's rejection of a member
+        that has no partitions.
+        """
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
@@ -285,7 +289,10 @@ class GroupSession:
     # -- commits ---------------------------------------------------------------------------------------------
 
     def set_undecided(self, error: FlyqError | None, *, for_good: bool = False) -> None:
-        """Stop delivering records and fail commits with `error`, or resume both. With `for_good`, polls raise it."""
+        """Stop delivering records and fail commits with `error`. If `error` is None, resume delivery and commits.
+
+        `for_good` means that the transaction's outcome can never be known, so that every poll raises `error` too.
+        """
         self.undecided = self.committer.refusal = error
         self.undecided_for_good = for_good
         for owned in list(self.assignments.processing):

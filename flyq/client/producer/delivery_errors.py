@@ -31,7 +31,7 @@ def report_failed_batches(events: Notifier, failed: Iterable[Batch], *, in_trans
     """Emit a `delivery_failed` event for each failed batch.
 
     An idempotent batch with an unknown outcome also emits `possible_duplicate`: the application needs to know that
-    resending its records may duplicate them. That does not apply in a transaction, which the failure aborts.
+    resending its records may duplicate them. A transaction cannot cause duplicates, because the failure aborts it.
     """
     for batch in failed:
         error = batch.error

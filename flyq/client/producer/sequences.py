@@ -135,8 +135,8 @@ class Sequencer:
 class TransactionSequencer(Sequencer):
     """Numbers the batches of transactions. Each transaction has its own epoch, in which every sequence starts at 0.
 
-    It never asks for another identity: records sent under that one would not be part of the transaction. A broken
-    sequence fails its batches instead, which aborts the transaction.
+    It never requests a new producer ID or epoch, because records sent with one would not be part of the transaction. If
+    a partition's sequence cannot continue, its batches fail instead, which aborts the transaction.
     """
 
     can_restart = False
@@ -158,7 +158,7 @@ class TransactionSequencer(Sequencer):
         return bool(self._queues)
 
     def release(self) -> None:
-        """The producer ID belongs to the transactional id, so no other producer may reuse it."""
+        """Return None: the producer ID belongs to the transactional id, so no other producer may reuse it."""
 
     def require_new_producer_id(self) -> None:
         """Nothing is needed, because `_queues` keeps the sequence numbers of discarded queues."""
