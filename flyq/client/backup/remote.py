@@ -58,7 +58,7 @@ class Remote:
         return metadata
 
     async def _pages(self, connection: Connection) -> tuple[b.ExportMetadataResponse, b.ClusterMetadata]:
-        """Read all pages at one Raft index, so that they include either all or none of a transaction's offsets (T12)."""
+        """Read all pages at one Raft index, so that they include all or none of a transaction's offsets (T12)."""
         response, data = await self._request(connection, apis.EXPORT_METADATA, b.ExportMetadataRequest())
         first, metadata = response, msgspec.json.decode(data, type=b.ClusterMetadata)
         while response.next_page:

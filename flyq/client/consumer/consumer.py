@@ -678,7 +678,7 @@ class Consumer(Generic[K, V]):
         raise _group_required("run")
 
     def _offset_source(self, cluster: Cluster) -> OffsetSource:
-        """Return the object through which a transaction commits this consumer's offsets. `cluster` is the producer's."""
+        """Return the object that transactions use to commit this consumer's offsets. `cluster` is the producer's."""
         raise _group_required("add_offsets")
 
     def _on_poll(self) -> None:

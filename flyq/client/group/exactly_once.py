@@ -1,7 +1,7 @@
 """Implements `consumer.run(exactly_once=producer)`: writes the handlers' output and their offsets in transactions.
 
-Handlers keep running during a commit, because their output waits in `Outputs`. After an abort, that output is dropped
-and every partition is rewound.
+The records that handlers send (their *output*) are buffered in `Outputs`, so handlers keep running during a commit.
+After an abort, the buffered output is dropped and every partition is rewound to its first uncommitted record.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ _TEMPORARY_CAUSES = (
     errors.UnknownProducer,
     errors.UnknownTransactionalId,
 )
-"""Causes of an abort that handling the same records again can overcome. A rejected record would be rejected again."""
+"""After an abort with one of these causes, the records are handled again. Permanent errors, such as a rejected record,
+end the run instead, because they would recur."""
 
 
 class ExactlyOnceRunner(Runner):
@@ -141,7 +142,7 @@ class ExactlyOnceRunner(Runner):
 
     def _start_committing(self) -> None:
         self._producer._stop_run = self.stop
-        self._set_auto_commits(True)  # makes a revocation request a commit
+        self._set_auto_commits(True)  # so that a commit is requested before a revoked partition is released
         self._session.committer.redirect = self._commit_now
         self._commit_task = self._cluster.spawn(self._commit_loop(), "flyq-exactly-once")
         self._commit_task.add_done_callback(self._on_commits_ended)
@@ -167,7 +168,8 @@ class ExactlyOnceRunner(Runner):
         self._wake_waiters(len(self._commit_waiters))
 
     async def _commit_loop(self) -> None:
-        await self._session.committer.wait_until_idle()  # a queued commit would overwrite a later transaction's
+        # An ordinary commit that is still queued could overwrite the offsets of a later transaction.
+        await self._session.committer.wait_until_idle()
         aborts = 0
         while True:
             due = self._loop.time() + COMMIT_INTERVAL
@@ -202,7 +204,7 @@ class ExactlyOnceRunner(Runner):
         return output
 
     async def _commit(self, transaction: Transaction, output: Output) -> None:
-        """Write and commit the output, or else rewind. Raises if the run cannot continue."""
+        """Write and commit the output. After an abort, rewind the consumer, or raise if the run cannot continue."""
         try:
             await self._producer._write(output.sends)
         except Exception as error:
@@ -268,7 +270,7 @@ def _is_temporary(cause: BaseException | None) -> bool:
 
 
 class _ContextExecutor(Executor):
-    """Runs each call in its caller's context, so that a handler's thread finds its attempt."""
+    """Runs each call with its caller's context variables, so that a handler in a thread sees `current_attempt`."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor

@@ -1,8 +1,8 @@
 """Decides which output belongs in the next transaction of an exactly-once run. No I/O.
 
-A transaction must hold the output of exactly those records that its offsets cover. Handlers finish out of order, so a
-record's output is held until all earlier records of its partition have finished. A commit therefore never waits for a
-handler, and a slow record delays only its own partition.
+A record's *output* is what its handler sends. A transaction must contain the output of exactly those records that its
+offsets cover. Handlers finish out of order, so a record's output is held back until all earlier records of its
+partition have finished. A commit therefore never waits for a handler, and a slow record delays only its own partition.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from flyq.client.records import OffsetAndMetadata
 class OutputTracker(CommitTracker):
     """A `CommitTracker` with the output of its finished records.
 
-    `ready` has the output of records that finished in order, and `held` that of the later ones, with its size.
+    `ready` has the output of the records that finished in order. `held` maps the offset of each other finished record
+    to its output and that output's size.
     """
 
     __slots__ = ("generation", "held", "owned", "ready", "ready_size")
@@ -32,7 +33,11 @@ class OutputTracker(CommitTracker):
 
 
 class Output(NamedTuple):
-    """The content of one transaction. It must not commit if one of the `sources` of its `sends` has been lost."""
+    """The content of one transaction.
+
+    `sources` are the input partitions whose records produced `sends`. The transaction must not commit if the consumer
+    has lost one of them.
+    """
 
     sends: list[Send]
     offsets: dict[AssignedPartition, OffsetAndMetadata]
@@ -54,7 +59,7 @@ class Outputs:
     def add(self, tracker: OutputTracker, offset: int, sends: list[Send], size: int) -> None:
         """Add a record's output. The caller must mark the record as finished before the next `take`."""
         if tracker.generation != self._generation:
-            return  # the record will be read again
+            return  # a transaction has aborted since the record was read, so it will be read again
         self._trackers[tracker] = None
         self.size += size
         if not tracker.held and offset == tracker._order[0]:

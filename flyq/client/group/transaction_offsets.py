@@ -29,9 +29,9 @@ EndOffsets = Callable[[Iterable[TopicPartition]], Awaitable[dict[TopicPartition,
 
 
 class OffsetCommit:
-    """The offsets of one consumer in one commit. Raises `CommitFailed` if a `required` partition was lost.
+    """The offsets of one consumer in one transaction. Raises `CommitFailed` if a `required` partition was lost.
 
-    The member's identity is taken once, so that the brokers refuse the commit if a partition moves afterwards (O1).
+    The member ID and epoch are read once, so the brokers refuse the commit if a partition is reassigned later (O1).
     With `finish`, the records that the application has received count as processed once they are committed.
     """
 
@@ -58,7 +58,11 @@ class OffsetCommit:
         return self._session.committer.request(self._identity, self._offsets) if self._offsets else None
 
     async def resolve_conflict(self) -> bool:
-        """Learn the index of this consumer's own previous commit, which a repeated `end` does not return."""
+        """Refresh the Raft indexes that this consumer's own earlier commits changed. Return whether any were stale.
+
+        With manual assignment, a commit is a compare-and-set on the stored offset's Raft index (O1). The consumer can
+        have a stale index, because the response to a retried `EndTransactionRequest` does not include the new one.
+        """
         if self._session.membership is not None:
             return False
         stored = await fetch_committed(self._cluster, self._session.group_id, [o.key for o in self._offsets])
@@ -93,9 +97,9 @@ class TransactionOffsets:
     ) -> None:
         self.started_at = asyncio.get_running_loop().time()
         self.in_run = False
-        """Whether `consumer.run` is active, which leaves no offsets to other transactions."""
+        """Whether `consumer.run` is active. It commits the offsets itself, so `add_offsets` is refused."""
         self.rewound = False
-        """Whether the application has not polled since a rewind."""
+        """Set when an abort rewinds the consumer, and cleared by the next poll."""
         self._cluster = cluster
         self._session = session
         self._seek = seek

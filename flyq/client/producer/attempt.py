@@ -1,6 +1,6 @@
-"""Holds the records that a handler sends under `run(exactly_once=...)`, until it is known that the attempt succeeded.
+"""Buffers the records that a handler sends under `run(exactly_once=...)`, until the handler call has succeeded.
 
-A record is validated when it is held, so that an invalid one fails its handler instead of a whole transaction.
+Records are validated as they are buffered, so that an invalid record fails its handler instead of a whole transaction.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ current_attempt: ContextVar[Attempt | None] = ContextVar("flyq_attempt", default
 
 
 class _Topic(NamedTuple):
-    """`limit` is the largest `record_size` that needs no exact check, or -1 if the topic's metadata is not cached."""
+    """A topic's limits, and the completed `Delivery` that `hold` returns for all of its records.
+
+    `limit` is the largest `record_size` that needs no exact check, or -1 if the topic's metadata is not cached.
+    """
 
     limit: int
     partitions: int
@@ -73,7 +76,7 @@ class SendHolder:
         self._topics: dict[str, _Topic] = {}
 
     def forget_metadata(self) -> None:
-        """Read the topics' limits from the client's metadata again."""
+        """Discard the cached topic limits, so that they are read from the client's metadata again."""
         self._topics = {}
 
     def hold(
@@ -87,7 +90,10 @@ class SendHolder:
         timestamp: int | datetime | None,
         serializer: RecordSerializer | None = None,
     ) -> Delivery:
-        """Add a record to the attempt. Its delivery is already done, because waiting for the write would deadlock."""
+        """Add a record to the attempt, and return a `Delivery` that is already done.
+
+        The record is written only after the handler returns, so a handler that waited for the write would deadlock.
+        """
         sends = attempt.sends
         if sends is None:
             raise UsageError("the handler that started this task has returned; await its sends before it returns")

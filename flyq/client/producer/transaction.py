@@ -1,4 +1,4 @@
-"""One transaction of a producer: the block that it spans, and what it does to consumers when it ends."""
+"""A producer's transaction: an `async with` block that commits records and offsets, or aborts and rewinds consumers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class OffsetSource(Protocol):
         """Deliver records and accept commits again."""
 
     def rewind(self) -> bool:
-        """Go back to the first uncommitted records. Return whether there were any."""
+        """Seek back to the first uncommitted records. Return whether any record was uncommitted."""
 
     def give_up(self, error: FlyqError) -> None:
         """Raise `error` from every poll, because it is unknown which offsets are committed."""
@@ -139,11 +139,12 @@ class Transaction:
         """Record a failed send. The transaction can then only abort, so its other records are not sent."""
         if self._error is None and self._phase != "ended":
             self._error = _as_exception(error)
-            asyncio.get_running_loop().call_soon(self._discard_records)  # the sender may be the caller
+            asyncio.get_running_loop().call_soon(self._discard_records)  # deferred: the `Sender` may be the caller
 
     def _send_failed(self, error: BaseException) -> None:
         """Like `_fail`, for an error that a send call is about to raise."""
-        if isinstance(error, ClientClosed) and self._error is not None:  # it was waiting for a discarded writer
+        # A failure closes the inner producer, so waiting sends get `ClientClosed`. Report the abort to them instead.
+        if isinstance(error, ClientClosed) and self._error is not None:
             raise self._abort_error() from None
         self._fail(error)
 
@@ -159,7 +160,7 @@ class Transaction:
     # -- ending -------------------------------------------------------------------------------------------
 
     async def _commit(self, offsets: Callable[[], PendingOffsets] | None = None) -> None:
-        """Flush and commit. `offsets` is called after the flush, for offsets in addition to those of `add_offsets`."""
+        """Flush and commit. `offsets`, called after the flush, returns offsets besides those of `add_offsets`."""
         try:
             await self._flush()
             pending = [] if offsets is None else [offsets()]
@@ -186,7 +187,7 @@ class Transaction:
             raise self._abort_error() from self._error
 
     async def _flush(self) -> None:
-        await asyncio.sleep(0)  # let the sends start that the block has only scheduled as tasks
+        await asyncio.sleep(0)  # let any send tasks that the block has just created start
         if self._phase == "open":
             self._phase = "flushing"
         if self._calls:
@@ -239,7 +240,7 @@ class Transaction:
         await self._driver.wait(self._owner._cluster.settings.close_timeout_ms / 1000)
 
     def _abort_error(self) -> FlyqError:
-        """Return the error for a transaction that did not commit: `TransactionAborted` if the producer can continue."""
+        """Return the error for an uncommitted transaction: the producer's fatal error, or else `TransactionAborted`."""
         state = self._driver.state
         if state.fatal is not None:
             return type(state.fatal)(state.fatal.message, state.fatal.details)
@@ -254,5 +255,5 @@ class Transaction:
 
 
 def _as_exception(error: BaseException) -> Exception:
-    """Replace a cancellation or an interrupt with a description, so that it is never raised a second time."""
+    """Replace a cancellation or an interrupt with `TransactionAborted`, so that the original is not raised twice."""
     return error if isinstance(error, Exception) else TransactionAborted(f"interrupted by {type(error).__name__}")

@@ -1,4 +1,4 @@
-"""Sends the requests that a `TransactionState` asks for to any broker, in the background, until one succeeds."""
+"""Sends a transactional producer's init, commit and abort requests to any broker, retrying in the background."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from flyq.model.messages.transaction import EndTransactionRequest, InitTransacti
 from flyq.protocol import apis
 
 _RETRY_SECONDS = 1.0
-"""The time after which a request without a response is sent to another broker. It doubles up to three times."""
+"""The initial timeout, after which a request is sent to another broker. It doubles up to three times."""
 
 
 class PendingOffsets(Protocol):
@@ -36,7 +36,7 @@ class PendingOffsets(Protocol):
         """Return the offsets, or None if there are none."""
 
     async def resolve_conflict(self) -> bool:
-        """Handle an `OffsetConflict`. Return whether it was with this consumer's own commit, so that a retry helps."""
+        """Handle an `OffsetConflict`. Return True if this consumer's own commit caused it, so a retry can succeed."""
 
     def committed(self, index: int) -> None:
         """Record that the offsets were committed at this Raft index."""
@@ -59,7 +59,7 @@ class TransactionDriver:
         self._last_error: FlyqError | None = None
 
     async def ready(self, seconds: float) -> Identity:
-        """Return the identity for the next transaction, waiting at most `seconds` for earlier requests to succeed."""
+        """Return the producer ID and epoch for the next transaction. Wait at most `seconds` for earlier requests."""
         self._start()
         await self.wait(seconds)
         state = self.state
@@ -128,7 +128,8 @@ class TransactionDriver:
                         return
                     self._report_outcome()
                     attempts += is_temporary(error)
-                    # The response has updated what this connection has seen, so one immediate retry succeeds (T1).
+                    # A broker returns `TransactionNotReady` if a request may be a delayed copy. It accepts a request
+                    # sent after that response on the same connection, so the first retry needs no delay (T1).
                     if is_temporary(error) and (attempts > 1 or not isinstance(error, TransactionNotReady)):
                         await asyncio.sleep(self._cluster.backoff.delay(attempts))
                 else:
@@ -146,7 +147,7 @@ class TransactionDriver:
         return False
 
     async def _send(self, seconds: float) -> TransactionResponse:
-        """Send the request once. It is not hedged, because the state must learn of every unanswered attempt."""
+        """Send the request once, to one broker, because `state` must be told of every attempt that gets no response."""
         connection = self._connection
         if connection is None or connection.is_closed or connection.is_closing:
             connection = self._connection = await self._cluster.any_connection(frozenset(self._failed_brokers))

@@ -1,8 +1,8 @@
 """Decides which request a transactional producer sends next, and what a response proves (T1, T2). No I/O.
 
-Every decision raises the producer's epoch, so a request for one transaction cannot act on the next. The outcome of a
-commit is taken only from a response that proves it: an error says nothing about an earlier attempt whose response was
-lost.
+Every commit or abort raises the producer's epoch, so a request for one transaction cannot affect the next transaction.
+The outcome of a commit is taken only from a response that proves it: an error says nothing about an earlier attempt
+whose response was lost.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ class TransactionState:
     """The state of one transactional id, as far as its producer knows.
 
     Attributes:
-        request: What must succeed before the next transaction, or None if that may begin.
+        request: The request that must succeed before the next transaction can begin, or None.
         outcome: The outcome of the latest transaction, or None while a commit is undecided. `unknown` is final.
         cause: Why the brokers aborted the latest transaction or refused its commit.
-        fatal: The error that ends this producer's transactions for good.
+        fatal: The error, if any, after which this producer can begin no more transactions.
     """
 
     def __init__(self, name: str) -> None:
@@ -97,11 +97,11 @@ class TransactionState:
 
     def _epoch_ended(self, error: FlyqError) -> None:
         cause = error.details.get("cause")
-        if cause in _ABORT_CAUSES:  # this ended the epoch, so no commit did
+        if cause in _ABORT_CAUSES:  # an abort ended the epoch, so no earlier commit attempt was applied
             self._may_have_committed = False
         may_continue = cause in _RECOVERABLE_CAUSES or isinstance(error, UnknownTransactionalId)
         if self.request != "init" and may_continue and not (self.outcome is None and self._may_have_committed):
-            # The request names the old epoch, so the brokers refuse it if a successor exists (T2).
+            # The init request carries the old epoch, so the brokers refuse it if a newer producer has the id (T2).
             self.request, self.outcome, self.cause = "init", "aborted", error
         elif isinstance(error, FencedProducer):
             reason = "" if cause in _ABORT_CAUSES else " by a newer producer with the same transactional id"
@@ -116,12 +116,12 @@ class TransactionState:
             self.stop(error)
             return
         self.request = "abort"
-        if not self._may_have_committed:  # otherwise a delayed attempt may still win against the abort
+        if not self._may_have_committed:  # otherwise a delayed commit attempt may be applied before the abort
             self.outcome = "aborted"
 
     def _abort_failed(self, error: FlyqError) -> None:
         if self.outcome is not None:
-            self.request = "init"  # this aborts too
+            self.request = "init"  # an init request also aborts the open transaction
         elif isinstance(error, InvalidTransactionState):
             self.request, self._abort_refused = "commit", True  # if it was committed, repeating the commit succeeds
         else:
@@ -130,7 +130,7 @@ class TransactionState:
 
 def is_temporary(error: FlyqError) -> bool:
     """Whether a transaction request that failed with `error` should be repeated unchanged."""
-    # `UnknownTopicId` refuses an offset in a deleted topic.
+    # `UnknownTopicId` is normally retriable, but here it means that an offset belongs to a deleted topic.
     if isinstance(error, UnknownTopicId) or "cluster_replaced" in error.details:
         return False
     return error.retriable or may_be_written(error)

@@ -1,7 +1,7 @@
 """A producer with a transactional id. It is a separate class so that other producers need no extra check.
 
-An ordinary producer, the *writer*, sends the records. A commit leaves it empty, and an abort replaces it, so that a
-batch of one transaction is never sent in the next.
+An ordinary producer, the *writer*, sends the records. A commit flushes the writer, and an abort replaces it with a new
+one, so that a batch of one transaction is never sent in the next transaction.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from flyq.records.message import HeadersLike
 T = TypeVar("T")
 
 _RECORDS_PER_STEP = 5_000
-"""How many held records are passed to the writer before the event loop runs again."""
+"""How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
 
 NO_TRANSACTION = (
     "a producer with a transactional_id sends only inside `with producer.transaction()` or from a handler of "
@@ -41,7 +41,7 @@ ALREADY_OPEN = "the producer already has an open transaction; transactions canno
 
 
 class TransactionalProducer(Producer[Any, Any]):
-    """Passes sends to the open transaction, or to the handler attempt of an exactly-once run."""
+    """Adds records to the open transaction, or buffers them in the handler's `Attempt` in an exactly-once run."""
 
     def __init__(self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         assert settings.transactional_id is not None
@@ -123,13 +123,13 @@ class TransactionalProducer(Producer[Any, Any]):
         writer._discard(error)
 
     def _add_consumer(self, source: OffsetSource) -> bool:
-        """Rewind this consumer after every abort from now on. Return whether it has missed one."""
+        """Register a consumer to be rewound after every abort. Return whether it has already missed an abort."""
         missed = source not in self._consumers and source.started_at <= self._aborted_at
         self._consumers.add(source)
         return missed
 
     def _release(self, *, aborted: bool) -> None:
-        # The consumers of earlier transactions count too, because a block can fail before it reaches `add_offsets`.
+        # Rewind the consumers of earlier transactions too, because a block can fail before it calls `add_offsets`.
         if aborted and self._stop_run is None:
             self._aborted_at = self._loop.time()
             for source in list(self._consumers):
@@ -254,7 +254,7 @@ class TransactionalProducer(Producer[Any, Any]):
         self, topic: str, value: Any, key: Any, encoded: bytes, size: int, partition: int | None, timestamp: int
     ) -> Delivery:
         if self._transaction is not None and self._transaction._error is not None:
-            raise self._transaction._abort_error()  # the record was still in the inbox when the transaction failed
+            raise self._transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
         transaction = self._open_transaction()
         try:
             return self._writer._send_or_defer(topic, value, key, encoded, size, partition, timestamp)
@@ -294,7 +294,7 @@ class TransactionalProducer(Producer[Any, Any]):
             raise
 
     async def _write(self, sends: Sequence[Send]) -> None:
-        """Add held records to the open transaction."""
+        """Add the records that handlers have sent to the open transaction."""
         writer = self._writer
         for start in range(0, len(sends), _RECORDS_PER_STEP):
             appender = writer._appender
@@ -364,7 +364,7 @@ async def _write_one(
 ) -> None:
     if topic not in writer._topics:  # buffering every record until the lookup ends would be slower
         await writer._queues(topic)
-        await asyncio.sleep(0)  # the lookup opens the topic after its callers have resumed
+        await asyncio.sleep(0)  # the topic enters `_topics` only after the lookup's callers have resumed
     try:
         writer.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
     except (BufferFull, RecordTooLarge, UsageError):  # wait for space or for new metadata
