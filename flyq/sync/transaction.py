@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -97,7 +98,10 @@ class Transaction:
             self._gate.wait_for_sends()  # sends of an earlier, aborted transaction may still be in progress
             self._background.run_cancellable(self._begin, lambda _: self._inner._abort(TimeoutError()))
         except BaseException:
-            self._gate.in_use.release()
+            try:
+                self._call_after_interruption(self._inner._not_begun)
+            finally:
+                self._gate.in_use.release()
             raise
         self._gate.open(lambda error: self._background.call_soon(partial(self._inner._fail, error)))
         return self
@@ -117,9 +121,9 @@ class Transaction:
             elif isinstance(error, Exception):
                 self._background.run(self._inner.__aexit__, kind, error, trace)
             else:
-                self._abort_soon(error)
+                self._abort(error)
         except BaseException as failure:
-            self._abort_soon(failure)  # if interrupted, the commit or abort above may not have started
+            self._abort(failure)  # if interrupted, the commit or abort above may not have started
             raise
         finally:
             self._gate.in_use.release()
@@ -128,6 +132,18 @@ class Transaction:
         await self._inbox.drain()
         await self._inner.__aexit__(None, None, None)
 
-    def _abort_soon(self, error: BaseException) -> None:
-        if not self._background.forked:
-            self._background.call_soon(partial(self._inner._abort, error))
+    def _abort(self, error: BaseException) -> None:
+        self._call_after_interruption(partial(self._inner._abort, error))
+
+    def _call_after_interruption(self, function: Callable[[], None]) -> None:
+        """Call a function that may rewind consumers in the loop, even if the `flyq.sync.timeout` has expired.
+
+        This waits for the call, because a consumer returns buffered records without the loop.
+        """
+        if self._background.forked:
+            return
+        called = threading.Event()
+        self._background.call_soon(function)
+        self._background.call_soon(called.set)
+        if asyncio._get_running_loop() is not self._background.loop:
+            called.wait(self._inner._owner._cluster.settings.close_timeout_ms / 1000)

@@ -258,10 +258,11 @@ async def test_misuse_names_the_cause(flyq_broker: FlyqBroker, client: Client, p
 
     async def handle(record: ConsumerRecord) -> None:
         await producer.send("out", record.value, key=record.key)
-        if record.value == b"000":
+        if record.value == b"000" and not late:
             late.append(asyncio.create_task(send_late()))
+            raise OSError("the late send of a failed attempt does not stop the run")
 
-    async with running(client, producer, handle) as consumer, client.consumer(group_id="other") as other:
+    async with running(client, producer, handle, retry=QUICK) as consumer, client.consumer(group_id="other") as other:
         await assert_exact(flyq_broker)
         go.set()
         with ProcessPoolExecutor() as pool:
@@ -278,3 +279,18 @@ async def test_misuse_names_the_cause(flyq_broker: FlyqBroker, client: Client, p
                     await call
         with pytest.raises(e.UsageError, match="is active"):
             producer.transaction()
+
+
+async def test_a_send_after_its_handler_succeeded_stops_the_run(
+    flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer
+) -> None:
+    async def handle(record: ConsumerRecord) -> None:
+        tasks.append(asyncio.create_task(copier(producer)(record)))
+
+    tasks: list[asyncio.Task[None]] = []
+    async with client.consumer("in", **GROUP) as consumer, asyncio.timeout(HANG_SECONDS):
+        with pytest.raises(e.UsageError, match="has returned"):
+            await consumer.run(handle, exactly_once=producer)
+    assert {type(error) for error in await asyncio.gather(*tasks, return_exceptions=True)} == {e.UsageError}
+    async with running(client, producer, copier(producer)):
+        await assert_exact(flyq_broker)

@@ -381,3 +381,66 @@ async def test_an_old_broker_is_named(client: Client) -> None:
     connection.hello = replace(connection.hello, apis=supported)
     with pytest.raises(e.UsageError, match="upgrade every broker"):
         await commit(client.producer(transactional_id="p"), b"v")
+
+
+async def test_a_task_of_an_aborted_block_cannot_send_in_the_next_transaction(
+    flyq_broker: FlyqBroker, producer: flyq.Producer
+) -> None:
+    async def send_later() -> None:
+        await go.wait()
+        await producer.send("out", b"of the aborted block")
+
+    go = asyncio.Event()
+    with pytest.raises(KeyError):
+        async with producer.transaction():
+            left_behind = asyncio.create_task(send_later())  # as by a `gather` in which another task fails
+            raise KeyError
+    async with producer.transaction():
+        go.set()
+        await asyncio.wait([left_behind])
+        await producer.send("out", b"next")
+    assert await values(flyq_broker, "out", 1) == [b"next"]
+    assert isinstance(left_behind.exception(), e.TransactionAborted)
+
+
+async def test_entering_the_producer_keeps_its_open_transaction(
+    flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer
+) -> None:
+    ends = EndRequests(client)
+    async with producer.transaction():
+        await producer.send_and_wait("out", b"v")
+        await producer.__aenter__()
+    assert ends.sent and await values(flyq_broker, "out", 1) == [b"v"]
+
+
+async def test_a_transaction_that_cannot_begin_rewinds_too(
+    client: Client, producer: flyq.Producer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(seconds: float) -> None:
+        raise e.RequestTimedOut
+
+    async with client.consumer(partitions=[IN], **MANUAL) as consumer:
+        async with producer.transaction() as transaction:
+            transaction.add_offsets(consumer)
+        record = await consumer.getone()
+        monkeypatch.setattr(producer._driver, "ready", time_out)  # type: ignore[attr-defined]
+        with pytest.raises(e.RequestTimedOut):
+            await commit(producer, b"v")
+        assert (await consumer.getone()).offset == record.offset
+
+
+async def test_offsets_of_records_from_before_a_rewind_are_refused(client: Client, producer: flyq.Producer) -> None:
+    async with client.consumer(partitions=[IN], **MANUAL) as consumer:
+        failed, filtered = await consumer.getone(), await consumer.getone()
+        with pytest.raises(KeyError):
+            async with producer.transaction() as transaction:
+                transaction.add_offsets(consumer, {IN: failed.offset + 1})
+                raise KeyError
+        with pytest.raises(e.UsageError, match="has rewound"):
+            async with producer.transaction() as transaction:
+                transaction.add_offsets(consumer, {IN: filtered.offset + 1})
+        assert await committed(consumer) is None
+        consumer.seek(IN, filtered.offset)  # skips the failed record on purpose
+        async with producer.transaction() as transaction:
+            transaction.add_offsets(consumer, {IN: filtered.offset})
+        assert await committed(consumer) == filtered.offset

@@ -160,7 +160,8 @@ class AssignedPartition:
         """Record that `offset` was committed at this Raft index."""
         self.committed, self.index, self.rewind_offset = offset, index, offset.offset
         if self.tracker is not None:
-            self.has_uncommitted = self.tracker.last >= offset.offset
+            # After a seek during the commit, the tracker's records can precede `offset` and still be uncommitted.
+            self.has_uncommitted = self.tracker.last >= offset.offset or self._done != offset
         else:
             latest = self.delivered or self.done
             self.has_uncommitted = latest is not None and latest.offset > offset.offset

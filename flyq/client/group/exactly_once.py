@@ -113,10 +113,19 @@ class ExactlyOnceRunner(Runner):
             current_attempt.reset(token)
         if attempt.error is not None:
             raise attempt.error
+        attempt.on_late_send = self._on_late_send
         if sends:
             if attempt.unchecked:
                 await self._holder.check(attempt)
             self._outputs.add(tracker, record.offset, sends, attempt.size)
+
+    def _on_late_send(self, error: FlyqError) -> None:
+        """End the run without another commit, which could cover a record that lacks this output. Thread-safe."""
+        if asyncio._get_running_loop() is not self._loop:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._on_late_send, error)
+        elif self._commit_task is not None and self._commit_task.cancel():
+            self._error = self._error or error
 
     async def _send_dead_letter(
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception

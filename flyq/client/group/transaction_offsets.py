@@ -121,7 +121,7 @@ class TransactionOffsets:
         session, assignments = self._session, self._session.assignments
         if session.undecided is not None:
             raise UsageError("another transaction is committing this consumer's offsets, or its outcome is unknown")
-        if self.rewound and has_records and not any(owned.has_uncommitted for owned in assignments.by_key.values()):
+        if self._is_unread_since_rewind() and (has_records or self._skips_records(offsets or {})):
             raise UsageError(
                 "an aborted transaction has rewound the consumer, which will return the same records again; read them "
                 "from the consumer instead of repeating the transaction"
@@ -137,6 +137,17 @@ class TransactionOffsets:
         commit = OffsetCommit(self._cluster, session, chosen, required, finish=offsets is None)
         self.suspend()
         return commit
+
+    def _is_unread_since_rewind(self) -> bool:
+        return self.rewound and not any(owned.has_uncommitted for owned in self._session.assignments.by_key.values())
+
+    def _skips_records(self, offsets: ChosenOffsets) -> bool:
+        """Whether one of the offsets is past the records that have been processed."""
+        for tp, offset in offsets.items():
+            owned = self._session.assignments.by_tp.get(TopicPartition(*tp))
+            if owned is not None and owned.done is not None and checked_offset(offset).offset > owned.done.offset:
+                return True
+        return False
 
     async def _verified(self, offsets: ChosenOffsets) -> Offsets:
         assignments = self._session.assignments

@@ -38,9 +38,10 @@ class Attempt:
         sends: The records sent so far, or None once the call has ended.
         unchecked: The records whose validation needs a metadata request.
         error: The first failed send, which fails the attempt even if the handler catches it.
+        on_late_send: Set once the call has succeeded. A later send would be missing from the record's output.
     """
 
-    __slots__ = ("error", "holder", "sends", "size", "unchecked")
+    __slots__ = ("error", "holder", "on_late_send", "sends", "size", "unchecked")
 
     def __init__(self, holder: SendHolder) -> None:
         self.holder = holder
@@ -48,6 +49,7 @@ class Attempt:
         self.size = 0
         self.unchecked: list[Send] = []
         self.error: FlyqError | None = None
+        self.on_late_send: Callable[[FlyqError], None] | None = None
 
 
 current_attempt: ContextVar[Attempt | None] = ContextVar("flyq_attempt", default=None)
@@ -96,7 +98,10 @@ class SendHolder:
         """
         sends = attempt.sends
         if sends is None:
-            raise UsageError("the handler that started this task has returned; await its sends before it returns")
+            message = "the handler that started this task has returned; await its sends before it returns"
+            if attempt.on_late_send is not None:
+                attempt.on_late_send(UsageError(f"a record for {topic!r} was not sent: {message}"))
+            raise UsageError(message)
         try:
             if serializer is not None:
                 key, value = serializer.key(key), serializer.value(value)

@@ -133,7 +133,7 @@ class Producer(Generic[K, V]):
             TransactionAborted: Nothing was committed, and the consumers were rewound. The producer can continue.
             OutcomeUnknown: The commit is not confirmed. No transaction begins until its outcome is known.
             FencedProducer: A newer producer has the same `transactional_id`, or an operator aborted the transaction.
-            RequestTimedOut: No transaction could begin within `request_timeout_ms`.
+            RequestTimedOut: No transaction could begin within `request_timeout_ms`. The consumers were rewound.
             UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
         """
         raise UsageError(NOT_TRANSACTIONAL)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Literal, Protocol
 
@@ -17,6 +18,9 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_GROUPS_PER_TRANSACTION
 
 ChosenOffsets = Mapping[TopicPartition, int | OffsetAndMetadata]
+
+enclosing_transactions: ContextVar[tuple[Transaction, ...]] = ContextVar("flyq_transactions", default=())
+"""For each producer, the transaction in whose block the caller runs or its task was started."""
 
 
 class OffsetSource(Protocol):
@@ -118,11 +122,21 @@ class Transaction:
             raise UsageError("a transaction can be entered only once; call producer.transaction() again")
         await self._owner._begin(self)
         self._phase = "open"
+        enclosing_transactions.set((*self._of_other_producers(), self))
         return self
+
+    def _of_other_producers(self) -> tuple[Transaction, ...]:
+        return tuple(other for other in enclosing_transactions.get() if other._owner is not self._owner)
+
+    def _not_begun(self) -> None:
+        """Rewind the consumers as an abort does, because the block will not handle the records they have returned."""
+        if self._phase == "new":
+            self._owner._release(aborted=True)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        enclosing_transactions.set(self._of_other_producers())
         if error is None:
             await self._commit()
             return

@@ -19,13 +19,13 @@ from flyq.client.producer.batch import Delivery
 from flyq.client.producer.producer import Producer, as_message
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
-from flyq.client.producer.sequences import TransactionSequencer
-from flyq.client.producer.transaction import OffsetSource, Transaction
+from flyq.client.producer.sequences import Identity, TransactionSequencer
+from flyq.client.producer.transaction import OffsetSource, Transaction, enclosing_transactions
 from flyq.client.producer.transaction_driver import TransactionDriver
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer
 from flyq.client.settings import ProducerSettings
-from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, UsageError
+from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, TransactionAborted, UsageError
 from flyq.records.message import HeadersLike
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ _RECORDS_PER_STEP = 5_000
 
 NO_TRANSACTION = (
     "a producer with a transactional_id sends only inside `with producer.transaction()` or from a handler of "
-    "consumer.run(exactly_once=producer)"
+    "consumer.run(exactly_once=producer), in that handler's own thread"
 )
 ALREADY_OPEN = "the producer already has an open transaction; transactions cannot be nested or concurrent"
 
@@ -82,22 +82,24 @@ class TransactionalProducer(Producer[Any, Any]):
             raise UsageError("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
         return Transaction(self)
 
-    async def _ready(self) -> None:
+    async def _ready(self) -> Identity:
         if self._closing:
             raise ClientClosed("the producer is closed")
         self._cluster.check_open()
-        self._sequencer.begin(await self._driver.ready(self._cluster.settings.request_timeout_ms / 1000))
+        return await self._driver.ready(self._cluster.settings.request_timeout_ms / 1000)
 
     async def _begin(self, transaction: Transaction) -> None:
         self._check_idle()
         self._transaction = transaction
         try:
-            await self._ready()
+            identity = await self._ready()
             if self._closing:
                 raise ClientClosed("the producer is closed")
         except BaseException:
             self._transaction = None
+            transaction._not_begun()
             raise
+        self._sequencer.begin(identity)
         self._has_written_before_discard = False
         self._sender.on_failure = transaction._fail
 
@@ -140,6 +142,10 @@ class TransactionalProducer(Producer[Any, Any]):
         transaction = self._transaction
         if self._closing:
             raise ClientClosed("the producer is closed")
+        for enclosing in enclosing_transactions.get():
+            # The aborted block's input is read again, so its record would be a duplicate in a later transaction.
+            if enclosing is not transaction and enclosing._owner is self and enclosing._outcome == "aborted":
+                raise TransactionAborted("this task was started in a transaction that was aborted, so it cannot send")
         if transaction is None or transaction._phase != "open" or self._stop_run is not None:
             raise UsageError(NO_TRANSACTION)
         if transaction._error is not None:

@@ -113,3 +113,28 @@ def test_an_exactly_once_run_in_threads(flyq_broker: FlyqBroker, client: sync.Cl
         run.result()
     assert values(flyq_broker, "out", 98) == [b"%d" % (sign * n) for n in range(50) if n != 9 for sign in (1, -1)]
     assert values(flyq_broker, "dead", 1) == [b"9"]
+
+
+def test_a_transaction_that_cannot_begin_rewinds_too(client: sync.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def time_out() -> None:
+        raise TimeoutError
+
+    consumer = client.consumer("in", group_id="g", enable_auto_commit=False, auto_offset_reset="earliest")
+    with client.producer(transactional_id="p") as producer, consumer:
+        with producer.transaction() as transaction:
+            transaction.add_offsets(consumer)
+        record = consumer.getone()
+        monkeypatch.setattr(producer._gate, "wait_for_sends", time_out)  # type: ignore[attr-defined]
+        with pytest.raises(TimeoutError), producer.transaction():
+            pass
+        assert consumer.getone().offset == record.offset
+
+
+def test_an_interrupt_rewinds_before_the_next_read(client: sync.Client) -> None:
+    consumer = client.consumer("in", group_id="g", enable_auto_commit=False, auto_offset_reset="earliest")
+    with client.producer(transactional_id="p") as producer, consumer:
+        for _ in range(3):
+            assert consumer.getone().offset == 0
+            with pytest.raises(KeyboardInterrupt), producer.transaction() as transaction:
+                transaction.add_offsets(consumer)
+                raise KeyboardInterrupt

@@ -79,3 +79,18 @@ def test_a_seek_keeps_the_output_of_finished_records() -> None:
     run.owned.record_seek(50)
     assert run.take() == ([0, 2], OffsetAndMetadata(50))
     assert run.owned.rewind() == 0, "an abort also undoes the seek, which would skip those records"
+
+
+def test_an_abort_after_a_seek_during_a_commit_commits_no_record_without_its_output() -> None:
+    run = Run()
+    tracker = run.poll(range(10))
+    for offset in range(10):
+        run.finish(tracker, offset)
+    _, in_flight = run.take()
+    assert in_flight is not None
+    run.owned.record_seek(0)
+    run.finish(run.poll(range(3)), 0)
+    run.owned.mark_committed(in_flight, 2)
+    run.outputs.discard()
+    assert run.owned.rewind() == 10
+    assert run.take() == ([], None)
