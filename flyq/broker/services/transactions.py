@@ -57,8 +57,8 @@ class TransactionHandlers:
     def tracked(self, handler: Callable[[ServiceRequest[Q], int], Awaitable[R]]) -> ServiceHandler[Q, R]:
         """Wrap `handler` to add a timeout, and to pass the connection's `seen_index` as `seen`.
 
-        `seen` is the Raft index that this broker had applied at the connection's previous transaction response, or when
-        it accepted the connection. The state machine uses it to detect a delayed duplicate of an earlier request (T1).
+        Each connection records this broker's applied Raft index when it opens, and again with every transaction
+        response. If the transaction has changed after that index, the request may be a delayed duplicate (T1).
         """
 
         async def run(request: ServiceRequest[Q], seen: int) -> Reply[R]:
@@ -86,7 +86,7 @@ class TransactionHandlers:
         decisions.check_timeout(message.transaction_timeout_ms, self._context.max_transaction_timeout_ms)
         await self._level.activate()
         await self._directory.groups()  # the offsets topic determines the coordinators
-        return _response(await self.apply(decisions.init_operation(message, seen, await self._candidate(request))))
+        return _response(await self.apply(decisions.init_operation(message, seen, await self._spare_id(request))))
 
     async def add_partitions(
         self, request: ServiceRequest[t.AddPartitionsToTransactionRequest], seen: int
@@ -111,7 +111,8 @@ class TransactionHandlers:
         """Open the transaction if needed. The group itself is recorded later, when its offsets are added."""
         message, image = request.message, self._context.image()
         # T1: trust the image only if this connection made the latest addition to the transaction. If the producer has
-        # used another broker, the image may still show its previous transaction.
+        # used another broker, the image may still show its previous transaction. `control_stamp` is the Raft index of
+        # the id's latest `add` or `end`, and `added_index` that of this connection's latest `add`.
         state = image.transactions.get(message.transactional_id)
         if state is not None and state.control_stamp == request.peer.added_index and decisions.is_open(image, message):
             return t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
@@ -133,8 +134,8 @@ class TransactionHandlers:
     async def end(self, request: ServiceRequest[t.EndTransactionRequest], seen: int) -> t.TransactionResponse:
         """Commit or abort. The response does not wait for the markers, because the decision is final (T4)."""
         message = request.message
-        candidate = await self._candidate(request) if decisions.needs_candidate(message) else None
-        return _response(await self.apply(decisions.end_operation(message, seen, self._context.wall_ms(), candidate)))
+        spare_id = await self._spare_id(request) if decisions.needs_spare_id(message) else None
+        return _response(await self.apply(decisions.end_operation(message, seen, self._context.wall_ms(), spare_id)))
 
     async def apply(self, operation: TransactionOperation) -> OperationResult:
         """Propose the operation, and return its result once this broker has applied it. Raises if it is refused."""
@@ -147,10 +148,11 @@ class TransactionHandlers:
             raise error
         return result
 
-    async def _candidate(self, request: ServiceRequest) -> decisions.Candidate:
+    async def _spare_id(self, request: ServiceRequest) -> decisions.SpareId:
+        """Allocate a producer id for the state machine to use if the transactional id needs a new one."""
         number = await self._ids.allocate()
         principal, image = request.peer.principal, self._context.image()
-        return decisions.Candidate(producer_id_for(number, principal, image), owner_of(principal, image))
+        return decisions.SpareId(producer_id_for(number, principal, image), owner_of(principal, image))
 
 
 def unknown_id(transactional_id: bytes) -> UnknownTransactionalId:

@@ -26,7 +26,7 @@ from flyq.model.messages.offset import OffsetCommitRequest
 from flyq.model.messages.producer import NO_ID
 
 
-class Candidate(NamedTuple):
+class SpareId(NamedTuple):
     """An unused producer id, in case the state machine needs a new one. `owner` identifies the caller's principal."""
 
     producer_id: int
@@ -48,10 +48,10 @@ def check_timeout(timeout_ms: int, limit_ms: int) -> None:
         )
 
 
-def init_operation(request: t.InitTransactionsRequest, seen: int, candidate: Candidate) -> InitProducer:
+def init_operation(request: t.InitTransactionsRequest, seen: int, spare_id: SpareId) -> InitProducer:
     return InitProducer(
-        request.transactional_id, candidate.producer_id, request.transaction_timeout_ms, request.producer_id,
-        request.producer_epoch, candidate.owner, seen,
+        request.transactional_id, spare_id.producer_id, request.transaction_timeout_ms, request.producer_id,
+        request.producer_epoch, spare_id.owner, seen,
     )  # fmt: skip
 
 
@@ -69,15 +69,15 @@ def offsets_operation(request: t.TransactionOffsetsRequest, seen: int, offsets: 
     )  # fmt: skip
 
 
-def needs_candidate(request: t.EndTransactionRequest) -> bool:
+def needs_spare_id(request: t.EndTransactionRequest) -> bool:
     """Return whether ending the transaction uses up the last epoch, so that a new producer id is needed (T2)."""
     return request.version_2 and request.producer_epoch >= LAST_EPOCH
 
 
 def end_operation(
-    request: t.EndTransactionRequest, seen: int, wall_ms: int, candidate: Candidate | None = None
+    request: t.EndTransactionRequest, seen: int, wall_ms: int, spare_id: SpareId | None = None
 ) -> EndTransaction:
-    new_producer_id, owner = candidate or (None, b"")
+    new_producer_id, owner = spare_id or (None, b"")
     return EndTransaction(
         request.transactional_id, request.producer_id, request.producer_epoch, request.commit, request.version_2,
         [offset_commit(commit, wall_ms) for commit in request.offsets] if request.commit else [],

@@ -406,8 +406,8 @@ class GroupConsumer(Consumer[K, V]):
                     collected.drop(state.tp)
         polled = self._still_assigned(collected.records)
         for owned, records in list(polled.items()):
-            # After a log truncation (C3), the offsets go back and all queued records are discarded. If the oldest
-            # record that the handlers have not finished precedes the polled records, seek to it so as not to skip it.
+            # If the leader's log was truncated (C3), this poll repeats offsets, and the records that wait for a handler
+            # will be discarded. Some may lie below the truncation point, so seek back to the oldest unfinished one.
             tracker = owned.tracker
             oldest = None if tracker is None or tracker.last < records[0].offset else tracker.oldest
             if oldest is not None and oldest < records[0].offset and owned.state is not None:
@@ -531,7 +531,7 @@ class GroupConsumer(Consumer[K, V]):
                     owned = session.assignments.of(chunk.state)
                     if owned is not None and session.may_deliver(owned):
                         return chunk
-                if session.undecided_for_good:
+                if session.outcome_never_known:
                     session.check()
                 if deadline is not None and deadline <= self._loop.time():
                     return None

@@ -55,7 +55,8 @@ class GroupSession:
         """An `OffsetConflict` from an automatic commit, which the next poll raises."""
         self.undecided: FlyqError | None = None
         """Set while it is unknown whether a transaction has committed this consumer's offsets."""
-        self.undecided_for_good = False
+        self.outcome_never_known = False
+        """Whether the outcome of a transaction with this consumer's offsets can no longer be learned."""
         self.group_id = group.group_id
         self.auto_commits = group.enable_auto_commit
         # Unless the application chose `auto_offset_reset`, a position below the log start moves to the log start.
@@ -274,7 +275,7 @@ class GroupSession:
         if self.conflict is not None:
             error, self.conflict = self.conflict, None
             raise error
-        if self.undecided_for_good and self.undecided is not None:
+        if self.outcome_never_known and self.undecided is not None:
             raise type(self.undecided)(self.undecided.message, self.undecided.details)
         if self.rebalance is not None and self.rebalance.fatal_error is not None and not self.assignments.by_key:
             raise self.rebalance.fatal_error
@@ -294,7 +295,7 @@ class GroupSession:
         `for_good` means that the transaction's outcome can never be known, so that every poll raises `error` too.
         """
         self.undecided = self.committer.refusal = error
-        self.undecided_for_good = for_good
+        self.outcome_never_known = for_good
         for owned in list(self.assignments.processing):
             owned.close_cursor()
         if for_good:

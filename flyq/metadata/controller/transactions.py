@@ -195,9 +195,13 @@ def _is_repeated(state: TransactionState, operation: EndTransaction) -> bool:
     cause = state.ending_of(operation.producer_id, operation.producer_epoch)
     is_current = (operation.producer_id, operation.producer_epoch) == (state.producer_id, state.producer_epoch)
     if is_current and (state.opened or operation.version_2):
-        return False  # In the original protocol an epoch spans transactions, so `cause` is from an earlier one.
+        # The request is for a transaction that has not ended. If `cause` is set, it describes an earlier transaction
+        # in the same epoch, which the original protocol allows.
+        return False
     if cause in ("timeout", "recovery"):
-        return operation.version_2 and not operation.commit  # Only version 2 tells the producer its new epoch.
+        # The broker has aborted the transaction and raised the epoch. An abort request may succeed only in version 2,
+        # whose response gives the producer the new epoch that it needs to continue.
+        return operation.version_2 and not operation.commit
     if cause not in ("commit", "abort"):
         return False
     if operation.commit != (cause == "commit"):

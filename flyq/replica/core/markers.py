@@ -71,8 +71,8 @@ class Markers:
     def _sweep(self, state: PartitionState) -> None:
         """Abort the log's open transactions whose outcome cannot be determined from the metadata (T11).
 
-        The image cannot be too old for this: it shows this leader's election, and every earlier leader admitted its
-        batches from an image that preceded that election.
+        This broker's metadata is recent enough to tell. It includes this leader's election, so it is newer than the
+        metadata against which earlier leaders checked their writes.
         """
         for producer_id, found in self._store.log.open_transactions.items():
             if reason := self._reason_to_sweep(state, producer_id, found):
@@ -86,7 +86,7 @@ class Markers:
         transactions = self._shared.image.transactions
         owner = transactions.of_producer(producer_id)
         if owner is not None and owner.commits_whole_epoch(state.id, producer_id, found.producer_epoch):
-            return ""  # committed, even if an unclean recovery has lost the markers of earlier transactions
+            return ""  # every transaction of this producer epoch committed, so these records cannot be aborted ones
         if found.leader_epoch < state.recovery_epoch:
             # The transaction predates an unclean recovery, which may have lost its abort marker. A decision in the
             # metadata may therefore belong to a later transaction.

@@ -157,18 +157,18 @@ class Service:
 
     def _operation(self, request: Any, seen: int) -> commands.TransactionOperation:
         if isinstance(request, messages.InitTransactionsRequest):
-            return decisions.init_operation(request, seen, self._candidate())
+            return decisions.init_operation(request, seen, self._spare_id())
         if isinstance(request, messages.AddPartitionsToTransactionRequest):
             return decisions.add_operation(request, seen, [(p.topic_id, p.partition) for p in request.partitions])
         if isinstance(request, messages.AddGroupToTransactionRequest):
             return decisions.add_operation(request, seen, ())
         if isinstance(request, Offsets):
             return decisions.offsets_operation(request.message, seen, [request.offset])
-        candidate = self._candidate() if decisions.needs_candidate(request) else None
-        return decisions.end_operation(request, seen, self._wall_ms(), candidate)
+        spare_id = self._spare_id() if decisions.needs_spare_id(request) else None
+        return decisions.end_operation(request, seen, self._wall_ms(), spare_id)
 
-    def _candidate(self) -> decisions.Candidate:
-        return decisions.Candidate(next(self._world.producer_ids))
+    def _spare_id(self) -> decisions.SpareId:
+        return decisions.SpareId(next(self._world.producer_ids))
 
     def _wall_ms(self) -> int:
         return self.node.clock.wall_ms()

@@ -159,15 +159,16 @@ async def read_for_cut(
 ) -> Reply[b.ExportRecordsResponse]:
     """Read batches for a backup. Raises `FlyqError`.
 
-    A cut is the Raft index at which a backup is taken. The response reports the lowest cut at which the backup can use
-    these batches and still contain only whole transactions (T12).
+    A backup keeps the transactions that had committed by one Raft index, its cut (T12). Compaction makes committed
+    records look like ordinary ones, which a restore cannot leave out. The response therefore says how recent the cut
+    must be for the backup to use these batches.
     """
     leader_epoch = partition.leader_epoch
     if message.cut is not None:
         cuts.check_marked(message.cut)
     elif cuts.transactions_in_use:
         raise UnsupportedVersion(
-            "this cluster uses transactions, which this version of `flyq admin backup` could copy in part; upgrade "
+            "this cluster uses transactions, and this version of `flyq admin backup` cannot keep them whole; upgrade "
             "FlyQ on the machine that creates the backup"
         )
     reply = await _read(partition, message, size_limit)
