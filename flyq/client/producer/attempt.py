@@ -20,6 +20,7 @@ from flyq.client.producer.columns import size_of
 from flyq.client.serialization import RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
+from flyq.model.limits import MAX_HEADERS_PER_RECORD
 from flyq.records.builder import check_timestamp
 from flyq.records.message import Headers, HeadersLike, copy_headers
 
@@ -67,6 +68,23 @@ class _Topic(NamedTuple):
     delivery: Delivery
 
 
+def _plain_headers_size(headers: Headers) -> int:
+    """Return what the headers add to `record_size`, or -1 unless they are tuples of an ASCII name and bytes.
+
+    Such headers, which a consumer returns, are valid and immutable. Encoding and copying them would take a fifth of the
+    CPU time of a run.
+    """
+    size = 5
+    for header in headers:
+        if type(header) is not tuple or len(header) != 2:
+            return -1
+        name, value = header
+        if type(name) is not str or type(value) is not bytes or not name.isascii():
+            return -1
+        size += 11 + len(name) + len(value)
+    return size if 0 < len(headers) <= MAX_HEADERS_PER_RECORD else -1
+
+
 class SendHolder:
     """Validates and holds the sends of one producer's attempts. Any thread may call `hold`."""
 
@@ -105,8 +123,13 @@ class SendHolder:
         try:
             if serializer is not None:
                 key, value = serializer.key(key), serializer.value(value)
-            if type(value) is bytes and not headers and (key is None or type(key) is bytes):
-                size, copied = PER_RECORD + len(value) + (len(key) if key else 0), None
+            copied: Headers | None = None
+            size = 0
+            if headers:
+                copied = tuple(headers) if type(headers) is tuple or type(headers) is list else ()
+                size = _plain_headers_size(copied)
+            if size >= 0 and type(value) is bytes and (key is None or type(key) is bytes):
+                size += PER_RECORD + len(value) + (len(key) if key else 0)
             else:
                 size, copied = size_of(key, value, headers), copy_headers(headers) if headers else None
             if type(topic) is not str:
