@@ -388,6 +388,8 @@ class Log:
 
         It is never below the log start offset.
         """
+        if not self.has_transactions:
+            return self._high_watermark
         return max(min(self._high_watermark, self._transactions.first_open_offset), self._range.start)
 
     @property
