@@ -16,6 +16,7 @@
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
 #   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--full
 #   make bench-compare    compare two commits, interleaved                       BASE= HEAD= RUNS=10 ARGS="-k fetch"
+#   make bench-transactions  measure transactions and update docs/benchmarks     ARGS=--list
 #   make failover         measure failover time                                  RUNS=200
 #   make soak             check for leaks and lost records under sustained load  MINUTES=60
 #   make clean            remove .venv, caches, the manual and other build output
@@ -45,7 +46,7 @@ BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
-.PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare failover soak clean
+.PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean
 .DELETE_ON_ERROR:
 
 demo: $(VENV)/.installed-demo
@@ -112,6 +113,9 @@ bench: $(VENV)/.installed-test
 
 bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)
+
+bench-transactions: $(VENV)/.installed-test
+	$(PY) -m bench.transactions $(ARGS)
 
 failover: $(VENV)/.installed-test
 	$(PY) -m bench.failover $(if $(RUNS),--runs $(RUNS)) $(ARGS)

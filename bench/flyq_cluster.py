@@ -61,7 +61,7 @@ class FlyqCluster:
             await self._launch(1, new_session, "dev", "--port", "0", "--data-dir", str(self.directory / "1"))
             self.addresses[1] = await self._children[1].read_line("FlyQ is ready at ", _START_TIMEOUT_SECONDS)
             return
-        for broker in self.addresses:
+        for broker in sorted(self.addresses.keys() - self._children.keys()):
             await self._launch(broker, new_session, "serve", "-c", str(self.directory / str(broker) / "flyq.toml"))
         deadline = time.perf_counter() + _START_TIMEOUT_SECONDS
         for broker, address in self.addresses.items():
@@ -88,6 +88,10 @@ class FlyqCluster:
         statuses = [await child.stop(60) for child in children.values()]
         if any(statuses):
             raise RuntimeError(f"the brokers exited with statuses {statuses}; see {self.directory}")
+
+    async def kill_broker(self, broker: int) -> None:
+        """Kill one of several brokers. `start` starts it again."""
+        await self._children.pop(broker).kill()
 
     async def kill(self) -> None:
         children, self._children = self._children, {}

@@ -10,9 +10,10 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -35,6 +36,9 @@ _WEIGHTS = {1: 1.0, 3: 1.5}
 """The relative time that a row needs, by cluster size."""
 
 
+Measure = Callable[[Sequence[Row], Options, float, Callable[[Row, Sample | str], None]], Coroutine[Any, Any, None]]
+
+
 def positive(number_type: Callable[[str], float]) -> Callable[[str], float]:
     def number(text: str) -> float:
         value = number_type(text)
@@ -45,7 +49,7 @@ def positive(number_type: Callable[[str], float]) -> Callable[[str], float]:
     return number
 
 
-def command_line(argv: Sequence[str]) -> str:
+def command_line(argv: Sequence[str], module: str = "bench.headline") -> str:
     """Return the command to publish with the results, without local paths."""
     words, kept = iter(argv), []
     for word in words:
@@ -53,7 +57,7 @@ def command_line(argv: Sequence[str]) -> str:
             next(words, None)
         elif not word.startswith(("--output=", "--directory=")):
             kept.append(word)
-    return " ".join(["python -m bench.headline", *kept])
+    return " ".join([f"python -m {module}", *kept])
 
 
 def arguments() -> argparse.ArgumentParser:
@@ -106,7 +110,14 @@ async def measure(
                 durations |= dict.fromkeys(group, elapsed / len(group))
 
 
-def run(args: argparse.Namespace, command: str, rows: Sequence[Row], results: Results, output: Path | None) -> None:
+def run(
+    args: argparse.Namespace,
+    command: str,
+    rows: Sequence[Row],
+    results: Results,
+    output: Path | None,
+    measure: Measure = measure,
+) -> None:
     """Measure `rows` as a new session of `results`, saving after each run."""
     versions = describe_versions() | {"accelerator": "on" if accelerator.ENABLED else "off"}
     for system in sorted({row.system for row in rows} & SYSTEMS.keys()):

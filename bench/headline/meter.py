@@ -58,7 +58,9 @@ class Meter:
         self._start_times = self._clocks()
         self._deadline = self._start_times[0] + self._job.seconds - self._totals[0]
 
-    def stop(self) -> None:
+    def stop(self, records: int = 0) -> None:
+        """Stop the clock, and add `records` that `chunks` and `checkpoint` did not count."""
+        self._records += records
         for index, now in enumerate(self._clocks()):
             self._totals[index] += now - self._start_times[index]
 

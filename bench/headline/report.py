@@ -91,11 +91,11 @@ def target_line(results: Results, target: Target) -> list[str]:
     return [*cells, f"{ratio:.2f}", bound, ", ".join(notes)]
 
 
-def target_tables(results: Results, targets: Sequence[Target]) -> str:
+def target_tables(results: Results, targets: Sequence[Target], sections: Sequence[str] = SECTIONS) -> str:
     """Return one Markdown table per section."""
     header = ("Measurement", "Setup", "FlyQ", "Reference", "Runs", "Ratio", "Target", "Result")
     parts = []
-    for section in SECTIONS:
+    for section in sections:
         if lines := [target_line(results, target) for target in targets if target.section == section]:
             parts += [f"### {section}", markdown_table(header, lines, {2, 3, 4, 5, 6})]
     return "\n\n".join(parts)
@@ -124,11 +124,16 @@ def _describe(session: Session) -> str:
     )
 
 
-def _replace_generated(path: Path, text: str) -> None:
-    before, begin, rest = path.read_text().partition(BEGIN_MARKER)
+def sessions_and_rows(results: Results) -> str:
+    sessions = "\n".join(f"{number}. {_describe(session)}" for number, session in enumerate(results.sessions, 1))
+    return f"## Sessions\n\n{sessions}\n\n## Rows\n\n{details(results)}"
+
+
+def replace_generated(path: Path, text: str, marker: str = BEGIN_MARKER) -> None:
+    before, begin, rest = path.read_text().partition(marker)
     _, end, after = rest.partition(END_MARKER)
     if not begin or not end:
-        raise ValueError(f"{path} needs the lines {BEGIN_MARKER} and {END_MARKER}")
+        raise ValueError(f"{path} needs the lines {marker} and {END_MARKER}")
     path.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}")
 
 
@@ -140,6 +145,5 @@ def write_pages(results: Results, docs: Path) -> None:
         target for target in make_targets(full=True) if target in default or set(map(str, target.rows)) <= measured
     ]
     commits = " and ".join(dict.fromkeys(session.versions["commit"] for session in results.sessions))
-    _replace_generated(docs / "summary.md", f"Measured at commit {commits}.\n\n{target_tables(results, targets)}")
-    sessions = "\n".join(f"{number}. {_describe(session)}" for number, session in enumerate(results.sessions, 1))
-    _replace_generated(docs / "results.md", f"## Sessions\n\n{sessions}\n\n## Rows\n\n{details(results)}")
+    replace_generated(docs / "summary.md", f"Measured at commit {commits}.\n\n{target_tables(results, targets)}")
+    replace_generated(docs / "results.md", sessions_and_rows(results))

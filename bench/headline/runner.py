@@ -52,7 +52,7 @@ class Runner:
         for source in dict.fromkeys(row.source for row in group):
             pending = [row for row in group if row.source == source]
             try:
-                async with asyncio.timeout((len(pending) + 3) * time_limit(source, self._options)):
+                async with asyncio.timeout(self._time_limit(source, len(pending))):
                     if source.action == "produce":
                         await self._measure_throughput(source, pending)
                     else:
@@ -62,6 +62,10 @@ class Runner:
                 for row in pending:
                     self._report(row, reason)
                 await self._stop(source.system)  # the next row gets new brokers without leftover data
+
+    def _time_limit(self, source: Row, rows: int) -> float:
+        """Return the seconds after which rows with one source count as hung, including the start of their brokers."""
+        return (rows + 3) * time_limit(source, self._options)
 
     async def _measure_throughput(self, source: Row, pending: list[Row]) -> None:
         """Run a producer and then the consumers of its topic, removing each reported row from `pending`."""

@@ -1,0 +1,117 @@
+"""The timed loops of FlyQ's client."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+from bench.headline.meter import Meter, Sample
+from bench.headline.records import CHUNK, Record
+from bench.stats import latency_ms
+from bench.transactions.job import CopyJob, input_records, verify_copy
+from bench.transactions.plan import COMMIT_SECONDS
+from flyq import Client, ConsumerRecord, connect
+from flyq.errors import TransactionAborted
+
+_WAITING_HANDLERS = 1000
+"""The concurrency at least once, where every handler waits for an acknowledgement."""
+
+
+async def measure(job: CopyJob, meter: Meter) -> Sample:
+    async with connect(job.address) as client:
+        records = input_records(job.records)
+        gc.freeze()
+        async with client.producer() as producer:
+            for start in range(0, len(records), 10 * CHUNK):
+                await producer.send_many(job.topic, records[start : start + 10 * CHUNK])
+        if job.action == "pipeline":
+            counts, sample = [await _pipeline(client, job, meter)], {}
+        else:
+            counts, sample = await _transactions(job, meter)
+        committed = [await client.admin.group_offsets(group) for group in job.groups]
+        offsets = [sum(commit.offset for commit in commits.values()) for commits in committed]
+        verify_copy(job, counts, offsets, await _read(client, job.output))
+    return sample
+
+
+async def _read(client: Client, topic: str) -> list[Record]:
+    """Return a topic's committed records."""
+    records: list[Any] = []
+    async with client.consumer(topic, auto_offset_reset="earliest") as consumer:
+        while any(lag.records for lag in (await consumer.lag()).values()):
+            for polled in (await consumer.getmany(timeout_ms=100, max_records=100 * CHUNK)).values():
+                records += [(record.key, record.value, record.headers) for record in polled]
+    return cast("list[Record]", records)
+
+
+async def _transactions(job: CopyJob, meter: Meter) -> tuple[list[int], Sample]:
+    """Copy one record per transaction. Returns each worker's count, including an untimed first transaction."""
+    interval = 0.0 if job.action == "single" else COMMIT_SECONDS
+    counts, durations = [0] * job.workers, []
+
+    async def open_worker(number: int, name: str) -> Callable[[], Awaitable[None]]:
+        client = await stack.enter_async_context(connect(job.address))
+        producer = await stack.enter_async_context(client.producer(transactional_id=name))
+        consumer = client.consumer(job.topic, group_id=name, auto_offset_reset="earliest", enable_auto_commit=False)
+        await stack.enter_async_context(consumer)
+
+        async def copy_record() -> None:
+            record = await consumer.getone()
+            with contextlib.suppress(TransactionAborted):  # the consumer returns the record again
+                async with producer.transaction() as transaction:
+                    transaction.add_offsets(consumer)
+                    await producer.send(job.output, record.value, key=record.key, headers=record.headers)
+                counts[number] += 1
+
+        await copy_record()
+        return copy_record
+
+    async def work(number: int, copy_record: Callable[[], Awaitable[None]]) -> None:
+        due = begin + interval * number / job.workers
+        while due < begin + job.seconds and counts[number] < job.records:
+            if interval:
+                await asyncio.sleep(due - time.perf_counter())
+            started = time.perf_counter()
+            await copy_record()
+            durations.append(time.perf_counter() - started)
+            due = max(due + interval, time.perf_counter())
+
+    async with contextlib.AsyncExitStack() as stack:
+        workers = await asyncio.gather(*(open_worker(number, name) for number, name in enumerate(job.groups)))
+        print("started", flush=True)
+        untimed, begin = sum(counts), time.perf_counter()
+        meter.start()
+        await asyncio.gather(*(work(number, worker) for number, worker in enumerate(workers)))
+        meter.stop(sum(counts) - untimed)
+    return counts, latency_ms(durations) | {"longest": max(durations) * 1000}
+
+
+async def _pipeline(client: Client, job: CopyJob, meter: Meter) -> int:
+    """Copy the whole input with `run`, timed from the first record to the last commit."""
+    count, output, [name] = 0, job.output, job.groups
+    exactly_once, waits = job.client == "exactly-once", job.client == "at-least-once"
+    producer = client.producer(transactional_id=name if exactly_once else None)
+    consumer = client.consumer(job.topic, group_id=name, auto_offset_reset="earliest")
+    send = producer.send_and_wait if waits else producer.send
+
+    async def handler(record: ConsumerRecord) -> None:
+        nonlocal count
+        count += 1
+        if count == 1:
+            meter.start()
+        elif count == job.records:
+            tasks.create_task(consumer.aclose())
+        await send(output, record.value, key=record.key, headers=record.headers)
+
+    async with producer, consumer, asyncio.TaskGroup() as tasks:
+        if waits:
+            await consumer.run(handler, concurrency=_WAITING_HANDLERS)
+        else:
+            await consumer.run(handler, exactly_once=producer if exactly_once else None)
+        await producer.flush()
+        meter.stop(count)
+    return count

@@ -1,0 +1,39 @@
+"""The rows to measure and the targets that compare them."""
+
+from __future__ import annotations
+
+from bench.headline.plan import Row, Setup, Target
+
+WORKERS = 50
+COMMIT_SECONDS = 0.1
+"""The interval between the transactions of a worker, and of confluent-kafka's pipeline."""
+
+SINGLE = "One record and its offset per transaction, against confluent-kafka on Kafka"
+LOAD = f"{WORKERS} workers that commit every 100 ms"
+PIPELINE = "Copying the standard records with `run(exactly_once=...)`"
+MEMORY = "Memory"
+SECTIONS = (SINGLE, LOAD, PIPELINE, MEMORY)
+
+KAFKA_SINGLE = Row(Setup(3, partitions=1), "single", "kafka", "confluent")
+KAFKA_PIPELINE = Row(Setup(), "pipeline", "kafka", "confluent")
+WORKERS_ROW = Row(Setup(3, "fsync"), "workers", "flyq", "native")
+LOADED_FAILOVER = WORKERS_ROW._replace(action="failover")
+_EXACTLY_ONCE = Row(Setup(), "pipeline", "flyq", "exactly-once")
+
+TARGETS = [
+    *(
+        Target(SINGLE, label, Row(Setup(3, durability, 1), "single", "flyq", client), (KAFKA_SINGLE,), 1)
+        for durability in ("os", "fsync")
+        for client, label in (("native", "FlyQ's client"), ("confluent", "confluent-kafka"))
+    ),
+    Target(LOAD, "transactions / scheduled", WORKERS_ROW, WORKERS / COMMIT_SECONDS, 0.95),
+    Target(LOAD, "failover / no workers", LOADED_FAILOVER, (LOADED_FAILOVER._replace(client="idle"),), 1.25, "seconds"),
+    Target(LOAD, "failover / limit", LOADED_FAILOVER, 4, 1, "seconds"),
+    Target(PIPELINE, "against at least once", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="at-least-once"),), 0.8),
+    Target(PIPELINE, "against unconfirmed sends", _EXACTLY_ONCE, (_EXACTLY_ONCE._replace(client="unconfirmed"),), None),
+    Target(PIPELINE, "against confluent-kafka on Kafka", _EXACTLY_ONCE, (KAFKA_PIPELINE,), 1),
+    *(
+        Target(MEMORY, "idle broker / limit", Row(Setup(nodes, partitions=1), "start", "flyq"), 70, 1, "memory")
+        for nodes in (1, 3)
+    ),
+]
