@@ -16,7 +16,7 @@ TP = flyq.TopicPartition("t", 0)
 SECOND = timedelta(seconds=1)
 # A valid argument for each annotation prefix.
 VALID = {
-    ("str", "bytes", "GroupName"): "t",
+    ("str", "bytes", "GroupName", "TransactionalIdName"): "t",
     ("int", "float", "bool"): 1,
     ("Mapping",): {},
     ("Iterable", "Sequence"): [],

@@ -89,7 +89,8 @@ async def test_find_coordinator(broker: Broker, raw: RawClient) -> None:
     assert f"{old.host}:{old.port}" == broker.kafka_address
     batch = await raw.call(g.FindCoordinatorRequest(coordinator_keys=["g", "x" * 256]))
     assert [(c.node_id, c.error_code) for c in batch.coordinators] == [(old.node_id, 0), (-1, Code.INVALID_GROUP_ID)]
-    assert (await raw.call(g.FindCoordinatorRequest("tx", 1), 2)).error_code == 53
+    transactional = await raw.call(g.FindCoordinatorRequest("tx", 1), 2)
+    assert (transactional.node_id, transactional.error_code) == (old.node_id, 0)
 
 
 async def test_invalid_joins(raw: RawClient) -> None:
