@@ -51,7 +51,7 @@ class _QueuedRequest(msgspec.Struct, frozen=True):
 class ProduceQueue:
     """The pending produce requests of one partition in one leader epoch.
 
-    `on_append` is called with the data, base offset and next offset of each append.
+    `on_append` is called with the data, base offset, next offset and time of each append.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class ProduceQueue:
         shared: ReplicationState,
         store: Store,
         leader_epoch: int,
-        on_append: Callable[[memoryview, int, int], None],
+        on_append: Callable[[memoryview, int, int, Now], None],
     ) -> None:
         self._shared = shared
         self._store = store
@@ -141,7 +141,7 @@ class ProduceQueue:
                 self._store.fail(error)
             return False
         self._store.appended(result, now)
-        self._on_append(data, result.base_offset, result.next_offset)
+        self._on_append(data, result.base_offset, result.next_offset, now)
         self.markers.appended(len(batches), result.next_offset)
         return True
 
@@ -194,7 +194,7 @@ class ProduceQueue:
             self._reject(queued, error)
             return False
         self._store.appended(result, now)
-        self._on_append(data, result.base_offset, result.next_offset)
+        self._on_append(data, result.base_offset, result.next_offset, now)
         if duplicates is None:
             self._await_acks(queued, result.next_offset, result.base_offset, result.next_offset)
         else:

@@ -126,10 +126,13 @@ class Pusher:
         progress = self.followers.get(broker)
         return NONE if progress is None else progress.flushed
 
-    def appended(self, data: memoryview, start: int, next_offset: int) -> None:
+    def appended(self, data: memoryview, start: int, next_offset: int, now: Now) -> None:
         """Cache an append of the offsets [start, next_offset) for the followers."""
         if self.followers:
             self.tail.add(data, start, next_offset)
+            for progress in self.followers.values():
+                if progress.matched >= start:  # L7: an idle partition gets no ticks, so its lag starts only now
+                    progress.note_caught_up(start, now.seconds)
 
     # -- sending --------------------------------------------------------------------------------------------
 

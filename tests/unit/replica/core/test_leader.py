@@ -21,7 +21,7 @@ from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, PeerFrame, pushed_batches
-from flyq.replica.core.outputs import FlushAll, MarkDamaged, SetAside, Sync
+from flyq.replica.core.outputs import FlushAll, MarkDamaged, Now, SetAside, Sync
 from flyq.replica.core.progress import WATERMARK_SECONDS
 from flyq.storage.producers.snapshot import decode_snapshot
 from tests.support.replicas import Bench
@@ -276,6 +276,17 @@ def test_l5_an_unresolved_proposal_counts(bench: Bench) -> None:
 
 
 def test_l7_a_follower_lagging_five_seconds_leaves_the_isr(bench: Bench) -> None:
+    bench.produce("a")
+    bench.run()
+    bench.ack(2, 1)
+    bench.advance(4.9)
+    assert bench.out.isr_proposals == []
+    bench.advance(0.2)
+    assert [proposal.isr for proposal in bench.out.isr_proposals] == [[1, 2]]
+
+
+def test_l7_the_time_in_which_a_partition_was_idle_is_not_lag(bench: Bench) -> None:
+    bench.now = Now(bench.now.seconds + 60, bench.now.wall_ms + 60_000)  # an idle replica gets no ticks
     bench.produce("a")
     bench.run()
     bench.ack(2, 1)
