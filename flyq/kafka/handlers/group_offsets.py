@@ -91,9 +91,10 @@ async def _fetch(call: Call, query: t.GroupQuery, require_stable: bool) -> t.Gro
         offsets = (await call.run(message, NamedOffsetsResponse)).partitions
     except FlyqError as error:
         code = kafka_code(error, GROUP_ERRORS)
-        # Not every client retries an OffsetFetch after COORDINATOR_NOT_AVAILABLE, so send NOT_COORDINATOR instead.
-        if code is Code.COORDINATOR_NOT_AVAILABLE:
-            code = Code.NOT_COORDINATOR
+        # After either of these codes, librdkafka does not retry, and never reads the partitions that it was assigned.
+        # Closing the connection still makes clients look for the coordinator again, in case this broker is isolated.
+        if code in (Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR):
+            code, call.session.closing = Code.COORDINATOR_LOAD_IN_PROGRESS, True
     # Repeat the group's error for each partition. Otherwise a client that checks only the partitions would conclude
     # that nothing is committed, and reset its position.
     results = (
