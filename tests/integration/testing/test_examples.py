@@ -16,11 +16,11 @@ from tests.support.commands import ROOT
 
 _BUILT = shutil.ignore_patterns("__pycache__", ".pytest_cache", "*.so")
 _PYTEST = """
-import flyq, pytest, sys
+import flyq, importlib, pytest, sys
 
 assert flyq.__file__.startswith(sys.prefix)
 assert pytest.main(["-W", "error", "-o", "asyncio_default_fixture_loop_scope=function"]) == 0
-assert "@pytest_ar" not in vars(sys.modules["flyq.app.broker"]), "pytest recompiled the broker"
+assert "@pytest_ar" not in vars(importlib.import_module("flyq.app.broker")), "pytest recompiled the broker"
 """
 
 
