@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 import flyq
 from flyq.model import errors
@@ -115,6 +115,11 @@ def _retried(call: Callable[[], None]) -> None:
         try:
             return call()
         except KafkaException as error:
+            if error.args[0].code() == KafkaError._TIMED_OUT:
+                # librdkafka can wait for ever for a coordinator that has left the cluster, so restart, as an
+                # application would. If the brokers are at fault, the next worker is stuck too.
+                _log.info("gave up: %r", error)
+                os._exit(GAVE_UP)
             if not error.args[0].retriable():
                 raise
 
