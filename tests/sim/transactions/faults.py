@@ -137,14 +137,20 @@ class TransactionFaults(Faults):
             return source is None or source.position == before.get(source, 0)
 
         workers.may_begin = is_behind
-        self._await("no commit", lambda: [worker.name for worker in workers.current if is_behind(worker.input)])
+
+        def behind() -> list[bytes]:
+            # A deletion that was in flight may have removed the last topic.
+            return [worker.name for worker in workers.current if is_behind(worker.input) and world.partitions()]
+
+        self._await("no commit", behind)
         self._await("hanging transaction", self._unfinished)
         self._check_replicas()
 
     def check_final_state(self) -> None:
         """Called once the replicas have converged, apart from sole replicas whose flush failed (S3)."""
         for node in self.world.all_nodes:
-            if node.offline:
+            replicas = node.engine.replicas.values() if node.engine else ()
+            if node.offline or any(replica.damage and replica.state.is_sole_replica(node.id) for replica in replicas):
                 self.world.die(node, power=False)  # the restart gives up the damaged log, as an operator would
         self._await("hanging transaction", self._unfinished)
         if not self.world.compacts:

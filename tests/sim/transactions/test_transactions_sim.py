@@ -35,6 +35,14 @@ def test_no_invariant_is_violated(protocol: str) -> None:
     assert all(counts[kind] for kind in ("transaction committed", "attempt aborted", "record hidden", "record read"))
 
 
+def test_a_sole_replica_that_proves_corrupt_after_a_failed_flush_is_recovered() -> None:
+    assert run_seed(2_015_218_029).counts["sole replica flush failed"]
+
+
+def test_no_commit_is_expected_after_the_last_topic_was_deleted() -> None:
+    assert not run_seed(2_015_217_705).partitions()
+
+
 def test_the_same_seed_gives_the_same_trace() -> None:
     first, second = run_seed(4711, 600), run_seed(4711, 600)
     assert (first.digest, first.steps, first.counts) == (second.digest, second.steps, second.counts)
