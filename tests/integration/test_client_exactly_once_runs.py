@@ -15,7 +15,7 @@ import flyq
 from flyq import Client, ConsumerRecord, Retry, TopicPartition
 from flyq.model import errors as e
 from flyq.testing import FlyqBroker
-from tests.support.client_transactions import EndRequests, until, values
+from tests.support.client_transactions import EndRequests, until, values, wait_for_slow_responses
 from tests.support.timeouts import HANG_SECONDS
 
 COUNT = 200
@@ -25,7 +25,8 @@ QUICK = Retry(attempts=3, backoff="1ms")
 
 
 @pytest.fixture
-async def client(flyq_broker: FlyqBroker) -> AsyncIterator[Client]:
+async def client(flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Client]:
+    wait_for_slow_responses(monkeypatch)
     async with flyq.connect(
         flyq_broker.bootstrap_servers, retry_backoff_ms=5, retry_backoff_max_ms=50, close_timeout_ms=HANG_SECONDS * 1000
     ) as client:

@@ -15,7 +15,7 @@ from flyq.model import errors as e
 from flyq.model.messages.transaction import AbortTransactionRequest, TransactionResponse
 from flyq.protocol import apis
 from flyq.testing import FlyqBroker
-from tests.support.client_transactions import EndRequests, until, values
+from tests.support.client_transactions import EndRequests, until, values, wait_for_slow_responses
 from tests.support.fake_broker import FakeBroker
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
@@ -24,7 +24,8 @@ MANUAL: dict[str, Any] = {"group_id": "g", "enable_auto_commit": False, "auto_of
 
 
 @pytest.fixture
-async def client(flyq_broker: FlyqBroker) -> AsyncIterator[Client]:
+async def client(flyq_broker: FlyqBroker, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Client]:
+    wait_for_slow_responses(monkeypatch)
     async with flyq.connect(flyq_broker.bootstrap_servers, retry_backoff_ms=5, retry_backoff_max_ms=50) as client:
         await client.admin.alter_group("g", {"heartbeat.interval.ms": 100})
         await client.admin.create_topics({name: {"num_partitions": 1} for name in ["in", "out"]})

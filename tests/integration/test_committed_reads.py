@@ -42,6 +42,7 @@ LEVELS = pytest.mark.parametrize(
 @pytest.fixture
 async def broker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Broker]:
     monkeypatch.setattr(group_lag, "CACHE_SECONDS", 0)
+    monkeypatch.setattr("flyq.testing.helpers._GRACE_SECONDS", TIMEOUT)  # all the time that a wait of 0 s has
     async with kafka_broker(tmp_path) as broker:
         yield broker
 
@@ -297,4 +298,9 @@ async def test_forwarded_reads_keep_their_isolation_level(tmp_path: Path) -> Non
             for path in ("records?", "lookup?field=key&value=k&order=oldest&"):
                 _, body = await follower.get(f"/v1/topics/t/{path}isolation_level={level}", TIMEOUT)
                 assert [(r["offset"], r["value"].encode()) for r in json.loads(body)["records"]] == expected
-        assert json.loads((await follower.get("/v1/groups/g", TIMEOUT))[1])["lag"] == len(OPEN)
+
+        async def shows_the_lag() -> bool:
+            status, body = await follower.get("/v1/groups/g", TIMEOUT)
+            return status == 200 and json.loads(body)["lag"] == len(OPEN)
+
+        await cluster.until(shows_the_lag, "the follower has applied the commit and shows the lag")

@@ -6,11 +6,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from flyq import Client
+from flyq.client.producer import transaction_driver
 from flyq.model.errors import ConnectionLost
 from flyq.protocol import apis
 from flyq.testing import FlyqBroker
 from tests.support.timeouts import HANG_SECONDS
+
+
+def wait_for_slow_responses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a stall from timing out a commit, after which a fenced producer would report an unknown outcome."""
+    monkeypatch.setattr(transaction_driver, "_RETRY_SECONDS", HANG_SECONDS)
 
 
 class EndRequests:

@@ -61,8 +61,12 @@ class RawProducer:
         part = m.ProducePartition(topic_id, partition, len(batch))
         request = m.ProduceRequest([part], transactional_id=self.name, add_partitions=True)
         async with asyncio.timeout(TIMEOUT):
-            response: Any = (await self.connection.start_call(apis.PRODUCE, request, [batch]))[0]
-        result: m.ProduceResult = response.partitions[0]
+            while True:
+                response: Any = (await self.connection.start_call(apis.PRODUCE, request, [batch]))[0]
+                result: m.ProduceResult = response.partitions[0]
+                if result.error != TransactionNotReady.code:  # a stall can outlast the broker's hold of the write
+                    break
+                await asyncio.sleep(0.02)
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
         self._sequences[topic_id, partition] += 1

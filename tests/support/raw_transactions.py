@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import flyq
-from flyq.model.errors import error_from_code
+from flyq.model.errors import LeaseExpired, NotLeader, NotReady, TransactionNotReady, UnknownTopicId, error_from_code
 from flyq.model.messages import core as m
 from flyq.model.messages import transaction as t
 from flyq.net.client import ClientConnection
@@ -25,6 +25,8 @@ ABORTED = [(3, b"a1"), (4, b"a2"), (7, b"a3"), (11, b"a4")]
 EVERYTHING = sorted(COMMITTED + ABORTED)
 END = 13
 """The offsets and values that `TransactionWriter.write_sample` writes, and its end offset."""
+_NOT_YET = {error.code for error in (LeaseExpired, NotLeader, NotReady, TransactionNotReady, UnknownTopicId)}
+"""The errors of a leader that is slow to open the new partition, or to add it to a transaction."""
 
 
 class TransactionWriter:
@@ -62,7 +64,12 @@ class TransactionWriter:
             )
             request.transactional_id, request.add_partitions = self._id(transaction), True
             self._producers[transaction] = producer_id, epoch, sequence + len(values)
-        [result] = (await self.call(apis.PRODUCE, request, [batch]))[0].partitions
+        async with asyncio.timeout(TIMEOUT):
+            while True:
+                [result] = (await self.call(apis.PRODUCE, request, [batch]))[0].partitions
+                if result.error not in _NOT_YET:
+                    break
+                await asyncio.sleep(0.02)
         if result.error:
             raise error_from_code(result.error, result.message, result.details)
         assert result.base_offset == self.end
