@@ -16,6 +16,8 @@ from flyq.protocol import apis
 from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import TRANSACTIONAL, iter_headers
 from flyq.records.markers import marker_batch
+from flyq.replica.core.backup_cuts import BackupCuts
+from flyq.storage.log.log import Log
 from tests.support.backups import COMPACTED, ORDERS, back_up, broker, compact, contents, files, produce, restore
 from tests.support.kafka_batches import changed
 from tests.support.raw_transactions import COMMITTED, END, transaction_writer
@@ -126,6 +128,29 @@ async def test_compaction_after_the_cut_moves_the_cut(source, writer, target, pa
         assert files(path) == before
         return
     await back_up(source, path, replace_the_key)
+    assert (4, b"new" * 1000) in await restored(target, path)
+    assert (await target.admin.group_offsets("later"))[ORDERS].offset == 1
+
+
+async def test_election_after_the_cut_moves_the_cut(source, writer, target, path, monkeypatch):
+    """The new leader received compacted batches as a follower, and neither its log nor the topic's configs show it."""
+
+    async def compact_and_elect():
+        await writer.write("one", b"new" * 1000)
+        await writer.finish("one", commit=True)
+        await produce(source, "xyz")
+        await source.admin.reset_group_offsets("later", {ORDERS: 1})
+        await compact(source, 3)
+        await source.admin.alter_configs("orders", {"cleanup.policy": "delete"})
+        monkeypatch.setattr(Log, "compacted_to", property(lambda _: 0))
+        (partition,) = source.broker.core._partitions.partitions
+        leader = partition.replica.leader
+        leader.backup_cuts = BackupCuts(leader.backup_cuts._shared, partition.replica.store, leader.markers)
+
+    await source.admin.alter_configs("orders", COMPACTED | {"delete.retention.ms": "1d"})
+    for _ in range(4):
+        await writer.write(None, b"old" * 1000)
+    await back_up(source, path, compact_and_elect)
     assert (4, b"new" * 1000) in await restored(target, path)
     assert (await target.admin.group_offsets("later"))[ORDERS].offset == 1
 

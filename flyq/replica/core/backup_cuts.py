@@ -40,16 +40,16 @@ class BackupCuts:
         self._compacted_at = self._shared.image.index
         self._compacted_below = max(self._compacted_below, end_offset)
 
-    def lowest_cut(self, offset: int, is_compacted: bool) -> int:
+    def lowest_cut(self, offset: int) -> int:
         """Return the lowest cut that a backup may have if it includes the batches just read at `offset`.
 
         Compaction clears the transactional flag of committed batches, and removes older records with the same keys
-        (T9). A restore can then no longer leave those transactions out. `is_compacted` says whether the topic is or
-        was compacted.
+        (T9). A restore can then no longer leave those transactions out.
         """
         if not self.transactions_in_use:
             return 0
         if offset < self._compacted_below:
             return self._compacted_at
-        # Any replica may have compacted any part of the log before this leader was elected.
-        return self._elected_at if is_compacted else 0
+        # Any replica may have compacted any part of the log before this leader was elected. This log need not show
+        # it: a follower can receive compacted batches, and the topic's cleanup policy can change afterwards.
+        return self._elected_at

@@ -178,7 +178,7 @@ async def read_for_cut(
     response.leader_epoch = leader_epoch
     if reply.payload:
         offset = max(message.offset, response.log_start_offset)
-        response.lowest_cut = cuts.lowest_cut(offset, _is_compacted(partition))
+        response.lowest_cut = cuts.lowest_cut(offset)
         response.transactional = partition.log.has_transactions
     return reply
 
@@ -207,10 +207,6 @@ async def _read(
         log_size=sum(segment.size for segment in segments),
         tombstone_horizon=horizon,
     )
-    if _is_compacted(partition):
+    if log.config.compacts or log.compacted_to > 0:
         response.compactable_to = min(segments[-1].base_offset, log.high_watermark)
     return Reply(response, (data,) if len(data) else ())
-
-
-def _is_compacted(partition: ServedPartition) -> bool:
-    return partition.log.config.compacts or partition.log.compacted_to > 0

@@ -28,15 +28,15 @@ def test_only_markers_up_to_the_cut_delay_an_export():
 def test_election_and_compaction_raise_the_lowest_cut():
     image, cuts = elected_at(10)
     image.index = 20
-    assert (cuts.lowest_cut(0, is_compacted=False), cuts.lowest_cut(0, is_compacted=True)) == (0, 10)
+    assert cuts.lowest_cut(0) == 10
     cuts.compacting(100)
     image.index = 30
-    assert [cuts.lowest_cut(offset, is_compacted=True) for offset in (99, 100)] == [20, 10]
+    assert [cuts.lowest_cut(offset) for offset in (99, 100)] == [20, 10]
     cuts.compacting(50)
-    assert cuts.lowest_cut(99, is_compacted=False) == 30
+    assert cuts.lowest_cut(99) == 30
 
 
 def test_any_cut_is_valid_without_transactions():
     _, cuts = elected_at(10, ids=())
     cuts.compacting(100)
-    assert cuts.lowest_cut(0, is_compacted=True) == 0
+    assert cuts.lowest_cut(0) == 0
