@@ -18,7 +18,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.rewrite import emptied_batch
-from flyq.records.visibility import MAX_SPAN
+from flyq.records.visibility import MAX_SPAN, control_batch
 
 _SCAN_BYTES = 64 * KIB
 _MAX_SCANS = 64
@@ -63,6 +63,15 @@ async def read_to_records(
     except FlyqError:
         pass
     return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
+
+
+def as_control_batch(empty: Read) -> Read:
+    """Replace the empty batches at the end of a log with a control batch, which every Kafka client moves past.
+
+    A restored partition usually ends in such batches, in place of its last transaction marker (T12).
+    """
+    *_, (_, last) = iter_headers(empty.data)
+    return ConvertedRead(control_batch(last._replace(producer_id=NO_PRODUCER, producer_epoch=-1)), empty.next_offset, 0)
 
 
 def _append(empty: list[BatchHeader], header: BatchHeader) -> None:

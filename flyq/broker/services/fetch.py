@@ -23,7 +23,7 @@ from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsP
 from flyq.broker.services.context import LogContext, Read, ServedPartition
 from flyq.broker.services.converter import RESPONSE_BYTES, ConvertedRead, Converter
 from flyq.broker.services.divergence import check_position
-from flyq.broker.services.empty_batches import has_no_records, read_to_records
+from flyq.broker.services.empty_batches import as_control_batch, has_no_records, read_to_records
 from flyq.broker.services.fetch_limits import OversizedBatches, partition_limit
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.visible_reads import Reader, read_visible_backwards
@@ -378,6 +378,8 @@ class WaitingFetch:
                     result, partial(self._read_at, slot), self._remaining_bytes(slot), self._reader
                 )
                 return self._add_or_defer(index, self._loop.create_task(extended))
+            if self._reader.kafka and result.next_offset >= self._reader.end(slot.partition):
+                result = as_control_batch(result)
         elif len(result.data):
             slot.has_records = True
         slot.scanned = False

@@ -17,6 +17,7 @@ from flyq.app.broker import Broker
 from flyq.kafka.tables import list_offsets as o
 from flyq.records.header import iter_headers
 from flyq.records.markers import is_marker
+from tests.support.backups import back_up, restore
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 from tests.support.kafka_requests import fetch_request
@@ -89,6 +90,19 @@ async def test_a_compacted_log_whose_markers_have_expired(broker: Broker) -> Non
         await assert_every_fetch_ends_with_a_record(broker, END)
         for read in (confluent_read, python_read):
             assert await asyncio.to_thread(read, broker.kafka_address, "read_committed", END) == COMMITTED[-1:]
+
+
+async def test_a_restored_log_that_ends_in_holes(broker: Broker, tmp_path: Path) -> None:
+    async with transaction_writer(broker.address, "t") as writer, flyq.connect(broker.address) as client:
+        await writer.write_sample()
+        await back_up(client, tmp_path / "backup")
+        await client.admin.delete_topics(["t"])
+        await restore(client, tmp_path / "backup")
+    await assert_every_fetch_ends_with_a_record(broker, END)
+    arguments = broker.kafka_address, "read_committed", END, 1
+    assert await asyncio.to_thread(confluent_read, *arguments) == COMMITTED
+    assert await asyncio.to_thread(python_read, *arguments) == COMMITTED
+    assert await aiokafka_read(*arguments) == COMMITTED
 
 
 def stored_headers(log: Any) -> list[Any]:
