@@ -20,3 +20,5 @@ class Options(NamedTuple):
     peer_tls: bool = False
     kafka_listener: bool = False
     accelerator: bool = True
+    profiler: str = ""
+    """A command to run while a row is timed, in which `{pid}` stands for a broker's process ID."""

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import signal
+import time
 from pathlib import Path
 from typing import BinaryIO
 
 _ROOT = Path(__file__).parents[1]
-_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_seconds(pid: int) -> float:
-    """Return a process's user and system CPU time over all threads, with a resolution of 10 ms."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+    """Return a process's user and system CPU time over all threads. Raises `OSError` if it does not exist."""
+    return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
 def memory_mib(pid: int, field: str = "VmRSS") -> float:

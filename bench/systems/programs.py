@@ -7,6 +7,7 @@ Nothing is installed system-wide or in FlyQ's environment, and no service is sta
 from __future__ import annotations
 
 import functools
+import hashlib
 import os
 import shutil
 import site
@@ -72,6 +73,17 @@ def maven_jars(group: str, artifact: str, version: str) -> Path:
         run([maven, "-q", "-B", goal, "-DincludeScope=runtime", f"-DoutputDirectory={directory}"], directory)
 
     return cached(f"{artifact}-{version}", fetch)
+
+
+def built(name: str, sources: Path, command: Sequence[str]) -> Path:
+    """Run a build command in a copy of a source directory, unless its result is cached, and return the copy."""
+    content = b"".join(path.read_bytes() for path in sorted(sources.rglob("*.*")))
+
+    def fetch(directory: Path) -> None:
+        shutil.copytree(sources, directory, dirs_exist_ok=True)
+        run(command, directory)
+
+    return cached(f"{name}-{hashlib.sha256(content).hexdigest()[:12]}", fetch)
 
 
 def cached(name: str, fetch: Callable[[Path], None]) -> Path:

@@ -7,10 +7,8 @@ one line per step: `step => result`. Downloads and build output go to the benchm
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import json
 import secrets
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -18,7 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.systems.kafka import VERSION
-from bench.systems.programs import cached, maven_jars, need_program, run
+from bench.systems.programs import built, cached, maven_jars, need_program, run
 from tests.kafka_compat.results import HERE, Results, parse_results
 
 TIMEOUT = 300
@@ -32,14 +30,7 @@ class ScenarioFailed(Exception):
 
 
 def build(language: str, *command: str) -> Path:
-    """Run a build command in a copy of a source directory, unless its result is cached."""
-    sources = b"".join(path.read_bytes() for path in sorted((HERE / language).rglob("*.*")))
-
-    def fetch(directory: Path) -> None:
-        shutil.copytree(HERE / language, directory, dirs_exist_ok=True)
-        run(command, directory)
-
-    return cached(f"kafka-compat-{language}-{hashlib.sha256(sources).hexdigest()[:12]}", fetch)
+    return built(f"kafka-compat-{language}", HERE / language, command)
 
 
 def python(module: str) -> list[str]:
