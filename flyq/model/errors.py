@@ -144,6 +144,14 @@ class QuotaExceeded(ProtocolError, code=21):
     """The user or address has exceeded a quota; the message names it."""
 
 
+class FetchSessionNotFound(ProtocolError, code=22, retriable=True):
+    """The fetch session was closed or evicted, or belongs to another principal; send a full fetch."""
+
+
+class InvalidFetchSessionEpoch(ProtocolError, code=23, retriable=True):
+    """The request's epoch is not the next one of its fetch session; send a full fetch."""
+
+
 # -- records: 30-49 ---------------------------------------------------------------------------------------
 
 

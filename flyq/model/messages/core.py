@@ -320,6 +320,16 @@ ONE_BATCH = 1
 """A special value of a partition's `max_bytes`: return one batch, limited only by the request's `max_bytes`."""
 
 
+NO_SESSION = -1
+NEW_SESSION = 0
+"""The values of `FetchRequest.session_epoch` for a full fetch. A higher value makes the fetch incremental."""
+
+
+def next_session_epoch(epoch: int) -> int:
+    """Return the `session_epoch` of the request that follows one with `epoch`."""
+    return epoch + 1 if epoch < 2**31 - 1 else 1
+
+
 class FetchPartition(PartitionRef):
     """Reads up to `max_bytes` from `offset`.
 
@@ -349,6 +359,10 @@ class FetchRequest(Message):
 
     Transaction markers are returned as batches without records. Unless `read_uncommitted` is set, aborted batches are
     returned in the same way, and reading ends at the last stable offset (T10).
+
+    A `session_epoch` of -1 or 0 makes a full fetch, which closes the session `session_id`; 0 also asks for a new
+    session. The session's requests then have epochs 1, 2 and so on. They list only the partitions to add or update,
+    and in `forget` those to remove.
     """
 
     partitions: Annotated[list[FetchPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
@@ -358,6 +372,9 @@ class FetchRequest(Message):
     backwards: bool = False
     formats: Formats = (3,)
     read_uncommitted: bool = False
+    session_id: Number = 0
+    session_epoch: Epoch = NO_SESSION
+    forget: Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)] = field(default_factory=list)
 
 
 class FetchResult(PartitionResult):
@@ -383,9 +400,14 @@ class FetchResult(PartitionResult):
 
 
 class FetchResponse(Message):
-    """One result per partition of the request, in its order."""
+    """For a full fetch, one result per partition of the request, in its order.
+
+    An incremental fetch returns only the session's partitions that have records, an error or a changed result.
+    `session_id` is 0 if the broker keeps no session.
+    """
 
     partitions: list[FetchResult]
+    session_id: int = 0
 
 
 # -- list_offsets (8) -------------------------------------------------------------------------------------
