@@ -109,7 +109,7 @@ corrupt: $(VENV)/.installed-test
 	$(PY) -m tests.chaos corrupt --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 bench: $(VENV)/.installed-test
-	$(PY) -m bench.headline $(ARGS)
+	$(PY) -m bench $(ARGS)
 
 bench-compare: $(VENV)/.installed-test
 	$(PY) -m bench.compare_commits $(BASE) $(if $(HEAD),--head $(HEAD)) $(if $(RUNS),--runs $(RUNS)) $(ARGS)

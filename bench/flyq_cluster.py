@@ -9,6 +9,7 @@ import os
 import sys
 import tempfile
 import time
+import tomllib
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
@@ -17,12 +18,13 @@ from bench.options import Options
 from bench.process import Child
 from deploy.cluster_help import free_ports
 from flyq.app.new_cluster import make_plan, write_cluster
-from flyq.client.api import connect
+from flyq.client.api import Client, connect
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, TopicExists
 from flyq.model.messages.core import MetadataRequest, MetadataResponse
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
+from flyq.testing.silent import SilentNotifier
 
 _START_TIMEOUT_SECONDS = 120.0
 _RETRY_SECONDS = 0.02
@@ -43,7 +45,7 @@ class FlyqCluster:
         self.kafka_address = ",".join(f"127.0.0.1:{port}" for port in self._kafka_ports.values())
         if count > 1:
             members = [f"{n + 1}@127.0.0.1:{':'.join(map(str, ports[3 * n : 3 * n + 3]))}" for n in range(count)]
-            plan = make_plan(members, peer_tls=options.peer_tls, security=False)
+            plan = make_plan(members, peer_tls=options.peer_tls, security=options.security)
             write_cluster(OsFileSystem(), str(self.directory), plan, datetime.datetime.now(datetime.UTC))
             self.addresses = {broker.member.broker_id: broker.client for broker in plan.brokers}
 
@@ -55,6 +57,27 @@ class FlyqCluster:
     def pids(self) -> list[int]:
         return [child.pid for child in self._children.values()]
 
+    def connect(self) -> Client:
+        """Return a client that may do everything."""
+        if not self._options.security:
+            return connect(self.address)
+        admin = tomllib.loads((self.directory / "client.toml").read_text())["client"]
+        authority = str(self.directory / admin["authority"])
+        return connect(self.address, ssl=authority, user=admin["user"], password=admin["password"])
+
+    async def _count_known_brokers(self, address: str) -> int:
+        """Return how many brokers' addresses one broker knows, or 0 if it does not respond."""
+        try:
+            if self._options.security:
+                client = self.connect()
+                client.events = SilentNotifier()
+                async with client:
+                    return len((await client.admin.describe_cluster()).brokers)
+            response = await request_metadata(address, [], timeout=5)
+        except FlyqError:
+            return 0
+        return sum(1 for broker in response.brokers if broker.port)
+
     async def start(self, *, new_session: bool = False) -> None:
         """Start the brokers and wait until each knows all the others. For `new_session`, see `Child.start`."""
         if self._options.nodes == 1:
@@ -65,7 +88,7 @@ class FlyqCluster:
             await self._launch(broker, new_session, "serve", "-c", str(self.directory / str(broker) / "flyq.toml"))
         deadline = time.perf_counter() + _START_TIMEOUT_SECONDS
         for broker, address in self.addresses.items():
-            while await _count_known_brokers(address) < len(self.addresses):
+            while await self._count_known_brokers(address) < len(self.addresses):
                 if time.perf_counter() > deadline:
                     log = self._children[broker].log_tail()
                     raise RuntimeError(f"broker {broker} was not ready within {_START_TIMEOUT_SECONDS:g} s: {log}")
@@ -103,15 +126,6 @@ async def request_metadata(address: str, topics: list[str], timeout: float) -> M
     host, _, port = address.rpartition(":")
     async with aclosing(await ClientConnection.open(host, int(port), client_id="bench", timeout=5)) as connection:
         return await connection.call(apis.METADATA, MetadataRequest(topics), MetadataResponse, timeout=timeout)
-
-
-async def _count_known_brokers(address: str) -> int:
-    """Return how many brokers' addresses one broker knows, or 0 if it does not respond."""
-    try:
-        response = await request_metadata(address, [], timeout=5)
-    except FlyqError:
-        return 0
-    return sum(1 for broker in response.brokers if broker.port)
 
 
 async def produce_first_record(address: str, topic: str, replicas: int) -> None:

@@ -18,6 +18,8 @@ class Options(NamedTuple):
     """Skip warm-ups and the waits for idle brokers."""
     nodes: int = 1
     peer_tls: bool = False
+    security: bool = False
+    """Clients of a cluster must use TLS and log in."""
     kafka_listener: bool = False
     accelerator: bool = True
     profiler: str = ""

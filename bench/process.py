@@ -25,6 +25,10 @@ def memory_mib(pid: int, field: str = "VmRSS") -> float:
     raise ValueError(f"/proc/{pid}/status has no {field}")
 
 
+def count_sockets(pid: int) -> int:
+    return sum(path.is_socket() for path in Path(f"/proc/{pid}/fd").iterdir())
+
+
 class Child:
     """A child process whose standard error goes to a log file."""
 

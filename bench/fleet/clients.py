@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import shlex
 import signal
@@ -20,9 +21,11 @@ from bench.options import Options
 from bench.process import Child, cpu_seconds
 from bench.systems.programs import built, need_program
 
+FRANZ_GO = "franz-go"
 NATIVE = "native"
 NATIVE_PROCESSES = 2
 _HUNG_SECONDS = 120
+_process_numbers = itertools.count(1)
 
 
 def franz_go() -> str:
@@ -54,7 +57,7 @@ class Clients:
         self._jobs = jobs
         self._children = children
 
-    async def _wait_for(self, word: str) -> None:
+    async def wait_for(self, word: str) -> None:
         lines = [child.read_line(word, _HUNG_SECONDS + self._jobs[0].seconds) for child in self._children]
         tasks = [asyncio.ensure_future(line) for line in lines]
         try:
@@ -67,7 +70,7 @@ class Clients:
     async def _continue_until(self, word: str) -> None:
         for child in self._children:
             os.kill(child.pid, signal.SIGUSR1)
-        await self._wait_for(word)
+        await self.wait_for(word)
 
     async def run(self, broker_pids: Sequence[int]) -> Timed:
         """Run the timed section and the checks. Raises `RuntimeError` if a process fails."""
@@ -93,17 +96,22 @@ async def ready_clients(client: str, jobs: Sequence[Job], directory: Path) -> As
     """Start the jobs' processes, wait until all their clients are prepared, and kill them on exit."""
     command = (sys.executable, "-m", "bench.fleet.native") if client == NATIVE else (franz_go(),)
     parts = [part for job in jobs for part in split(job, client)]
-    parts = [msgspec.structs.replace(job, output=f"{directory}/client-{n}.json") for n, job in enumerate(parts)]
+    parts = [msgspec.structs.replace(job, output=f"{directory}/client-{next(_process_numbers)}.json") for job in parts]
     async with AsyncExitStack() as stack:
         children = []
         for job in parts:
             log = Path(job.output).with_suffix(".log")
-            log.unlink(missing_ok=True)
             children.append(await Child.start(*command, msgspec.json.encode(job).decode(), log=log))
             stack.push_async_callback(children[-1].kill)
         clients = Clients(parts, children)
-        await clients._wait_for("ready")
+        await clients.wait_for("ready")
         yield clients
+
+
+async def run_clients(client: str, job: Job, directory: Path) -> None:
+    """Run a job without measuring it."""
+    async with ready_clients(client, [job], directory) as clients:
+        await clients.run([])
 
 
 @asynccontextmanager

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
+COMMITTED_OFFSETS = 1000
+"""`commit` cycles through this many offsets, which its partition must have."""
+
 
 class Job(msgspec.Struct, frozen=True):
     """`clients` clients with one role, numbered from `first`. Each has its own connections."""
@@ -16,11 +19,15 @@ class Job(msgspec.Struct, frozen=True):
     address: str
     topic: str
     partitions: int
+    group_prefix: str
+    """A client's group ID is this and its number."""
     seconds: float
     first: int = 0
     clients: int = 1
     records: int = 0
     """How many records `fill` and `pace` write, and `replay` and `follow` expect."""
+    backlog: int = 0
+    """How many records `follow` reads before it is ready."""
     value_bytes: int = 600
     max_wait_ms: int = 0
     """How long a fetch waits for records; 0 for the library's default."""

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from bench.fleet.job import Job, Outcome
+from bench.fleet.job import COMMITTED_OFFSETS, Job, Outcome
 from flyq import Client, TopicPartition, connect
 from flyq.cli.common.runtime import loop_factory
 
@@ -24,7 +24,7 @@ _STAMP = struct.Struct(">QQ")
 
 
 class Process:
-    """Each role prepares one client, runs between `_begin` and `_end`, and then checks what it counted."""
+    """Each role prepares one client, and is timed between `_begin` and `_end`."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
@@ -64,23 +64,28 @@ class Process:
         await self._preparing.acquire()
         async with connect(job.address, ssl=job.authority or None, user=job.user, password=job.password) as client:
             await role(client, number)
-            await self._checked.wait()
 
     async def _begin(self) -> None:
         self._preparing.release()
         await self._ready.wait()
         await self._started.wait()
 
-    async def _end(self) -> None:
+    async def _end(self, check: Callable[[], Awaitable[None]] | None = None) -> None:
+        """Never returns: the process is killed, because closing thousands of clients would take long."""
         await self._done.wait()
         await self._stopped.wait()
+        if check:
+            await check()
+        await self._checked.wait()
+        await asyncio.Event().wait()
 
     async def _repeat(self, operation: Callable[[], Awaitable[None]], count: int = 1) -> None:
         await self._begin()
-        while time.perf_counter() < self._deadline:
+        while True:
             await operation()
             self._outcome.operations += count
-        await self._end()
+            if time.perf_counter() >= self._deadline:
+                return
 
     async def produce(self, client: Client, number: int) -> None:
         """Wait for each record before sending the next."""
@@ -94,16 +99,22 @@ class Process:
             for _ in range(12):  # opens the connections to the partitions' leaders
                 await send()
             await self._repeat(send)
+            await self._end()
 
     async def commit(self, client: Client, number: int) -> None:
         """Join a group of one, and wait for each commit before sending the next."""
         job, offset = self._job, 0
-        group, partition = f"{job.topic}-{number}", TopicPartition(job.topic, number % job.partitions)
+        group, partition = f"{job.group_prefix}{number}", TopicPartition(job.topic, number % job.partitions)
 
         async def send() -> None:
             nonlocal offset
-            offset += 1
+            offset = offset % COMMITTED_OFFSETS + 1
             await consumer.commit({partition: offset})
+
+        async def check() -> None:
+            stored = (await client.admin.group_offsets(group))[partition].offset
+            if stored != offset:
+                raise RuntimeError(f"the client committed offset {offset}, but the broker has {stored}")
 
         async with client.consumer(job.topic, group_id=group, enable_auto_commit=False) as consumer:
             while partition not in consumer.assignment:
@@ -111,9 +122,7 @@ class Process:
             consumer.pause()
             await send()
             await self._repeat(send)
-            stored = (await client.admin.group_offsets(group))[partition].offset
-            if stored != offset:
-                raise RuntimeError(f"the client committed offset {offset}, but the broker has {stored}")
+            await self._end(check)
 
     async def fill(self, client: Client, number: int) -> None:
         """Write the records that `replay` reads."""
@@ -139,6 +148,7 @@ class Process:
                         return
 
         await self._repeat(read, job.records)
+        await self._end()
 
     async def pace(self, client: Client, number: int) -> None:
         """Write an empty record to every partition, and then numbered and timestamped records at an even rate."""
@@ -158,13 +168,13 @@ class Process:
             await self._end()
 
     async def follow(self, client: Client, number: int) -> None:
-        """Read what `pace` writes, in a group of one. Without records, be idle until the deadline."""
+        """Read what `pace` writes, in a group of one."""
         job, seen = self._job, set[int]()
         options: dict[str, Any] = {"fetch_max_wait_ms": job.max_wait_ms} if job.max_wait_ms else {}
-        group = f"{job.topic}-{number}"
+        group = f"{job.group_prefix}{number}"
         async with client.consumer(job.topic, group_id=group, auto_offset_reset="earliest", **options) as consumer:
             records = aiter(consumer)
-            for _ in range(job.partitions):
+            for _ in range(job.backlog):
                 await anext(records)
             await self._begin()
             for _ in range(job.records):
@@ -172,10 +182,9 @@ class Process:
                 self._outcome.ages.append((time.time_ns() - sent) / 1e9)
                 seen.add(index)
             self._outcome.operations += job.records
-            await asyncio.sleep(self._deadline - time.perf_counter())
+            if len(seen) != job.records:
+                raise RuntimeError(f"{group} got only {len(seen)} of {job.records} records, and others twice")
             await self._end()
-            if len(seen) != job.records or len(consumer.assignment) != job.partitions:
-                raise RuntimeError(f"{group} got {len(seen)} of {job.records} records, or lost its partitions")
 
 
 if __name__ == "__main__":

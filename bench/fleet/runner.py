@@ -1,86 +1,103 @@
-"""Measures the rows of the fleet benchmark."""
+"""Starts and warms up the brokers, and alternates the rows that are compared."""
 
 from __future__ import annotations
 
+import asyncio
 import time
-from collections.abc import Callable, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing
 
-import msgspec
-
-from bench.fleet.clients import NATIVE, Timed, profiling, ready_clients
-from bench.fleet.job import Job
-from bench.fleet.plan import FRANZ_GO
-from bench.headline.brokers import Brokers, Topic, temporary_topic
-from bench.headline.meter import Sample, verify
-from bench.headline.plan import Row, Setup
-from bench.headline.runner import Runner
+from bench.fleet import workloads
+from bench.fleet.clients import FRANZ_GO
+from bench.fleet.plan import IDLE_PARTITIONS, SECURE, count_runs, is_idle, schedule
+from bench.fleet.secure import SecureKafka, secure_flyq
+from bench.flyq_cluster import FlyqCluster
+from bench.headline.brokers import temporary_topic
+from bench.headline.meter import Sample
+from bench.headline.plan import Row
+from bench.headline.runner import Runner, log_failure
 from bench.options import Options
-from bench.stats import latency_ms
 from bench.systems.system import System
 
-_REPLAY_RECORDS = 30_000
-_REPLAY_VALUE_BYTES = 10_000
+_HUNG_SECONDS = 400
+"""The time after which a run counts as hung, including the start of its brokers."""
+_WARM_UP_SECONDS = {"produce": 8, "commit": 4, "replay": 2, "follow": 4}
+"""How long one Kafka broker runs a workload before it is first measured. Three share the cores and get twice that."""
 
 
 async def measure(
     rows: Sequence[Row], options: Options, deadline: float, report: Callable[[Row, Sample | str], None]
 ) -> None:
-    for nodes in sorted({row.setup.nodes for row in rows}):
-        async with aclosing(FleetRunner(options._replace(nodes=nodes, kafka_listener=True), report)) as runner:
-            for _ in range(options.runs):
+    """Measure the rows, starting no more groups after the deadline."""
+    for groups in schedule(rows):
+        setup = groups[0][0].setup
+        cluster = options._replace(nodes=setup.nodes, kafka_listener=True, security=setup.shape == SECURE)
+        async with aclosing(FleetRunner(cluster, report)) as runner:
+            for group in groups:
                 if time.monotonic() < deadline:
-                    await runner.run([row for row in rows if row.setup.nodes == nodes])
+                    await runner.run(group)
 
 
 class FleetRunner(Runner):
-    """Uses the main benchmark's brokers and failure handling."""
+    """Uses the main benchmark's pool of brokers. Each row keeps one topic for all its runs."""
 
-    def _time_limit(self, source: Row, rows: int) -> float:
-        return 600
+    async def run(self, group: Sequence[Row]) -> None:
+        """Run the rows in turn until each has had all its runs or has failed."""
+        active, failed = {row: self._samples(row) for row in group}, set()
+        try:
+            while active:
+                for row in list(active):
+                    try:
+                        async with asyncio.timeout(_HUNG_SECONDS + 20 * self._options.seconds):
+                            outcome: Sample | str | None = await anext(active[row], None)
+                    except Exception as error:
+                        outcome = log_failure(error)
+                        failed.add(row.system)
+                    if outcome is None:
+                        del active[row]
+                    else:
+                        self._report(row, outcome)
+        finally:
+            for samples in active.values():
+                await samples.aclose()
+        for system in failed:
+            await self._stop(system)  # the next group gets new brokers without leftover data
+
+    async def _samples(self, row: Row) -> AsyncGenerator[Sample, None]:
+        brokers, options = await self._brokers(row.system), self._options
+        if row.action == IDLE_PARTITIONS:
+            assert isinstance(brokers, FlyqCluster)
+            yield await workloads.measure_idle_partitions(row, brokers, options)
+            await brokers.kill()  # a controlled shutdown would first move thousands of leaders
+            return
+        async with temporary_topic(brokers, row.setup) as topic:
+            await workloads.write_input(row, topic, options)
+            if isinstance(brokers, System):
+                await self._warm_up_workload(brokers, row)
+            run = workloads.measure_idle_consumers if is_idle(row) else workloads.measure_workload
+            for _ in range(count_runs(row, options.runs)):
+                await self._wait_until_idle()
+                yield await run(row, topic, options)
+
+    def _start_flyq(self, options: Options) -> AbstractAsyncContextManager[FlyqCluster]:
+        return secure_flyq(options) if options.security else super()._start_flyq(options)
+
+    def _system_type(self, system: str) -> type[System]:
+        return SecureKafka if self._options.security else super()._system_type(system)
 
     async def _warm_up(self, kafka: System) -> None:
-        if not self._options.smoke:
-            for action in ("produce-100", "commit-50", "follow-20-2000"):
-                await self._measure_on(kafka, Row(Setup(kafka.nodes), action, "kafka", FRANZ_GO), 6)
+        """New JVMs have compiled nothing. `_warm_up_workload` runs only what the selected rows need."""
+        self._warmed_up.clear()
 
-    async def _measure_in_process(self, row: Row) -> Sample:
-        return await self._measure_on(await self._brokers(row.system), row, self._options.seconds)
-
-    async def _measure_on(self, brokers: Brokers, row: Row, seconds: float) -> Sample:
-        role, *counts = row.action.split("-")
-        async with temporary_topic(brokers, row.setup) as topic:
-            if isinstance(brokers, System):
-                address = ",".join(brokers.addresses)
-            else:
-                address = brokers.address if row.client == NATIVE else brokers.kafka_address
-            job = Job(role, address, topic.name, row.setup.partitions, seconds, clients=int(counts[0]))
-            others = []
-            if role == "replay":
-                job = msgspec.structs.replace(job, records=_REPLAY_RECORDS, value_bytes=_REPLAY_VALUE_BYTES)
-                async with ready_clients(
-                    row.client, [msgspec.structs.replace(job, role="fill", clients=1)], self._options.directory
-                ) as clients:
-                    await clients.run([])
-            elif role == "follow":
-                job = msgspec.structs.replace(job, records=max(int(int(counts[1]) * seconds), 1))
-                others = [msgspec.structs.replace(job, role="pace", clients=1)]
-            timed = await self._run(row, topic, [job, *others])
-        operations = timed.outcome.operations
-        sample = {
-            "rate": operations / timed.outcome.seconds,
-            "broker_cpu": sum(timed.broker_cpu) / operations * 1e6,
-            "client_cpu": timed.client_cpu / operations * 1e6,
-            "core_share": 100 * max(timed.broker_cpu) / timed.seconds,
-        }
-        return sample | (latency_ms(timed.outcome.ages) if timed.outcome.ages else {})
-
-    async def _run(self, row: Row, topic: Topic, jobs: Sequence[Job]) -> Timed:
-        before = await topic.count_records()
-        async with (
-            ready_clients(row.client, jobs, self._options.directory) as clients,
-            profiling(self._options, topic.brokers.pids[0]),
-        ):
-            timed = await clients.run(topic.brokers.pids)
-        verify(before + timed.outcome.written, await topic.count_records())
-        return timed
+    async def _warm_up_workload(self, kafka: System, row: Row) -> None:
+        """Let the JVMs compile a workload's paths, at a rate that reaches the compiler's thresholds."""
+        workload = row.action.partition("-")[0]
+        if workload in self._warmed_up or self._options.smoke:
+            return
+        self._warmed_up.add(workload)
+        action = "follow-20-3000" if workload == "follow" else row.action
+        row = Row(row.setup._replace(durability="os", partitions=12), action, row.system, FRANZ_GO)
+        options = self._options._replace(seconds=_WARM_UP_SECONDS[workload] * min(kafka.nodes, 2), profiler="")
+        async with temporary_topic(kafka, row.setup) as topic:
+            await workloads.write_input(row, topic, options)
+            await workloads.measure_workload(row, topic, options)

@@ -17,7 +17,7 @@ from bench.headline.plan import KAFKA_CLIENTS, Row, Setup
 from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
-from flyq import TopicPartition, connect
+from flyq import TopicPartition
 
 Brokers = FlyqCluster | System
 
@@ -57,7 +57,7 @@ async def temporary_topic(brokers: Brokers, setup: Setup) -> AsyncIterator[Topic
         return sum(end.offset for end in ends.values())
 
     configs = {"flush.policy": _FLUSH_POLICIES[setup.durability], "file.delete.delay.ms": "0"}
-    async with connect(brokers.address) as client:
+    async with brokers.connect() as client:
         await client.admin.create_topics(
             {name: {"num_partitions": setup.partitions, "configs": configs}}, timeout_ms=_ADMIN_TIMEOUT_MS
         )

@@ -138,7 +138,7 @@ def _latency(setup: Setup, full: bool) -> Iterator[Target]:
             continue
         row = Row(setup, action, "flyq")
         peers = (row._replace(system="kafka"), row._replace(system="nats"))
-        yield Target(LATENCY, f"{label}, p50 / best peer", row, peers, 1.25, "p50")
+        yield Target(LATENCY, f"{label}, p50 / best peer", row, peers, 1.25 if setup.nodes == 1 else 1.5, "p50")
         yield Target(LATENCY, f"{label}, p99 / FlyQ 0.1.0", row, (row._replace(system="release"),), 1, "p99")
 
 

@@ -9,7 +9,7 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
 from bench.flyq_cluster import FlyqCluster, produce_first_record, running_cluster
 from bench.headline import broker_only, latency
@@ -58,7 +58,7 @@ class Runner:
                     else:
                         self._report(source, await self._measure_in_process(source))
             except Exception as error:
-                reason = _log_failure(error)
+                reason = log_failure(error)
                 for row in pending:
                     self._report(row, reason)
                 await self._stop(source.system)  # the next row gets new brokers without leftover data
@@ -82,7 +82,7 @@ class Runner:
                 try:
                     self._report(row, await self._measure_consumer(row, topic))
                 except RuntimeError as error:
-                    self._report(row, _log_failure(error))
+                    self._report(row, log_failure(error))
                 pending.remove(row)
 
     async def _measure_consumer(self, row: Row, topic: Topic) -> Sample:
@@ -169,14 +169,20 @@ class Runner:
             brokers = await self._pools[system].get(setting, lambda: self._running_system(system, setting))
         else:
             options = self._options._replace(accelerator=system != "pure")
-            brokers = await self._pools[system].get("", lambda: running_cluster(options))
+            brokers = await self._pools[system].get("", lambda: self._start_flyq(options))
         self._pids[system] = brokers.pids
         self.setup_seconds += time.monotonic() - begin
         return brokers
 
+    def _start_flyq(self, options: Options) -> AbstractAsyncContextManager[FlyqCluster]:
+        return running_cluster(options)
+
+    def _system_type(self, system: str) -> type[System]:
+        return SYSTEMS[system]
+
     @asynccontextmanager
     async def _running_system(self, system: str, durability: str) -> AsyncIterator[System]:
-        async with prepared(SYSTEMS[system], self._options, durability) as brokers:
+        async with prepared(self._system_type(system), self._options, durability) as brokers:
             await self._wait_until_idle()
             begin = time.perf_counter()
             await brokers.start()
@@ -227,7 +233,7 @@ class Runner:
         os.sync()
 
 
-def _log_failure(error: Exception) -> str:
+def log_failure(error: Exception) -> str:
     """Print the traceback and return one line for the results."""
     traceback.print_exception(error)
     return str(error).strip().rpartition("\n")[2][:200] or type(error).__name__

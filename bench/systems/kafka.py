@@ -27,12 +27,12 @@ _TIMEOUT_SECONDS = 30
 _POLL_SECONDS = 0.1
 
 
-def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> str:
+def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> dict[str, object]:
     """Return one broker's configuration. `ports` holds the client and controller ports of every broker."""
     nodes = len(ports)
     client, controller = ports[node]
     voters = ",".join(f"{node_id}@127.0.0.1:{port}" for node_id, (_, port) in enumerate(ports, 1))
-    properties = {
+    return {
         "process.roles": "broker,controller",
         "node.id": node + 1,
         "controller.quorum.voters": voters,
@@ -49,7 +49,6 @@ def server_properties(node: int, ports: list[tuple[int, int]], data: Path) -> st
         "log.initial.task.delay.ms": 0,  # these two free a deleted topic's disk space before the next run
         "log.segment.delete.delay.ms": 100,
     }
-    return "".join(f"{name}={value}\n" for name, value in properties.items())
 
 
 class Kafka(System):
@@ -74,10 +73,14 @@ class Kafka(System):
         cluster_id = base64.urlsafe_b64encode(b"\0" + os.urandom(15)).decode().rstrip("=")  # never begins with a dash
         for node in range(self.nodes):
             config = self.directory / f"{node}.properties"
-            config.write_text(server_properties(node, pairs, self.directory / str(node)))
+            self.configure(node, properties := server_properties(node, pairs, self.directory / str(node)))
+            config.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
             tool = await self._java(node, "kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", str(config))
             if await tool.wait():
                 raise RuntimeError(f"cannot format Kafka's storage: {tool.log_tail()}")
+
+    def configure(self, node: int, properties: dict[str, object]) -> None:
+        """Lets a subclass change a broker's configuration."""
 
     async def launch(self, node: int) -> Child:
         return await self._java(node, *JVM_OPTIONS, "kafka.Kafka", str(self.directory / f"{node}.properties"))

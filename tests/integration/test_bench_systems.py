@@ -87,10 +87,10 @@ async def test_latency_is_measured_to_the_acknowledgement_or_to_the_consumer() -
 
 
 def test_kafka_brokers_vote_with_each_other(tmp_path: Path) -> None:
-    text = server_properties(1, [(1001, 1002), (2001, 2002), (3001, 3002)], tmp_path)
-    assert "controller.quorum.voters=1@127.0.0.1:1002,2@127.0.0.1:2002,3@127.0.0.1:3002\n" in text
-    assert "node.id=2\n" in text
-    assert "listeners=PLAINTEXT://127.0.0.1:2001,CONTROLLER://127.0.0.1:2002\n" in text
+    properties = server_properties(1, [(1001, 1002), (2001, 2002), (3001, 3002)], tmp_path)
+    assert properties["controller.quorum.voters"] == "1@127.0.0.1:1002,2@127.0.0.1:2002,3@127.0.0.1:3002"
+    assert properties["node.id"] == 2
+    assert properties["listeners"] == "PLAINTEXT://127.0.0.1:2001,CONTROLLER://127.0.0.1:2002"
 
 
 @pytest.mark.parametrize(("nodes", "routes"), [(1, 0), (3, 3)])

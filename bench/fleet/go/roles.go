@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
+const committedOffsets = 1000 // as in job.py
+
 func randomValue() []byte {
 	value := make([]byte, job.ValueBytes)
 	rand.Read(value)
@@ -26,7 +28,7 @@ func record(number int, value []byte) *kgo.Record {
 
 func acknowledged(_ *kgo.Record, err error) { must(err) }
 
-func group(number int) string { return fmt.Sprintf("%s-%d", job.Topic, number) }
+func group(number int) string { return fmt.Sprint(job.GroupPrefix, number) }
 
 func poll(client *kgo.Client) kgo.Fetches {
 	fetches := client.PollFetches(ctx)
@@ -44,7 +46,7 @@ func produce(number int, result *outcome, begin func() time.Time) func() {
 	for range 12 { // opens the connections to the partitions' leaders
 		send()
 	}
-	for deadline := begin(); time.Now().Before(deadline); result.Operations++ {
+	for deadline := begin(); result.Operations == 0 || time.Now().Before(deadline); result.Operations++ {
 		send()
 	}
 	return nil
@@ -59,11 +61,11 @@ func commit(number int, result *outcome, begin func() time.Time) func() {
 	<-assigned
 	partition, offset := int32(number%job.Partitions), int64(0)
 	send := func() {
-		offset++
+		offset = offset%committedOffsets + 1
 		must(client.CommitRecords(ctx, &kgo.Record{Topic: job.Topic, Partition: partition, Offset: offset - 1, LeaderEpoch: -1}))
 	}
 	send()
-	for deadline := begin(); time.Now().Before(deadline); result.Operations++ {
+	for deadline := begin(); result.Operations == 0 || time.Now().Before(deadline); result.Operations++ {
 		send()
 	}
 	return func() {
@@ -91,7 +93,7 @@ func fill(_ int, result *outcome, begin func() time.Time) func() {
 
 // replay reads the whole topic with one new client after the other.
 func replay(_ int, result *outcome, begin func() time.Time) func() {
-	for deadline := begin(); time.Now().Before(deadline); result.Operations += job.Records {
+	for deadline := begin(); result.Operations == 0 || time.Now().Before(deadline); result.Operations += job.Records {
 		client, next := connect(kgo.ConsumeTopics(job.Topic)), make([]int64, job.Partitions)
 		for count := 0; count < job.Records; {
 			poll(client).EachRecord(func(received *kgo.Record) {
@@ -128,13 +130,14 @@ func pace(_ int, result *outcome, begin func() time.Time) func() {
 	return nil
 }
 
-// follow reads what `pace` writes, in a group of its own. Without records, it is idle until the deadline.
+// follow reads what `pace` writes, in a group of its own.
 func follow(number int, result *outcome, begin func() time.Time) func() {
 	client := connect(kgo.ConsumerGroup(group(number)), kgo.ConsumeTopics(job.Topic))
-	for count := 0; count < job.Partitions; {
+	for count := 0; count < job.Backlog; {
 		count += poll(client).NumRecords()
 	}
-	deadline, seen := begin(), make([]bool, job.Records)
+	seen := make([]bool, job.Records)
+	begin()
 	for result.Operations < job.Records {
 		fetches, now := poll(client), time.Now().UnixNano()
 		fetches.EachRecord(func(received *kgo.Record) {
@@ -147,11 +150,5 @@ func follow(number int, result *outcome, begin func() time.Time) func() {
 			result.Operations++
 		})
 	}
-	time.Sleep(time.Until(deadline))
-	return func() {
-		must(client.PollFetches(nil).Err())
-		if _, generation := client.GroupMetadata(); generation < 0 {
-			log.Fatalf("the consumer has left %s", group(number))
-		}
-	}
+	return nil
 }

@@ -1,0 +1,149 @@
+"""One run of each workload."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+
+from msgspec.structs import replace
+
+from bench.fleet import secure
+from bench.fleet.clients import NATIVE, profiling, ready_clients, run_clients
+from bench.fleet.job import Job
+from bench.fleet.plan import SECURE
+from bench.flyq_cluster import FlyqCluster
+from bench.headline.brokers import Topic
+from bench.headline.meter import Sample, verify
+from bench.headline.plan import Row
+from bench.options import Options
+from bench.process import count_sockets, cpu_seconds, memory_mib
+from bench.stats import latency_ms
+from bench.systems.system import System
+
+_INPUT = {"replay": (30_000, 10_000), "commit": (24_000, 16)}
+"""The number and size of the records that a workload's topic starts with."""
+_IDLE_RUN_FACTOR = 5
+"""Idle rows run this much longer, so that they include the brokers' periodic work."""
+_run_numbers = itertools.count(1)
+
+
+def make_job(row: Row, topic: Topic, options: Options, role: str, clients: int = 1) -> Job:
+    """Return a job that connects to the listener for the row's client, with new group IDs."""
+    brokers = topic.brokers
+    if isinstance(brokers, System):
+        address = ",".join(brokers.secure_addresses if isinstance(brokers, secure.SecureKafka) else brokers.addresses)
+    else:
+        address = brokers.address if row.client == NATIVE else brokers.kafka_address
+    group_prefix = f"bench-{next(_run_numbers)}-"
+    job = Job(role, address, topic.name, row.setup.partitions, group_prefix, options.seconds, clients=clients)
+    if row.setup.shape != SECURE:
+        return job
+    authority = str(brokers.directory / secure.AUTHORITY_FILE)
+    return replace(job, authority=authority, user=secure.USER, password=secure.PASSWORD)
+
+
+async def write_input(row: Row, topic: Topic, options: Options) -> None:
+    """Write the records that all runs of a row need."""
+    if (workload := row.action.partition("-")[0]) in _INPUT:
+        records, size = _INPUT[workload]
+        records //= 100 if options.smoke and workload == "replay" else 1
+        job = replace(make_job(row, topic, options, "fill"), records=records, value_bytes=size)
+        await run_clients(row.client, job, options.directory)
+        verify(records, await topic.count_records())
+
+
+async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
+    """Run a row's clients once. Raises `RuntimeError` if one fails or the broker does not have what they counted."""
+    role, clients, *rate = row.action.split("-")
+    before = await topic.count_records()
+    jobs = [job := make_job(row, topic, options, role, 2 if options.smoke else int(clients))]
+    if role == "replay":
+        jobs = [replace(job, records=before, value_bytes=_INPUT[role][1])]
+    elif role == "follow":
+        job = replace(job, records=max(int(int(rate[0]) * options.seconds), 1), backlog=before + job.partitions)
+        jobs = [job, replace(job, role="pace", clients=1)]
+    async with ready_clients(row.client, jobs, options.directory) as ready, profiling(options, topic.brokers.pids[0]):
+        timed = await ready.run(topic.brokers.pids)
+    outcome = timed.outcome
+    verify(before + outcome.written, await topic.count_records())
+    return (latency_ms(outcome.ages) if outcome.ages else {"rate": outcome.operations / outcome.seconds}) | {
+        "broker_cpu": sum(timed.broker_cpu) / outcome.operations * 1e6,
+        "client_cpu": timed.client_cpu / outcome.operations * 1e6,
+        "core_share": 100 * max(timed.broker_cpu) / timed.seconds,
+    }
+
+
+class MemoryGrowth:
+    """The brokers' mean memory at three sizes of a load, starting now with size 0."""
+
+    def __init__(self, pids: Sequence[int]) -> None:
+        self._pids = pids
+        self._points: list[tuple[int, float]] = []
+        self.record(0)
+
+    def record(self, size: int) -> None:
+        self._points.append((size, sum(map(memory_mib, self._pids)) / len(self._pids)))
+
+    def sample(self) -> Sample:
+        """Return both sizes, and the KiB per unit of each step. They are about equal if the growth is linear."""
+        (_, empty), (small, at_small), (large, at_large) = self._points
+        return {
+            "small_size": small,
+            "large_size": large,
+            "small_kib": 1024 * (at_small - empty) / small,
+            "large_kib": 1024 * (at_large - at_small) / (large - small),
+            "memory": at_large,
+        }
+
+
+async def _idle_share(pids: Sequence[int], options: Options) -> Sample:
+    async with profiling(options, pids[0]):
+        begin, before = time.perf_counter(), [cpu_seconds(pid) for pid in pids]
+        await asyncio.sleep(_IDLE_RUN_FACTOR * options.seconds)
+        used = max(cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True))
+        seconds = time.perf_counter() - begin
+    return {"seconds": seconds, "core_share": 100 * used / seconds}
+
+
+async def measure_idle_consumers(row: Row, topic: Topic, options: Options) -> Sample:
+    """Start a quarter of the consumers and then the rest. Afterwards, each must still receive a new record."""
+    _, count, *max_wait_ms = row.action.split("-")
+    total, pids = int(count) // (100 if options.smoke else 1), topic.brokers.pids
+    pace = replace(make_job(row, topic, options, "pace"), records=1, seconds=0)
+    async with AsyncExitStack() as stack:
+        processes = [await stack.enter_async_context(ready_clients(row.client, [pace], options.directory))]
+        growth, sockets = MemoryGrowth(pids), sum(map(count_sockets, pids))
+        for begin, end in ((0, total // 4), (total // 4, total)):
+            job = replace(make_job(row, topic, options, "follow", end - begin), records=1, seconds=0)
+            job = replace(job, backlog=job.partitions, max_wait_ms=int(max_wait_ms[0]) if max_wait_ms else 0)
+            processes.append(await stack.enter_async_context(ready_clients(row.client, [job], options.directory)))
+            await asyncio.sleep(options.seconds)  # for the first commits and the first fetch that waits
+            growth.record(end)
+        await asyncio.sleep(2 * options.seconds)  # franz-go first commits 5 s after it joined
+        sample = await _idle_share(pids, options) | {"connections": (sum(map(count_sockets, pids)) - sockets) / total}
+        received = [(await ready.run([])).outcome.operations for ready in processes]
+    verify(sum(received), total)
+    return sample | growth.sample()
+
+
+async def measure_idle_partitions(row: Row, cluster: FlyqCluster, options: Options) -> Sample:
+    """Create a quarter of the partitions and then the rest, with one record each. All must stay in sync."""
+    total, growth = row.setup.partitions // (250 if options.smoke else 1), MemoryGrowth(cluster.pids)
+    size = total // 20
+    for topics in (range(5), range(5, 20)):
+        async with cluster.connect() as client, client.producer() as producer:
+            for name in (f"idle-{number}" for number in topics):
+                await client.admin.create_topics({name: {"num_partitions": size}}, timeout_ms=120_000)
+                for partition in range(size):
+                    await producer.send(name, b"record", partition=partition)
+                await producer.flush()
+        growth.record(topics.stop * size)
+    await asyncio.sleep(3 * options.seconds)  # for the first round of maintenance
+    sample = await _idle_share(cluster.pids, options)
+    async with cluster.connect() as client:
+        states = await client.admin.describe_partitions([f"idle-{number}" for number in range(20)])
+    verify(total, sum(state.high_watermark == 1 and not state.under_replicated for state in states))
+    return sample | growth.sample()
