@@ -7,13 +7,18 @@ recreated under the same name is a different entry.
 from __future__ import annotations
 
 import threading
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable
+from itertools import islice
+from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 from flyq.model.limits import MAX_OPEN_SEGMENT_FILES
 
 T = TypeVar("T")
+
+_EVICTIONS_DIVISOR = 8
+"""Sorting the open files is slow, so each sort selects an eighth of them for the next evictions."""
 
 
 class Token:
@@ -52,6 +57,8 @@ class FileCache:
         self._lock = threading.Lock()
         self._entries: OrderedDict[Token, Any] = OrderedDict()
         self._active: dict[Token, ActiveFile] = {}
+        self._next_to_evict: tuple[deque[tuple[Token, int]], bool] = deque(), False
+        """The files that the last sort selected, with their `last_used` at that time, and whether to flush them."""
 
     def __len__(self) -> int:
         return len(self._entries) + len(self._active)
@@ -94,18 +101,31 @@ class FileCache:
         """Track a file opened for appending, and close the least recently used ones above the limit."""
         with self._lock:
             self._active[token] = file
-            excess = len(self._active) - self._max_appending
-            idle = sorted(self._active.items(), key=lambda item: item[1].last_used) if excess > 0 else []
+        if self._evict(*self._next_to_evict):
+            return
+        with self._lock:
+            others = [(other, active.last_used) for other, active in self._active.items() if other is not token]
+        others.sort(key=itemgetter(1))
         for flush in (False, True):
-            for other, active in idle:
-                if len(self._active) <= self._max_appending:
-                    return
-                if other is token:
-                    continue
-                if flush:
-                    active.sync_for_eviction()
-                if active.close_if_clean():
-                    self.closed_for_append(other)
+            if self._evict(candidates := deque(others), flush):
+                self._next_to_evict = deque(islice(candidates, self._max_appending // _EVICTIONS_DIVISOR)), flush
+                return
+
+    def _evict(self, candidates: deque[tuple[Token, int]], flush: bool) -> bool:
+        """Close candidates that were not used since they were listed. Return whether the limit is now met."""
+        while len(self._active) > self._max_appending:
+            with self._lock:
+                if not candidates:
+                    return False
+                token, last_used = candidates.popleft()
+                active = self._active.get(token)
+            if active is None or active.last_used != last_used:
+                continue
+            if flush and not active.close_if_clean():
+                active.sync_for_eviction()
+            if active.close_if_clean():
+                self.closed_for_append(token)
+        return True
 
     def closed_for_append(self, token: Token) -> None:
         """Stop tracking a file that was closed or sealed."""

@@ -66,6 +66,32 @@ def test_dirty_files_are_flushed_and_closed_beyond_the_bound() -> None:
     assert [file.open for file in files] == [False, False, True] and len(cache) == 1
 
 
+@pytest.mark.parametrize("clean", [True, False])
+def test_opening_many_more_files_than_the_limit_does_not_scan_them_for_each(clean: bool) -> None:
+    class Counted(Active):
+        attempts = 0
+
+        def close_if_clean(self) -> bool:
+            Counted.attempts += 1
+            return super().close_if_clean()
+
+    cache, files = FileCache(400), [Counted(i, clean) for i in range(2000)]
+    for file in files:
+        cache.opened_for_append(Token(), file)
+        assert len(cache) <= 400
+    assert [file.open for file in files] == [False] * 1600 + [True] * 400
+    assert Counted.attempts < 12 * len(files)
+
+
+def test_a_file_that_was_used_since_it_was_selected_is_not_evicted() -> None:
+    cache, files = FileCache(16), [Active(i, clean=False) for i in range(18)]
+    for file in files[:17]:
+        cache.opened_for_append(Token(), file)
+    files[1].last_used = 100
+    cache.opened_for_append(Token(), files[17])
+    assert [file.open for file in files[:4]] == [False, True, False, True]
+
+
 def test_a_failed_eviction_flush_fails_the_owners_next_sync() -> None:
     fs, cache = SimFileSystem(), FileCache(1)
     fs.make_dirs("/log")
