@@ -15,6 +15,7 @@ _log = logging.getLogger("flyq.replica")
 
 HOUSEKEEPING_SECONDS = 5.0
 CHECKPOINT_SECONDS = 60.0
+_PARTITIONS_PER_YIELD = 100
 
 
 async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: Callable[[], Awaitable[None]]) -> None:
@@ -37,7 +38,9 @@ async def run_housekeeping(context: ReplicaContext, seconds: float, run_round: C
 
 async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext) -> None:
     """Run one maintenance pass. A failure in one partition does not affect the others."""
-    for partition in list(partitions):
+    for number, partition in enumerate(list(partitions), 1):
+        if number % _PARTITIONS_PER_YIELD == 0:
+            await asyncio.sleep(0)  # idle partitions never wait, and thousands of them would delay requests
         try:
             while await partition.housekeeping():  # true while retention has more to delete
                 pass

@@ -28,9 +28,11 @@ from flyq.storage.log.log import Log
 IDLE_SECONDS = 0.25
 """Interval for polling for new records."""
 SCAN_SECONDS = 1.0
-"""Interval between scans for partitions with indexed fields. A broker may have thousands of unindexed partitions."""
+"""Interval between scans for partitions with indexed fields, for each `PARTITIONS_PER_SCAN` partitions."""
+PARTITIONS_PER_SCAN = 1_000
+"""A scan takes about 3 µs per partition, so a broker with more of them scans less often."""
 MAX_CLEANUPS_PER_SCAN = 50
-"""The maximum number of partitions without indexed fields that one scan checks for leftover index files."""
+"""The maximum number of partitions without indexed fields that are checked for leftovers in `SCAN_SECONDS`."""
 TIME_SLICE_SECONDS = 0.2
 """Time spent on one log before moving to the next."""
 SLEEP_RATIO = 2.0
@@ -53,6 +55,10 @@ class IndexerSettings(NamedTuple):
 
 
 INDEXER_DEFAULTS = IndexerSettings()
+
+
+def _scan_intervals(served: Sequence[Partition]) -> int:
+    return max(len(served) // PARTITIONS_PER_SCAN, 1)
 
 
 class Indexer:
@@ -87,8 +93,9 @@ class Indexer:
         next_scan_at = self._loop.time()
         while True:
             if self._loop.time() >= next_scan_at:
-                chosen = self._select_partitions(list(partitions()))
-                next_scan_at = self._loop.time() + SCAN_SECONDS
+                served = list(partitions())
+                chosen = self._select_partitions(served)
+                next_scan_at = self._loop.time() + SCAN_SECONDS * _scan_intervals(served)
             worked = False
             for partition in chosen:
                 if self._is_due(partition):
@@ -104,7 +111,7 @@ class Indexer:
             del self._indexed_state[removed]
         indexed = [partition for partition in served if partition.config.index_secondary]
         unindexed = (p for p in served if not p.config.index_secondary and self._is_due(p))
-        return [*indexed, *islice(unindexed, MAX_CLEANUPS_PER_SCAN)]
+        return [*indexed, *islice(unindexed, MAX_CLEANUPS_PER_SCAN * _scan_intervals(served))]
 
     def _is_due(self, partition: Partition) -> bool:
         """Return whether the partition has changed since its index last caught up, and may be indexed now."""
