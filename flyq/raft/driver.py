@@ -21,6 +21,7 @@ from flyq.net.peer.transport import Hello, Transport
 from flyq.raft import messages
 from flyq.raft.applier import Applier
 from flyq.raft.core.raft_log import total_cost
+from flyq.raft.deferred import DeferredOutputs
 from flyq.raft.interfaces import FailureCallback
 from flyq.raft.machine_types import (
     AppendGroup,
@@ -85,6 +86,7 @@ class Driver:
         self._applier, self._tickets = applier, tickets
         self.hello, self._clock, self._fail = hello, clock, fail
         self._loop = asyncio.get_running_loop()
+        self._deferred = DeferredOutputs()
         self._process_ids: dict[int, bytes] = {}
         self._snapshot_writes: dict[int, asyncio.Future[None]] = {}
         self._unwritten: list[tuple[int, int]] = []
@@ -120,6 +122,7 @@ class Driver:
     def stop(self) -> None:
         """Stop running turns and wake the callers of `until`. Idempotent."""
         self._stopped = True
+        self._writer.put(self._deferred.take_steps())
         if self._timer is not None:
             self._timer.cancel()
         for _, future in self._watchers:
@@ -149,8 +152,14 @@ class Driver:
     def _on_timer(self) -> None:
         self.turn()
         if not self._stopped:
+            self._guarded(self._release_deferred)
+        if not self._stopped:
             self._timer_due_at = self._clock.monotonic() + self._tick_seconds
             self._timer = self._loop.call_later(self._tick_seconds, self._on_timer)
+
+    def _release_deferred(self) -> None:
+        self._writer.put(self._deferred.take_steps())
+        self._send(self._deferred.take_messages())
 
     def _guarded(self, action: Callable[[], object]) -> None:
         try:
@@ -201,13 +210,11 @@ class Driver:
         """Execute the machine's outputs; see `Ready`."""
         if ready.steps:
             self._track_steps(ready.steps)
-            self._writer.put(ready.steps)
-        previous, body = None, b""
-        for peer, message in ready.messages:
-            # Encode a repeated message only once: all followers that keep up get the same append message.
-            if message != previous:
-                previous, body = message, messages.encode(message)
-            self._transport.send(peer, body)
+            # A sole voter ticks too rarely to hold anything back.
+            alone = not self.engine.machine.other_voters
+            self._writer.put(ready.steps if alone else self._deferred.filter_steps(ready.steps))
+        if ready.messages:
+            self._send(self._deferred.filter_messages(ready.messages))
         if ready.restore is not None:
             self._applier.restore(ready.restore)
             self._tickets.restored(ready.restore.index)
@@ -216,6 +223,14 @@ class Driver:
         self._applier.commit(self.engine.machine, ready.commit)
         if ready.leadership is not None:
             self._report_leadership(ready.leadership)
+
+    def _send(self, outgoing: Sequence[tuple[int, messages.Message]]) -> None:
+        previous, body = None, b""
+        for peer, message in outgoing:
+            # Encode a repeated message only once: all followers that keep up get the same append message.
+            if message != previous:
+                previous, body = message, messages.encode(message)
+            self._transport.send(peer, body)
 
     def _track_steps(self, steps: Sequence[Step]) -> None:
         for step in steps:
@@ -311,6 +326,7 @@ class Driver:
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `Receiver.peer_connected`."""
         self._process_ids[peer] = hello.process_id
+        self._deferred.connection_changed(peer)
         self.handle(PeerUp(peer, hello.incarnation, hello.process_id, hello.rejoin))
 
     def peer_message(self, peer: int, body: bytes) -> None:
@@ -325,6 +341,7 @@ class Driver:
     def peer_lost(self, peer: int) -> None:
         """See `Receiver.peer_lost`."""
         self._process_ids.pop(peer, None)
+        self._deferred.connection_changed(peer)
         self.handle(PeerDown(peer))
 
 

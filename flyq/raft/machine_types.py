@@ -83,6 +83,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     tail_bytes: int = RAFT_TAIL_BYTES
     """How much of the log before a snapshot stays in memory, for peers that lag slightly."""
     max_undurable_bytes: int = MAX_RAFT_UNFLUSHED_BYTES
+    commit_hints: bool = True
+    """Whether to queue `NoteCommit` steps. A standalone broker's store writes a hint with each append instead."""
 
     def validate(self) -> RaftConfig:
         """Return this config, or raise `ConfigError` if its settings are inconsistent."""

@@ -72,7 +72,9 @@ class StandaloneNode(ClusterNode):
             machine,
             NoPeers(),
             cluster_id=cluster_id,
-            config=RaftConfig(node_id=node_id, voters=(node_id,), max_pending_bytes=max_pending_bytes),
+            config=RaftConfig(
+                node_id=node_id, voters=(node_id,), max_pending_bytes=max_pending_bytes, commit_hints=False
+            ),
             on_failure=on_failure,
             clock=clock,
             snapshot_bytes=snapshot_bytes,

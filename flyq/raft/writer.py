@@ -148,7 +148,7 @@ class ClusterWriter:
                 hint = next_job
             else:
                 break
-            done = StepDone(next_job.seq, next_job.generation)
+            done = StepDone(max(done.seq, next_job.seq), done.generation)  # appends may have overtaken a hint
             next_job = None
         group = AppendGroup(done.seq, done.generation, tuple(entries))
         self._run_step(group, done)

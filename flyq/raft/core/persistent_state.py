@@ -155,7 +155,7 @@ class PersistentState:
     def take_steps(self, now: int) -> list[Step]:
         """Return the steps that the writer has not been given yet."""
         self._queue_appends()
-        if self.commit > self._commit_queued_for_disk and self.installing is None:
+        if self.commit > self._commit_queued_for_disk and self.installing is None and self.config.commit_hints:
             self._commit_queued_for_disk = self.commit
             self._queue(NoteCommit(self._seq + 1, self.generation, self.commit))
         if not self._queued:

@@ -19,7 +19,7 @@ from flyq.model.errors import ConfigError, CorruptState, ForeignFolder, ReadOnly
 from flyq.model.limits import MAX_CLUSTER_ID, MAX_JOURNAL_BYTES, MAX_SNAPSHOT_BYTES
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import RESTORE_ADVICE, SALT_SIZE, Entry, JournalHeader, scan
-from flyq.raft.machine_types import AppendGroup, LoadedState, NoteCommit, SaveSnapshot, SnapshotData, Step
+from flyq.raft.machine_types import AppendGroup, LoadedState, SaveSnapshot, SnapshotData, Step
 from flyq.raft.store.journal import Journal, RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import MAX_MARKER_BYTES, Marker, decode_marker, encode_marker
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot, encode_snapshot
@@ -311,7 +311,5 @@ class StandaloneStore(RaftStore):
                     self._hints.note(self.journal.end_index)
                 case SaveSnapshot():
                     self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
-                case NoteCommit():
-                    pass  # the hint was written with the append
                 case _:
                     raise ValueError(f"a standalone broker cannot store {step}")

@@ -118,6 +118,13 @@ async def test_appends_that_wait_become_one_group_with_the_newest_hint(bench: Be
     assert bench.done[1:] == [StepDone(5, 0)]
 
 
+async def test_an_overtaken_hint_does_not_hide_the_append_before_it(bench: Bench) -> None:
+    await bench.hold()
+    bench.writer.put([append(3, 1), NoteCommit(2, 0, 1)])
+    await bench.drain()
+    assert bench.done[1:] == [StepDone(3, 0)]
+
+
 async def test_a_lone_hint_is_reported_as_a_hint(bench: Bench) -> None:
     bench.writer.put([append(1, 1)])
     await bench.drain()
