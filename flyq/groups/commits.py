@@ -1,8 +1,7 @@
 """Batch a broker's offset commits into metadata commands, without I/O (O1).
 
-Commits wait briefly, so that several can be sent in one command. They wait longer while another command is in flight,
-and not at all once the batch is full. A malformed commit is rejected before batching; individual partitions are
-validated when the command is applied.
+Commits wait only while another command is in flight, and not once the batch is full. A malformed commit is rejected
+before batching; individual partitions are validated when the command is applied.
 """
 
 from __future__ import annotations
@@ -18,8 +17,6 @@ from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, Co
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown, error_from_code
 from flyq.model.limits import MAX_COMMAND_BYTES, MAX_PARTITIONS_PER_TOPIC
 
-LINGER_SECONDS = 0.002
-"""How long a commit waits for others to batch with, when no command is in flight."""
 BUSY_LINGER_SECONDS = 0.018
 """The maximum wait while a command is in flight (O1). The waiting commits are sent in the next command."""
 MAX_ENTRIES_PER_COMMAND = 500
@@ -40,7 +37,7 @@ class Batch(NamedTuple):
     command: CommitOffsets | CommitKafkaOffsets
 
 
-class PartitionOutcome(NamedTuple):
+class PartitionOutcome(msgspec.Struct, frozen=True):
     """The result for one partition of a commit.
 
     `entry_index` is the Raft index at which the partition's current offset was committed, or 0 if there is none.
@@ -50,7 +47,7 @@ class PartitionOutcome(NamedTuple):
     entry_index: int
 
 
-class CommitResult(NamedTuple):
+class CommitResult(msgspec.Struct, frozen=True):
     """The result of one commit: an outcome per partition, or an error for the whole commit.
 
     `token` is the caller's identifier for the request, as passed to `CommitQueue.add`.
@@ -72,7 +69,7 @@ class CommitQueue:
         self._reset_queue()
 
     def _reset_queue(self) -> None:
-        self._waiting: list[tuple[Token, AnyCommit]] = []
+        self._waiting: list[tuple[Token, AnyCommit, int]] = []  # with the commit's size
         self._entries = self._bytes = 0
         self._first_queued_at: float | None = None
 
@@ -81,11 +78,12 @@ class CommitQueue:
         """When queued commits are due, or None if there are none. `add`, `done` and `failed` can move it earlier."""
         if (
             self._first_queued_at is None
+            or not self._in_flight
             or self._entries >= MAX_ENTRIES_PER_COMMAND
             or self._bytes >= MAX_COMMIT_BYTES_PER_COMMAND
         ):
             return self._first_queued_at
-        return self._first_queued_at + (BUSY_LINGER_SECONDS if self._in_flight else LINGER_SECONDS)
+        return self._first_queued_at + BUSY_LINGER_SECONDS
 
     def add(self, token: Token, commit: AnyCommit, now: float) -> None:
         """Queue a commit. Raises `BrokerBusy`, or `InvalidRequest` if it is too large or has a value out of range."""
@@ -95,7 +93,7 @@ class CommitQueue:
             raise InvalidRequest(f"a commit of {size} bytes is too large; commit fewer partitions at once")
         if self._pending_bytes + size > MAX_PENDING_BYTES:
             raise BrokerBusy("too many commits are in flight; retry with backoff")
-        self._waiting.append((token, commit))
+        self._waiting.append((token, commit, size))
         self._entries += len(commit.offsets)
         self._bytes += size
         self._pending_bytes += size
@@ -110,8 +108,7 @@ class CommitQueue:
         batches = []
         commits: list[tuple[Token, AnyCommit]] = []
         entries = size = 0
-        for token, commit in self._waiting:
-            commit_size = _size(commit)
+        for token, commit, commit_size in self._waiting:
             if commits and (
                 entries + len(commit.offsets) > MAX_ENTRIES_PER_COMMAND
                 or size + commit_size > MAX_COMMIT_BYTES_PER_COMMAND
@@ -137,7 +134,7 @@ class CommitQueue:
         commits, size = self._in_flight.pop(number)
         self._pending_bytes -= size
         return [
-            CommitResult(token, tuple(PartitionOutcome(_error(code), index) for code, index in commit_results))
+            CommitResult(token, tuple(map(_outcome, commit_results)))
             for (token, _), commit_results in zip(commits, results, strict=True)
         ]
 
@@ -151,7 +148,7 @@ class CommitQueue:
         """Fail all pending commits because the broker is stopping."""
         error = OutcomeUnknown("the broker is stopping; retry the commit on another broker with the same epoch and seq")
         tokens = [token for commits, _ in self._in_flight.values() for token, _ in commits]
-        tokens += [token for token, _ in self._waiting]
+        tokens += [token for token, _, _ in self._waiting]
         self._in_flight.clear()
         self._pending_bytes = 0
         self._reset_queue()
@@ -171,11 +168,14 @@ def _check(commit: AnyCommit) -> None:
 
 def _size(commit: AnyCommit) -> int:
     """Return an upper bound for the commit's encoded size."""
-    overhead = len(commit.group) + len(commit.member) + ENTRY_BYTES
-    if isinstance(commit, KafkaCommit):
-        overhead += len(commit.instance or b"")
-    return overhead + sum(ENTRY_BYTES + len(offset.metadata) for offset in commit.offsets)
+    size = len(commit.group) + len(commit.member) + ENTRY_BYTES
+    if isinstance(commit, KafkaCommit) and commit.instance:
+        size += len(commit.instance)
+    for offset in commit.offsets:
+        size += ENTRY_BYTES + len(offset.metadata)
+    return size
 
 
-def _error(code: int) -> FlyqError | None:
-    return error_from_code(code, "") if code else None
+def _outcome(result: Sequence[int]) -> PartitionOutcome:
+    code, index = result
+    return PartitionOutcome(error_from_code(code, "") if code else None, index)

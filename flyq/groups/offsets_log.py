@@ -1,27 +1,32 @@
-"""Derive the log of a `__consumer_offsets` partition from the metadata, one batch per command (O5).
+"""Derive the log of a `__consumer_offsets` partition from the metadata (O5).
 
-The log is not replicated. Each broker appends a batch for each metadata command that it applies. A broker that has
+The log is not replicated. Each broker appends the records of the metadata commands that it applies. A broker that has
 missed commands rebuilds the log from its current metadata. Log offsets are assigned in the metadata, so they are the
 same on every broker.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from flyq.groups.offset_records import encode_key, encode_value, encode_written
 from flyq.metadata.image.group_image import OffsetsPartition
-from flyq.metadata.image.records import GroupsChanged
+from flyq.metadata.image.records import GroupsChanged, WrittenOffset
+from flyq.model.limits import MAX_MEMBER_ID
 from flyq.records.builder import encode_batch, hole_batch
 
 MAX_RECORDS_PER_BATCH = 1_000
-"""Maximum records per batch of a rebuilt log."""
+"""Maximum records per batch of a rebuilt log, or of several commands."""
 MAX_BYTES_PER_BATCH = 1024 * 1024
-"""Maximum key and value bytes per batch of a rebuilt log."""
+"""Maximum key and value bytes per batch of a rebuilt log, or of several commands."""
 MAX_OFFSET_SPAN = 2**30
 """Maximum offset span per batch of a rebuilt log, because segments use 32-bit relative offsets."""
+_RECORD_BYTES = MAX_MEMBER_ID + 100
+"""An upper bound for the size of a record's key and value, without the group id and the commit's metadata."""
 
 
 class Step(Enum):
@@ -45,8 +50,30 @@ def next_step(record: GroupsChanged, log_end: int) -> Step:
     return Step.REBUILD
 
 
+def merged(records: Iterable[GroupsChanged]) -> Iterator[GroupsChanged]:
+    """Join consecutive changes of one partition, so that they take one batch. Only `written` is joined."""
+    first: GroupsChanged | None = None
+    written: list[WrittenOffset] = []
+    size = 0
+    for record in records:
+        added = sum([len(w.group) + _RECORD_BYTES + (len(w.entry.metadata) if w.entry else 0) for w in record.written])
+        if first is not None and (
+            record.base_offset != first.base_offset + len(written)
+            or record.leader_epoch != first.leader_epoch
+            or len(written) + len(record.written) > MAX_RECORDS_PER_BATCH
+            or size + added > MAX_BYTES_PER_BATCH
+        ):
+            yield replace(first, written=tuple(written))
+            first, written, size = None, [], 0
+        first = first or record
+        written += record.written
+        size += added
+    if first is not None:
+        yield replace(first, written=tuple(written))
+
+
 def batch_of(record: GroupsChanged) -> bytearray:
-    """Encode one command's batch, with its base offset and leader epoch."""
+    """Encode the batch of a change, with its base offset and leader epoch."""
     pairs = [encode_written(written) for written in record.written]
     return encode_batch(
         [written.time_ms for written in record.written],

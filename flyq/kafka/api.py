@@ -105,8 +105,15 @@ def api(
     return Api(key, title, versions, flexible, request, response, serve, throttled, pipelined, errors)
 
 
-def when_replied(result: ServiceResult[R_co], respond: Callable[[Reply[R_co]], Body]) -> Result:
-    """Encode a service's reply as soon as it is available, without creating an asyncio task for that."""
+def when_replied(
+    result: ServiceResult[R_co],
+    respond: Callable[[Reply[R_co]], Body],
+    refuse: Callable[[FlyqError], Body] | None = None,
+) -> Result:
+    """Encode a service's reply as soon as it is available, without creating an asyncio task for that.
+
+    `refuse`, if given, encodes the response if the service fails.
+    """
     if isinstance(result, Reply):
         return respond(result)
     assert result is not None
@@ -115,9 +122,12 @@ def when_replied(result: ServiceResult[R_co], respond: Callable[[Reply[R_co]], B
 
     def done(_: object = None) -> None:
         try:
-            if isinstance(reply := outcome(pending), Exception):
+            if not isinstance(reply := outcome(pending), Exception):
+                body = respond(reply)
+            elif refuse is not None and isinstance(reply, FlyqError):
+                body = refuse(reply)
+            else:
                 raise reply
-            body = respond(reply)
         except Exception as error:
             response.fail(error)
         else:

@@ -154,13 +154,17 @@ class Call:
         # The last argument is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 
-    async def run(self, message: Message, response: type[R]) -> R:
-        """Check a message against the limits of its type, call its service and return the response."""
+    def check_and_execute(self, message: Message) -> ServiceResult[Any]:
+        """Check a message against the limits of its type, and call its service."""
         try:
             msgspec.msgpack.decode(msgspec.msgpack.encode(message), type=type(message))
         except msgspec.ValidationError as error:
             raise InvalidRequest(str(error)) from None
-        result = self.execute(message)
+        return self.execute(message)
+
+    async def run(self, message: Message, response: type[R]) -> R:
+        """Like `check_and_execute`, but wait for the response and return it."""
+        result = self.check_and_execute(message)
         reply = result if result is None or isinstance(result, Reply) else await result
         assert reply is not None and isinstance(reply.message, response)
         return reply.message

@@ -76,6 +76,12 @@ class Reader:
             self._add_items(count)
         return count
 
+    def required_count(self) -> int:
+        """Return the length of an array that cannot be null."""
+        if (count := self.count()) < 0:
+            raise MalformedFrame(_NULL)
+        return count
+
     def string(self) -> str | None:
         size = self.varint() - 1 if self.flexible else self.unpack(INT16)[0]
         if size < 0:

@@ -1,7 +1,6 @@
 """Connect the group state machines to requests, consensus and timers, on the event loop.
 
-A coordinator learns of an accepted proposal from the metadata, and of a rejected one from this driver. Offset commits
-of all groups are batched into shared commands (O1), whichever broker coordinates the groups.
+A coordinator learns of an accepted proposal from the metadata, and of a rejected one from this driver.
 """
 
 from __future__ import annotations
@@ -9,19 +8,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
+from flyq.broker.groups.commit_driver import CommitDriver
 from flyq.broker.groups.patterns import TopicPatterns
 from flyq.groups.classic.coordinator import ClassicCoordinator
-from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
 from flyq.groups.coordinator import GroupCoordinator
 from flyq.groups.expiry import expired
 from flyq.groups.members import Moment, Output, Propose, Token
 from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
-from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit, SetClassicGroup
+from flyq.metadata.commands.group_commands import SetClassicGroup
 from flyq.metadata.image.delta import delta_between, groups_delta
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
@@ -31,8 +30,6 @@ from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
 from flyq.model.messages import kafka_group as k
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.raft.interfaces import Applied
-
-T = TypeVar("T")
 
 TICK_SECONDS = 0.1
 EXPIRY_SECONDS = 60.0
@@ -71,13 +68,12 @@ class GroupDriver:
 
         They need not be persisted, because a broker restart raises the leader epochs.
         """
-        self._commits = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
+        self._commits = CommitDriver(clock, propose, self._spawn)
+        self.commit = self._commits.commit
         self._proposal_slots = asyncio.Semaphore(MAX_PROPOSALS_IN_FLIGHT)
         self._tasks: set[asyncio.Task[None]] = set()
         self._proposals_in_flight: set[Hashable] = set()
         self._pending_requests: set[asyncio.Future[Any]] = set()
-        self._commit_timer: asyncio.TimerHandle | None = None
-        self._commit_due = 0.0
         self._timer = self._loop.call_later(TICK_SECONDS, self._tick)
         self._expiry_due = clock.monotonic() + EXPIRY_SECONDS
         self._stopped = False
@@ -93,7 +89,9 @@ class GroupDriver:
         if after.groups is None:
             return
         topics: list[str] | None = None
-        if records is not None:
+        if before.topics_by_id is after.topics_by_id:
+            topics = []
+        elif records is not None:
             delta = delta_between(before, after, records)
             topics = [entry.topic.name for entry in (*delta.created, *delta.deleted)]
         changes, moment = groups_delta(before, after, records), self._moment()
@@ -190,63 +188,6 @@ class GroupDriver:
             return error
         return outcome.reply.error() if isinstance(outcome, Outcome) else None
 
-    # -- commits ------------------------------------------------------------------------------------------------
-
-    def commit(
-        self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
-    ) -> asyncio.Future[T]:
-        """Queue an offset commit. The future resolves to `make_response(result)` once the commit is applied here.
-
-        This uses no task or coroutine, because there are thousands of commits per second. Raises `BrokerBusy`,
-        `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
-        """
-        if self._stopped:
-            raise BrokerShuttingDown
-        future: asyncio.Future[T] = self._loop.create_future()
-        pending = _PendingCommit(future, make_response, self._loop.call_later(timeout, _time_out_commit, future))
-        try:
-            self._commits[type(commit)].add(pending, commit, self._clock.monotonic())
-        except FlyqError:
-            pending.timer.cancel()
-            raise
-        self._schedule_commits()
-        return future
-
-    def _schedule_commits(self) -> None:
-        due = min((due for queue in self._commits.values() if (due := queue.next_due) is not None), default=None)
-        if due is None:
-            return
-        delay = due - self._clock.monotonic()
-        if delay <= 0:
-            self._send_commits()
-        elif self._commit_timer is None or due < self._commit_due:
-            self._cancel_commit_timer()
-            self._commit_due = due
-            self._commit_timer = self._loop.call_later(delay, self._send_commits)
-
-    def _cancel_commit_timer(self) -> None:
-        if self._commit_timer is not None:
-            self._commit_timer.cancel()
-            self._commit_timer = None
-
-    def _send_commits(self) -> None:
-        self._cancel_commit_timer()
-        for queue in self._commits.values():
-            for batch in queue.take(self._clock.monotonic()):
-                self._spawn(self._send(queue, batch))
-        self._schedule_commits()
-
-    async def _send(self, queue: CommitQueue, batch: Batch) -> None:
-        try:
-            outcome = (await self._propose(encode_command(batch.command))).result
-            payload = outcome.reply.unwrap() if isinstance(outcome, Outcome) else {}
-            done = queue.done(batch.number, payload["results"])
-        except FlyqError as error:
-            done = queue.failed(batch.number, error)
-        _complete_commits(done)
-        if not self._stopped:
-            self._schedule_commits()
-
     # -- timers -------------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
@@ -290,41 +231,9 @@ class GroupDriver:
         """Refuse new requests, and fail all pending ones."""
         self._stopped = True
         self._timer.cancel()
-        self._cancel_commit_timer()
-        for queue in self._commits.values():
-            _complete_commits(queue.fail_all())
+        self._commits.stop()
         for future in [future for future in self._pending_requests if not future.done()]:
             future.set_exception(BrokerShuttingDown("the broker is stopping; look up the group's coordinator again"))
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(self.patterns.stop(), *self._tasks, return_exceptions=True)
-
-
-class _PendingCommit:
-    """A pending commit: its future, the function that builds its response, and its timeout."""
-
-    __slots__ = ("future", "make_response", "timer")
-
-    def __init__(
-        self, future: asyncio.Future[Any], make_response: Callable[[CommitResult], Any], timer: asyncio.TimerHandle
-    ) -> None:
-        self.future, self.make_response, self.timer = future, make_response, timer
-
-
-def _time_out_commit(future: asyncio.Future[Any]) -> None:
-    if not future.done():
-        future.set_exception(
-            OutcomeUnknown("the commit was not confirmed in time; commit again, with the same epoch and seq")
-        )
-
-
-def _complete_commits(done: Iterable[CommitResult]) -> None:
-    for result in done:
-        pending: Any = result.token
-        pending.timer.cancel()
-        if pending.future.done():
-            continue
-        if result.error is not None:
-            pending.future.set_exception(result.error)
-        else:
-            pending.future.set_result(pending.make_response(result))

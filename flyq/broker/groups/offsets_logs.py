@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Iterable, Mapping
+from collections import defaultdict, deque
+from collections.abc import Mapping
 from functools import partial
 
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
-from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt_batches
+from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State
@@ -36,6 +36,11 @@ CONFIG = TopicConfig(flush_policy="os", segment_bytes=16 * MIB, retention_ms=-1)
 REBUILD_MIN_BYTES = 8 * MIB
 """A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
+PAUSE_PER_CHANGE_SECONDS = 0.001
+MAX_PAUSE_SECONDS = 0.05
+"""After a write, the writer pauses in proportion to the number of changes. Frequent commits thus share a write."""
+MERGE_FROM_CHANGES = 6
+"""A write with this many changes of one partition joins them into few batches. Otherwise each change has its own."""
 MAX_QUEUED = 10_000
 """The limit on changes queued while the disk is full or hung. Beyond it, all are dropped and their logs rebuilt."""
 
@@ -194,28 +199,33 @@ class OffsetsLogs:
             if self._stale:
                 await self._rebuild(groups.topic_id, min(self._stale))
                 continue
-            records = list(self._queue)
+            pause = min(len(self._queue) * PAUSE_PER_CHANGE_SECONDS, MAX_PAUSE_SECONDS)
+            changes: dict[int, list[GroupsChanged]] = defaultdict(list)
+            for record in self._queue:
+                changes[record.partition].append(record)
             self._queue.clear()
-            numbers = {record.partition for record in records}
             try:
-                self._stale |= await self._context.run(self._append, groups.topic_id, records)
+                self._stale |= await self._context.run(self._append, groups.topic_id, changes)
             except FlyqError:
-                self._stale |= numbers
+                self._stale.update(changes)
                 raise
-            for number in numbers:
+            for number in changes:
                 self.partitions[PartitionId(groups.topic_id, number)].advanced()
+            if not self._stale:
+                await asyncio.sleep(pause)
 
-    def _append(self, topic_id: int, records: Iterable[GroupsChanged]) -> set[int]:
-        """Append the records, in a worker. Return the partitions that must be rebuilt."""
+    def _append(self, topic_id: int, changes: Mapping[int, list[GroupsChanged]]) -> set[int]:
+        """Append each partition's changes, in a worker. Return the partitions that must be rebuilt."""
         stale: set[int] = set()
-        for record in records:
-            log = self.partitions[PartitionId(topic_id, record.partition)].log
-            step = next_step(record, log.log_end_offset)
-            too_large = log.size_bytes > REBUILD_MIN_BYTES and log.size_bytes > 3 * self._size_after_rebuild.get(
-                record.partition, 0
-            )
-            if too_large or step is Step.REBUILD or (step is Step.APPEND and not self._try_append(log, record)):
-                stale.add(record.partition)
+        for number, records in changes.items():
+            log = self.partitions[PartitionId(topic_id, number)].log
+            end, size_limit = log.log_end_offset, max(REBUILD_MIN_BYTES, 3 * self._size_after_rebuild.get(number, 0))
+            missing = [record for record in records if next_step(record, end) is not Step.SKIP]
+            for record in merged(missing) if len(missing) >= MERGE_FROM_CHANGES else missing:
+                fits = log.size_bytes <= size_limit and next_step(record, log.log_end_offset) is Step.APPEND
+                if not fits or not self._try_append(log, record):
+                    stale.add(number)
+                    break
         return stale
 
     def _try_append(self, log: Log, record: GroupsChanged) -> bool:

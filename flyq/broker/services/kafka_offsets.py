@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -12,9 +14,9 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.groups import GroupDirectory
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
-from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND
+from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND, CommitResult
 from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
-from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, PartitionKey
+from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
     GroupHasMembers,
@@ -24,6 +26,7 @@ from flyq.model.errors import (
     UnknownPartition,
     UnstableOffset,
 )
+from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
 from flyq.model.limits import MAX_OFFSET_METADATA
 from flyq.model.messages.kafka_group import (
@@ -35,6 +38,8 @@ from flyq.model.messages.kafka_group import (
 )
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
+
+T = TypeVar("T")
 
 TIMEOUT_SECONDS = 5.0
 """The default of Kafka's `offsets.commit.timeout.ms`. Kafka's offset requests carry no timeout of their own."""
@@ -49,20 +54,41 @@ class KafkaOffsetHandlers:
         self._authorizer = authorizer
         self._proposer = Proposer(context)
 
-    async def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Reply[NamedOffsetsResponse]:
-        """Commit offsets. Only the coordinator accepts them."""
-        message, driver = request.message, self._directory.driver
-        # Number the commit before the first `await`, so that pipelined commits keep their order.
-        commit_number = next(driver.commit_numbers)
-        partition = (await self._directory.kafka_groups()).partition_of(message.group)
+    def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Awaitable[Reply[NamedOffsetsResponse]]:
+        """Commit offsets. Only the coordinator accepts them. The usual commit needs no task."""
+        # Number the commit at once, so that pipelined commits keep their order.
+        number = next(self._directory.driver.commit_numbers)
+        image, items = self._context.image(), request.message.partitions
+        if image.groups is None or image.feature_level < KAFKA_LEVEL or not (offsets := _single_part(image, items)):
+            return self._prepare_and_commit(request, number)
+        partition = image.groups.partition_of(request.message.group)
         self._directory.check_coordinator(partition, request)
-        named = await NamedCommit.resolve(self._context, message.partitions)
-        sender = (message.group, message.member, message.instance, message.generation)
+        return self._submit(request.message, partition, number, offsets, partial(_commit_reply, items))
+
+    async def _prepare_and_commit(
+        self, request: ServiceRequest[KafkaCommitRequest], number: int
+    ) -> Reply[NamedOffsetsResponse]:
+        partition = (await self._directory.kafka_groups()).partition_of(request.message.group)
+        self._directory.check_coordinator(partition, request)
+        named = await NamedCommit.resolve(self._context, request.message.partitions)
         for part in named.parts():
-            commit = KafkaCommit(partition.leader_epoch, commit_number, *sender, self._context.wall_ms(), part)
-            outcomes = await driver.commit(commit, lambda result: result.outcomes, TIMEOUT_SECONDS)
+            outcomes = await self._submit(request.message, partition, number, part, lambda result: result.outcomes)
             named.record(part, [outcome.error.code if outcome.error else 0 for outcome in outcomes])
         return Reply(named.response())
+
+    def _submit(
+        self,
+        message: KafkaCommitRequest,
+        partition: OffsetsPartition,
+        number: int,
+        offsets: list[KafkaOffset],
+        make_response: Callable[[CommitResult], T],
+    ) -> asyncio.Future[T]:
+        commit = KafkaCommit(
+            partition.leader_epoch, number, message.group, message.member, message.instance, message.generation,
+            self._context.wall_ms(), offsets,
+        )  # fmt: skip
+        return self._directory.driver.commit(commit, make_response, TIMEOUT_SECONDS)
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has no committed offset."""
@@ -149,6 +175,26 @@ class NamedCommit:
         """Return the results in request order, once every part is recorded."""
         pairs = zip(self._keys, self._items, strict=True)
         return NamedOffsetsResponse([replace(item, error=self._codes[key]) for key, item in pairs])
+
+
+def _single_part(image: MetadataImage, items: list[NamedOffset]) -> list[KafkaOffset] | None:
+    """Return the offsets if all are valid, no partition is repeated and they fit into one Raft command."""
+    offsets, size = {}, 0
+    for item in items:
+        key, length = _key(image, item), len(item.metadata)
+        size += ENTRY_BYTES + length
+        if key is None or key in offsets or length > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
+            return None
+        offsets[key] = KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata)
+    return list(offsets.values())
+
+
+def _commit_reply(items: list[NamedOffset], result: CommitResult) -> Reply[NamedOffsetsResponse]:
+    results = items.copy()
+    for position, outcome in enumerate(result.outcomes):
+        if outcome.error is not None:
+            results[position] = replace(items[position], error=outcome.error.code)
+    return Reply(NamedOffsetsResponse(results))
 
 
 async def _latest_image(context: ClusterContext) -> MetadataImage:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable
 
-from flyq.kafka.api import api
+from flyq.kafka.api import Api, Body, Result, api, when_replied
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_bytes, text, with_loop_yields
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_offsets as t
 from flyq.kafka.tables.transactions import TxnCommitTopic
+from flyq.kafka.wire import INT32, Reader, pack_length, pack_string
 from flyq.model.errors import FlyqError, GroupFull, NotAuthorized, UnstableOffset
 from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages.kafka_group import (
@@ -20,6 +22,11 @@ from flyq.model.messages.kafka_group import (
     NamedOffsetsResponse,
 )
 
+_OFFSET = struct.Struct(">iq")
+_OFFSET_AND_EPOCH = struct.Struct(">iqi")
+"""Partition, offset and leader epoch."""
+_RESULT = struct.Struct(">ih")
+"""Partition and error code."""
 _PARTITION_ERRORS = {
     **GROUP_ERRORS,
     NotAuthorized: Code.TOPIC_AUTHORIZATION_FAILED,
@@ -28,7 +35,7 @@ _PARTITION_ERRORS = {
 }
 
 
-def named_offsets(topics: Iterable[t.CommitTopic | TxnCommitTopic]) -> list[NamedOffset]:
+def named_offsets(topics: Iterable[TxnCommitTopic]) -> list[NamedOffset]:
     return [
         NamedOffset(
             topic=topic.name,
@@ -42,21 +49,57 @@ def named_offsets(topics: Iterable[t.CommitTopic | TxnCommitTopic]) -> list[Name
     ]
 
 
-async def offset_commit(call: Call, request: t.OffsetCommitRequest) -> t.OffsetCommitResponse:
-    offsets = named_offsets(request.topics)
+def offset_commit(call: Call, reader: Reader) -> Result:
+    """Commit offsets. Commits are frequent, so the messages are read and written directly, and no task is needed."""
+    group, (generation,) = reader.name(), reader.unpack(INT32)
+    # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
+    member = reader.name().encode()[:MAX_MEMBER_ID]
+    instance = optional_bytes(reader.string()) if call.version >= 7 else None
+    if call.version <= 4:
+        reader.take(8)  # the retention time
+    offsets = _read_offsets(reader, call.version)
+    reader.tags()
+
+    def refuse(error: FlyqError) -> Body:
+        return _commit_response(call, offsets, kafka_code(error, GROUP_ERRORS))
+
     try:
-        message = KafkaCommitRequest(
-            group_id(request.group_id),
-            offsets,
-            # Truncate an overlong id, so that the error is an unknown member and not an invalid request.
-            request.member_id.encode()[:MAX_MEMBER_ID],
-            request.generation_id_or_member_epoch,
-            optional_bytes(request.group_instance_id),
-        )
-        committed = await call.run(message, NamedOffsetsResponse)
+        result = call.check_and_execute(KafkaCommitRequest(group_id(group), offsets, member, generation, instance))
     except FlyqError as error:
-        return t.OffsetCommitResponse(topics=commit_results(offsets, kafka_code(error, GROUP_ERRORS)))
-    return t.OffsetCommitResponse(topics=commit_results(committed.partitions))
+        return refuse(error)
+    return when_replied(result, lambda reply: _commit_response(call, reply.message.partitions), refuse)
+
+
+def _read_offsets(reader: Reader, version: int) -> list[NamedOffset]:
+    offsets = []
+    for _ in range(reader.required_count()):
+        topic = reader.name()
+        for _ in range(reader.required_count()):
+            partition, offset, epoch = (
+                reader.unpack(_OFFSET_AND_EPOCH) if version >= 6 else (*reader.unpack(_OFFSET), -1)
+            )
+            metadata = (reader.string() or "").encode()
+            reader.tags()
+            offsets.append(
+                NamedOffset(
+                    topic=topic, partition=partition, offset=offset, leader_epoch=max(-1, epoch), metadata=metadata
+                )
+            )
+        reader.tags()
+    return offsets
+
+
+def _commit_response(call: Call, offsets: Iterable[NamedOffset], group_error_code: int = 0) -> Body:
+    topics: dict[str, list[bytes]] = {}
+    flexible = call.flexible
+    no_tags = b"\0" if flexible else b""
+    for offset in offsets:
+        code = group_error_code or (offset.error and _code(offset))
+        topics.setdefault(offset.topic, []).append(_RESULT.pack(offset.partition, code) + no_tags)
+    parts = [INT32.pack(call.throttle_ms()) if call.version >= 3 else b"", pack_length(len(topics), flexible)]
+    for name, results in topics.items():
+        parts += pack_string(name, flexible), pack_length(len(results), flexible), *results, no_tags
+    return [b"".join(parts) + no_tags]
 
 
 def commit_results(offsets: Iterable[NamedOffset], group_error_code: int = 0) -> list[t.TopicResult]:
@@ -112,7 +155,7 @@ async def offset_delete(call: Call, request: t.OffsetDeleteRequest) -> t.OffsetD
 
 # The first arguments are the API key, the name, the supported versions and the first flexible version.
 APIS = (
-    api(8, "OffsetCommit", (2, 9), 8, t.OffsetCommitRequest, t.OffsetCommitResponse, offset_commit, pipelined=True),
+    Api(8, "OffsetCommit", (2, 9), 8, t.OffsetCommitRequest, t.OffsetCommitResponse, offset_commit, pipelined=True),
     api(9, "OffsetFetch", (1, 9), 6, t.OffsetFetchRequest, t.OffsetFetchResponse, offset_fetch),
     api(47, "OffsetDelete", (0, 0), None, t.OffsetDeleteRequest, t.OffsetDeleteResponse, offset_delete,
         errors=GROUP_ERRORS),

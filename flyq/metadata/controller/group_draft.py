@@ -31,6 +31,7 @@ class PartitionDraft:
 
     def __init__(self, partition: OffsetsPartition, index: int) -> None:
         self.index = index
+        self.leader_epoch = partition.leader_epoch
         self.size_delta = 0
         """The change in the estimated size of the partition's groups, in bytes."""
         self.reserved = partition.reserved
@@ -139,6 +140,8 @@ class GroupDraft:
         The assignor setting counts only if this command changed the configuration. An assignor stored earlier may have
         been set implicitly by a joining member.
         """
+        if not self.configs:
+            return False
         changed = self.configs is not self._base.configs
         return any(changed or key != ASSIGNOR for key in self.configs)
 
@@ -232,8 +235,8 @@ class GroupDraft:
         Raises `GroupFull` if there is no room. Set `checked` if the room has already been checked or reserved.
         """
         before = self.entry(key)
-        extra_bytes = entry_cost(entry) - (entry_cost(before) if before else 0)
-        if not checked:
+        extra_bytes = len(entry.metadata) - len(before.metadata) if before else entry_cost(entry)
+        if not checked and (extra_bytes > 0 or self.before is None):
             self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
         self._offsets[key] = entry
@@ -269,10 +272,10 @@ class GroupDraft:
         if unchanged and self.classic_index == base.classic_index and not self._members and not self._offsets:
             return self.before
         after = GroupState(
-            base.members.changed(self._members),
+            base.members.changed(self._members) if self._members else base.members,
             base.offsets.changed(self._offsets),
-            base.owners.changed(self._owners),
-            base.instances.changed(self._instances),
+            base.owners.changed(self._owners) if self._owners else base.owners,
+            base.instances.changed(self._instances) if self._instances else base.instances,
             self.configs,
             self._emptied_ms,
             self._deleted_topics,

@@ -120,9 +120,10 @@ def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, reques
 
 def check_partition_exists(image: MetadataImage, key: tuple[int, int]) -> int:
     """Return the error code for a topic or partition that does not exist, or `OK_CODE`."""
-    if image.topic_by_id(key[0]) is None:
+    topic = image.topics_by_id.get(key[0])
+    if topic is None:
         return UnknownTopicId.code
-    return UnknownPartition.code if image.partition(PartitionId(*key)) is None else OK_CODE
+    return OK_CODE if 0 <= key[1] < len(topic.partitions) else UnknownPartition.code
 
 
 def _check_member_commit(group: GroupDraft, commit: Commit, key: tuple[int, int]) -> int:

@@ -87,7 +87,7 @@ def _commit(
     """Commit one offset. Return an error code or `OK_CODE`, and the Raft index of the stored offset or 0."""
     key = (requested.topic_id, requested.partition)
     if (
-        code := _check_coordinator(image, commit)
+        code := _check_coordinator(draft, commit)
         or check_partition_exists(image, key)
         or _check_member(group, commit, key)
     ):
@@ -146,9 +146,8 @@ def _is_superseded(seq: int, current: OffsetEntry) -> bool:
     return current.member in KAFKA_MEMBERS and same_coordinator and current.seq >= seq
 
 
-def _check_coordinator(image: MetadataImage, commit: KafkaCommit) -> int:
-    current = groups_of(image).partition_of(commit.group).leader_epoch
-    return OK_CODE if commit.leader_epoch == current else NotCoordinator.code
+def _check_coordinator(draft: PartitionDraft, commit: KafkaCommit) -> int:
+    return OK_CODE if commit.leader_epoch == draft.leader_epoch else NotCoordinator.code
 
 
 def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: PartitionKey) -> int:

@@ -137,7 +137,7 @@ class GroupState(msgspec.Struct, frozen=True):
 
         For such a group, `emptied_ms` is the time of the group's last change.
         """
-        return not (len(self.members) or len(self.offsets) or len(self.deleted_topics))
+        return not (len(self.offsets) or len(self.members) or len(self.deleted_topics))
 
     def subscribes_to(self, topic: str) -> bool:
         """Whether any member subscribes to the topic."""

@@ -7,7 +7,9 @@ An *image* is an immutable snapshot of the cluster's metadata. The controller tu
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import groupby
 from types import MappingProxyType
+from typing import cast
 
 import msgspec
 
@@ -75,19 +77,22 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
 def replay_all(image: MetadataImage, index: int, records: Iterable[Record]) -> MetadataImage:
     """Apply all records of one command.
 
-    Consecutive partition changes share one copy of the image, because fencing a broker may change every topic.
+    Consecutive partition changes share one copy of the image, because fencing a broker may change every topic. So do
+    consecutive group changes, because a command of offset commits may change every offsets partition.
     """
-    changed: dict[int, TopicState] = {}
-    for record in records:
-        if isinstance(record, PartitionsChanged):
-            topic = changed.get(record.topic_id) or image.topics_by_id[record.topic_id]
-            changed[record.topic_id] = _changed_topic(topic, record)
-            continue
-        if changed:
+    for kind, run in groupby(records, type):
+        if kind is PartitionsChanged:
+            changed: dict[int, TopicState] = {}
+            for record in cast("Iterable[PartitionsChanged]", run):
+                topic = changed.get(record.topic_id) or image.topics_by_id[record.topic_id]
+                changed[record.topic_id] = _changed_topic(topic, record)
             image = image.with_topics(index, changed.values())
-            changed = {}
-        image = replay(image, index, record)
-    return image.with_topics(index, changed.values()) if changed else image
+        elif kind is GroupsChanged:
+            image = image.with_groups(index, _changed_groups(image.groups, cast("Iterable[GroupsChanged]", run)))
+        else:
+            for other in run:
+                image = replay(image, index, other)
+    return image
 
 
 def _changed_topic(topic: TopicState, record: ConfigsChanged | PartitionsAdded | PartitionsChanged) -> TopicState:
@@ -117,9 +122,15 @@ def _replay_groups(groups: GroupsImage | None, record: GroupRecord) -> GroupsIma
                 for change in record.changes
             }
         )
-    return groups.with_partitions(
-        {record.partition: _changed_offsets_partition(groups.partitions[record.partition], record)}
-    )
+    return _changed_groups(groups, (record,))
+
+
+def _changed_groups(groups: GroupsImage | None, records: Iterable[GroupsChanged]) -> GroupsImage:
+    assert groups is not None
+    partitions = list(groups.partitions)
+    for record in records:
+        partitions[record.partition] = _changed_offsets_partition(partitions[record.partition], record)
+    return GroupsImage(groups.topic_id, tuple(partitions))
 
 
 def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChanged) -> OffsetsPartition:
@@ -128,12 +139,12 @@ def _changed_offsets_partition(partition: OffsetsPartition, record: GroupsChange
         tombstones = tombstones.without_below(record.tombstones_below)
     if record.written:
         # `written` holds the records appended to this offsets partition's log. One without an entry deletes an offset.
-        new_tombstones = [
-            Tombstone(w.group, w.topic_id, w.partition, log_offset, w.time_ms)
-            for log_offset, w in enumerate(record.written, record.base_offset)
-            if w.entry is None
-        ]
-        tombstones = tombstones.with_appended(new_tombstones)
+        new_tombstones = []
+        for log_offset, w in enumerate(record.written, record.base_offset):
+            if w.entry is None:
+                new_tombstones.append(Tombstone(w.group, w.topic_id, w.partition, log_offset, w.time_ms))
+        if new_tombstones:
+            tombstones = tombstones.with_appended(new_tombstones)
         if not epochs or epochs[-1][0] != record.leader_epoch:
             epochs = _trim_epochs((*epochs, (record.leader_epoch, record.base_offset)))
     return OffsetsPartition(

@@ -490,7 +490,7 @@ def o9_members_are_not_fenced() -> Patches:
 @mutant
 def o9_old_coordinators_commit() -> Patches:
     """O9: the leader epoch of a commit is ignored."""
-    yield kafka_groups, "_check_coordinator", lambda image, commit: OK_CODE
+    yield kafka_groups, "_check_coordinator", lambda draft, commit: OK_CODE
 
 
 @mutant

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.groups.commits import BUSY_LINGER_SECONDS, LINGER_SECONDS, MAX_ENTRIES_PER_COMMAND, CommitQueue
+from flyq.groups.commits import BUSY_LINGER_SECONDS, MAX_ENTRIES_PER_COMMAND, CommitQueue
 from flyq.groups.expiry import expired
 from flyq.metadata.commands.commands import decode_command, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommitOffsets, CommittedOffset
@@ -19,13 +19,12 @@ def commit(entries: int = 1, metadata: bytes = b"") -> Commit:
     return Commit(b"g", b"m", 5, 1, 9, [CommittedOffset(4, n, 1, metadata=metadata) for n in range(entries)])
 
 
-def test_commits_within_the_linger_share_a_command() -> None:
+def test_commits_are_due_at_once_and_share_a_command() -> None:
     committing = CommitQueue()
     committing.add("a", commit(), 10.0)
     committing.add("b", commit(2), 10.001)
-    assert committing.next_due == 10.0 + LINGER_SECONDS
-    assert committing.take(10.0015) == []
-    [batch] = committing.take(10.0 + LINGER_SECONDS)
+    assert committing.next_due == 10.0
+    [batch] = committing.take(10.001)
     assert [len(c.offsets) for c in batch.command.commits] == [1, 2]
     assert committing.next_due is None
     first, second = committing.done(batch.number, [[(0, 77)], [(0, 77), (NotOwner.code, 3)]])
@@ -37,7 +36,7 @@ def test_commits_within_the_linger_share_a_command() -> None:
 def test_commits_during_a_command_in_flight_share_the_next() -> None:
     committing = CommitQueue()
     committing.add("a", commit(), 1.0)
-    [first] = committing.take(1.0 + LINGER_SECONDS)
+    [first] = committing.take(1.0)
     for n in range(20):
         committing.add(n, commit(), 1.005 + n / 10_000)
     assert committing.next_due == 1.005 + BUSY_LINGER_SECONDS
@@ -88,7 +87,7 @@ def test_an_oversized_commit_is_refused_alone(bad: CommittedOffset) -> None:
     committing.add("good", commit(), 1.0)
     with pytest.raises(InvalidRequest, match="out of range"):
         committing.add("bad", Commit(b"g", b"m", 5, 1, 9, [bad]), 1.0)
-    [batch] = committing.take(1.0 + LINGER_SECONDS)
+    [batch] = committing.take(1.0)
     assert decode_command(encode_command(batch.command)) == CommitOffsets([commit()])
 
 

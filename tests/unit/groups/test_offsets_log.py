@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.groups import offsets_log
 from flyq.groups.offset_records import decode_offset_record, encode_key, encode_value
-from flyq.groups.offsets_log import Step, batch_of, next_step, rebuilt_batches
+from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
 from flyq.metadata.image.group_image import GroupState, OffsetEntry, OffsetsPartition
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.records import GroupsChanged, WrittenOffset
@@ -124,3 +125,16 @@ def test_any_bytes_are_refused_or_read(key: bytes, value: bytes | None) -> None:
         decode_offset_record(key, value)
     except CorruptBatch:
         return
+
+
+def test_consecutive_changes_of_one_epoch_are_merged() -> None:
+    later_epoch = msgspec.structs.replace(change(20, 1), leader_epoch=99)
+    changes = [change(10, 2), change(12, 3), change(18, 2), later_epoch]
+    joined = list(merged(changes))
+    assert [(record.base_offset, len(record.written)) for record in joined] == [(10, 5), (18, 2), (20, 1)]
+    assert [w for record in joined for w in record.written] == [w for record in changes for w in record.written]
+    assert joined[2].leader_epoch == 99
+
+
+def test_merged_batches_are_bounded() -> None:
+    assert [len(record.written) for record in merged(change(400 * n, 400) for n in range(5))] == [800, 800, 400]

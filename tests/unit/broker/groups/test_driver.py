@@ -75,8 +75,7 @@ def whole(done: CommitResult) -> CommitResult:
 async def test_simultaneous_commits_share_a_command(driver: GroupDriver, consensus: FakeConsensus) -> None:
     waiting = [driver.commit(commit(n), whole, 5) for n in range(1, 30)]
     found = await asyncio.gather(*waiting)
-    assert sum(len(command.commits) for command in consensus.commands) == 29
-    assert len(consensus.commands) < 10  # one, where the machine is not slow
+    assert [[commit.seq for commit in command.commits] for command in consensus.commands] == [list(range(1, 30))]
     assert {done.outcomes[0].entry_index for done in found} == {7}
 
 
@@ -106,6 +105,16 @@ async def test_a_timeout_is_an_unknown_outcome(driver: GroupDriver, consensus: F
         await late
     consensus.gate.set()  # a late response has no effect
     assert (await driver.commit(commit(2), whole, 5)).outcomes[0].error is None
+
+
+async def test_each_commit_has_its_own_timeout(driver: GroupDriver, consensus: FakeConsensus) -> None:
+    consensus.gate.clear()
+    patient, *hasty = [driver.commit(commit(n), whole, timeout) for n, timeout in enumerate((600, 0.05, 0.01), 1)]
+    for future in hasty:
+        with pytest.raises(OutcomeUnknown):
+            await future
+    consensus.gate.set()
+    assert (await patient).outcomes[0].error is None
 
 
 async def test_a_cancelled_caller_does_not_affect_others(driver: GroupDriver, consensus: FakeConsensus) -> None:

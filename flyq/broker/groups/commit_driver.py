@@ -1,0 +1,136 @@
+"""Proposes the offset commits of all groups in shared commands (O1), whichever broker coordinates the groups.
+
+There can be tens of thousands of commits per second, so a commit has no task or timer of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from math import inf
+from typing import Any, TypeVar
+
+import msgspec
+
+from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
+from flyq.host.clock import Clock
+from flyq.metadata.commands.commands import encode_command
+from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, KafkaCommit
+from flyq.metadata.machine import Outcome
+from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown
+from flyq.net.eager_future import EagerFuture
+from flyq.raft.interfaces import Applied
+
+T = TypeVar("T")
+
+_MIN_TIMER_SECONDS = 0.01
+"""Timeouts are checked at most this often, because a check visits every pending commit."""
+
+
+class _Pending(msgspec.Struct):
+    make_response: Callable[[CommitResult], Any]
+    deadline: float
+
+
+class CommitDriver:
+    """Drives the `CommitQueue` of each protocol. `propose` replicates a command, and `spawn` starts a task."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        propose: Callable[[bytes], Awaitable[Applied]],
+        spawn: Callable[[Coroutine[Any, Any, None]], None],
+    ) -> None:
+        self._now = clock.monotonic
+        self._propose = propose
+        self._spawn = spawn
+        self._loop = asyncio.get_running_loop()
+        self._queues = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
+        self._pending: dict[Any, _Pending] = {}  # by future
+        self._send_handle: asyncio.Handle | None = None
+        self._send_at = inf
+        self._timeout_handle: asyncio.Handle | None = None
+        self._timeout_at = inf
+        self._stopped = False
+
+    def commit(
+        self, commit: AnyCommit, make_response: Callable[[CommitResult], T], timeout: float
+    ) -> asyncio.Future[T]:
+        """Queue an offset commit. The future resolves to `make_response(result)` once the commit is applied here.
+
+        Raises `BrokerBusy`, `InvalidRequest` or `BrokerShuttingDown`; the future may also raise `OutcomeUnknown`.
+        """
+        if self._stopped:
+            raise BrokerShuttingDown
+        future: EagerFuture[T] = EagerFuture(loop=self._loop)
+        queue, now = self._queues[type(commit)], self._now()
+        queue.add(future, commit, now)
+        self._pending[future] = _Pending(make_response, now + timeout)
+        if now + timeout < self._timeout_at:
+            self._check_timeouts_at(now + timeout, now)
+        self._schedule(queue, now)
+        return future
+
+    def stop(self) -> None:
+        """Refuse new commits, and fail the pending ones."""
+        self._stopped = True
+        for handle in filter(None, (self._send_handle, self._timeout_handle)):
+            handle.cancel()
+        for queue in self._queues.values():
+            self._complete(queue.fail_all())
+
+    def _schedule(self, queue: CommitQueue, now: float) -> None:
+        due = queue.next_due
+        if due is None or due >= self._send_at:
+            return
+        if self._send_handle is not None:
+            self._send_handle.cancel()
+        self._send_at = due
+        # `call_soon` lets the other commits of this event loop pass join the command.
+        self._send_handle = (
+            self._loop.call_soon(self._send_due) if due <= now else self._loop.call_later(due - now, self._send_due)
+        )
+
+    def _send_due(self) -> None:
+        self._send_handle, self._send_at = None, inf
+        now = self._now()
+        for queue in self._queues.values():
+            for batch in queue.take(now):
+                self._spawn(self._send(queue, batch))
+            self._schedule(queue, now)
+
+    async def _send(self, queue: CommitQueue, batch: Batch) -> None:
+        try:
+            outcome = (await self._propose(encode_command(batch.command))).result
+            payload = outcome.reply.unwrap() if isinstance(outcome, Outcome) else {}
+            done = queue.done(batch.number, payload["results"])
+        except FlyqError as error:
+            done = queue.failed(batch.number, error)
+        self._schedule(queue, self._now())
+        self._complete(done)
+
+    def _complete(self, results: Iterable[CommitResult]) -> None:
+        for result in results:
+            future: Any = result.token
+            pending = self._pending.pop(future, None)
+            if pending is None or future.done():
+                continue
+            if result.error is not None:
+                future.fail(result.error)
+            else:
+                future.settle(pending.make_response(result))
+
+    def _check_timeouts_at(self, when: float, now: float) -> None:
+        if self._timeout_handle is not None:
+            self._timeout_handle.cancel()
+        self._timeout_at = when
+        self._timeout_handle = self._loop.call_later(max(when - now, _MIN_TIMER_SECONDS), self._check_timeouts)
+
+    def _check_timeouts(self) -> None:
+        self._timeout_handle, self._timeout_at = None, inf
+        now = self._now()
+        message = "the commit was not confirmed in time; commit again, with the same epoch and seq"
+        overdue = [future for future, pending in self._pending.items() if pending.deadline <= now]
+        self._complete(CommitResult(future, (), OutcomeUnknown(message)) for future in overdue)
+        if self._pending:
+            self._check_timeouts_at(min(pending.deadline for pending in self._pending.values()), now)
