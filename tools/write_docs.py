@@ -23,6 +23,7 @@ import msgspec  # noqa: E402
 
 from flyq import plugins  # noqa: E402
 from flyq.app.config import KEYS, BrokerConfig, ClientSection  # noqa: E402
+from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
@@ -115,6 +116,7 @@ def settings() -> str:
             continue
         value = msgspec.json.encode(getattr(defaults[section], field)).decode()
         rows.append(f"| `{key}` | `{value}` | {known.meaning} |")
+    rows += [f"| `listeners.NAME.{key}` | | {known.meaning} |" for key, known in LISTENER_KEYS.items()]
     rows.append("| `log.*` | | this broker's default for a topic setting, with `_` for `.`: `log.segment_bytes` |")
     return "\n".join(["| key | default | meaning |", "|---|---|---|", *rows]) + "\n"
 

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
 
 from flyq.app.config import BrokerConfig
+from flyq.app.config_listeners import Listener
 from flyq.app.config_values import is_loopback
 from flyq.app.password_reset import signing_key_file
 from flyq.app.peers import PeerCertificateCheck, PeerSetup, create_cluster_parts, peer_setup
-from flyq.app.tls import ClientListenerTls, reload_certificates
+from flyq.app.tls import ClientListenerTls, default_tls_files, load_listener_tls, reload_certificates
 from flyq.broker.lifecycle import BrokerCore
 from flyq.broker.settings import BrokerSettings
 from flyq.gateway.app import Gateway
@@ -25,17 +27,21 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.metadata.commands.commands import BrokerEndpoint
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import ConfigError, FlyqError
+from flyq.model.listeners import CLIENT, KAFKA, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
 from flyq.model.topic_config import parse_topic_config
+from flyq.net.tls_acceptor import HandshakeLimits
 from flyq.replica.core.state import Limits
 from flyq.replica.maintenance.compactor import CompactionSettings
 from flyq.replica.maintenance.indexer import IndexerSettings
 from flyq.replica.maintenance.scrubber import ScrubSettings
 from flyq.security.authn.principal_rules import parse_rule
+from flyq.security.tls.port_tls import PortFiles
 from flyq.security.validation.isolation import ValidationSettings
 
 if TYPE_CHECKING:
     from flyq.kafka.listener import KafkaListener
+    from flyq.kafka.session import KafkaBroker
 
 _log = logging.getLogger("flyq.broker")
 
@@ -53,9 +59,13 @@ class Broker:
         self._advertised = parse_advertised(config.listen.advertise, config.listen.port)
         self._core: BrokerCore | None = None
         self._gateway: Gateway | None = None
-        self._kafka: KafkaListener | None = None
+        self._kafka: list[KafkaListener] = []
         self.kafka_address = ""
         """`host:port` for Kafka clients; empty unless the Kafka listener was started."""
+        self.listener_addresses: dict[str, str] = {}
+        """The advertised `host:port` of the additional listeners by endpoint name, such as `kafka-external`."""
+        self._additional = config.additional_listeners()
+        self._tls_by_files: dict[PortFiles, ClientListenerTls] = {}
         self._peer_check = PeerCertificateCheck(config, self._fs, self._clock)
         self._tls: ClientListenerTls | None = None
         self._reload_task: asyncio.Task[None] | None = None
@@ -75,7 +85,7 @@ class Broker:
         elif host in _ANY_ADDRESS:
             host = "127.0.0.1"
         port = self._advertised[1] if self._advertised is not None and self._advertised[1] else self.port
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return _format(host, port)
 
     @property
     def core(self) -> BrokerCore:
@@ -95,13 +105,13 @@ class Broker:
             await asyncio.to_thread(self._peer_check.attach, setup.tls)
         if problem := await asyncio.to_thread(self._peer_check.problem):
             _log.error("%s", problem)
-        if config.listen.certificate:
-            self._tls = await asyncio.to_thread(
-                ClientListenerTls, config.listen, self._fs, self._clock, self._peer_check
-            )
-        if self._tls is not None or self._peer_check.paths:
+        self._tls_by_files = await asyncio.to_thread(
+            load_listener_tls, config, self._fs, self._clock, self._peer_check, partial(_log.warning, "%s")
+        )
+        self._tls = self._tls_by_files.get(default_tls_files(config))
+        if self._tls_by_files or self._peer_check.paths:
             self._reload_task = asyncio.create_task(
-                reload_certificates(self._peer_check, self._tls), name="flyq-certificate"
+                reload_certificates(self._peer_check, self._tls_by_files.values()), name="flyq-certificate"
             )
         cluster = None if setup is None else create_cluster_parts(config, setup)
         core = self._core = BrokerCore(self._fs, self._clock, self._settings(setup), cluster)
@@ -111,10 +121,7 @@ class Broker:
             self._gateway = self._make_gateway(core)
             await self._gateway.listen(config.listen.host, config.listen.port)
             host, port = self._advertised or (self._default_advertised_host(), 0)
-            extra_endpoints = (
-                await self._listen_for_kafka(core, self._gateway.counts, host) if config.kafka.enabled else None
-            )
-            await core.start(host, port or self.port, extra_endpoints)
+            await core.start(host, port or self.port, await self._open_other_ports(core, self._gateway, host))
         except BaseException:
             await self.stop(clean=False)
             raise
@@ -122,7 +129,7 @@ class Broker:
     async def stop(self, clean: bool = True) -> None:
         """Shut down cleanly (B4), or as fast as is safe if `clean` is false. Idempotent."""
         core, gateway, kafka = self._core, self._gateway, self._kafka
-        self._core = self._gateway = self._kafka = None
+        self._core, self._gateway, self._kafka = None, None, []
         if self._reload_task is not None:
             self._reload_task.cancel()
         if core is None:
@@ -131,8 +138,8 @@ class Broker:
         try:
             if gateway is not None:
                 await gateway.stop_accepting()
-            if kafka is not None:
-                await kafka.stop_accepting()
+            for listener in kafka:
+                await listener.stop_accepting()
             if clean:
                 await core.stop_requests()
             else:
@@ -143,8 +150,8 @@ class Broker:
             finally:
                 if gateway is not None:
                     await gateway.close()
-                if kafka is not None:
-                    await kafka.close()
+                for listener in kafka:
+                    await listener.close()
 
     async def wait_failed(self) -> FlyqError:
         """Wait for a fatal error and return it (S3). The caller must then call `stop(clean=False)`."""
@@ -164,6 +171,7 @@ class Broker:
     def _settings(self, setup: PeerSetup | None) -> BrokerSettings:
         config = self._config
         advertised = self._advertised
+        hosts = [config.listen.host, *(listener.host for listener in self._additional)]
         return BrokerSettings(
             data_dir=config.broker.data_dir,
             broker_id=config.broker.id,
@@ -189,12 +197,13 @@ class Broker:
                 queued_bytes=max(Limits().queued_bytes, 2 * config.limits.connection_byte_budget),
                 catch_up_bytes_per_second=config.peer.catch_up_bytes_per_second,
             ),
-            certificates=partial(_certificates, self._peer_check, self._tls),
+            certificates=partial(_certificates, self._peer_check, self._tls_by_files.values()),
             # `reachable`: clients on other machines can connect.
             peers_encrypted=setup is not None and setup.tls is not None,
-            reachable=not is_loopback(config.listen.host),
+            reachable=not all(map(is_loopback, hosts)),
             # "Exposed" means that other machines can connect without TLS.
-            exposed=self._tls is None and not is_loopback(config.listen.host),
+            exposed=(self._tls is None and not is_loopback(config.listen.host))
+            or any(listener.is_exposed for listener in self._additional),
             peers_exposed=setup is not None and setup.tls is None and not is_loopback(config.peer.host),
             key_file=signing_key_file(config),
             first_user=config.broker.first_user,
@@ -233,10 +242,48 @@ class Broker:
             expiry_ms=lambda topic: _expiry_ms(core.image, topic_defaults, topic),
         )
 
-    async def _listen_for_kafka(self, core: BrokerCore, counts: GatewayCounts, host: str) -> dict[str, BrokerEndpoint]:
-        """Open the Kafka port and return the endpoint to register. `host` is the default host to advertise."""
-        from flyq.kafka.listener import KafkaListener
-        from flyq.kafka.session import ENDPOINT, KafkaBroker, KafkaSettings
+    async def _open_other_ports(self, core: BrokerCore, gateway: Gateway, host: str) -> dict[str, BrokerEndpoint]:
+        """Open the Kafka port and the additional listeners, and return the endpoints to register.
+
+        `host` is the default host to advertise for the Kafka port.
+        """
+        config, endpoints = self._config, {}
+        has_kafka = config.kafka.enabled or any(listener.kafka for listener in self._additional)
+        kafka = self._kafka_broker(core) if has_kafka else None
+        if kafka is not None and config.kafka.enabled:
+            listener = self._add_kafka_listener(kafka, gateway.counts, self._tls)
+            await listener.listen(config.listen.host, config.kafka.port)
+            port = listener.port
+            host, port = parse_advertised(config.kafka.advertise, port, "kafka.advertise") or (host, port)
+            self.kafka_address, endpoints[KAFKA] = _format(host, port), BrokerEndpoint(host, port)
+        # The additional ports share the handshake limits of one port, so that a flood on them leaves descriptors and
+        # CPU time for the default listener.
+        limits = HandshakeLimits(sum(bool(one.client) + bool(one.kafka) for one in self._additional if one.tls))
+        for additional in self._additional:
+            opened = await self._open_listener(additional, gateway, kafka, limits)
+            self.listener_addresses |= {name: _format(found.host, found.port) for name, found in opened.items()}
+            endpoints |= opened
+        return endpoints
+
+    async def _open_listener(
+        self, listener: Listener, gateway: Gateway, kafka: KafkaBroker | None, limits: HandshakeLimits
+    ) -> dict[str, BrokerEndpoint]:
+        name, host, endpoints = listener.name, listener.host, {}
+        tls = None if listener.tls is None else self._tls_by_files[listener.tls]
+        if listener.client is not None:
+            port, advertised_host, advertised_port = listener.client
+            names = [advertised_host, *listener.names, *([] if host in _ANY_ADDRESS else [host])]
+            port = await gateway.add_listener(name, host, port, names, None if tls is None else tls.get_current, limits)
+            endpoints[endpoint_name(CLIENT, name)] = BrokerEndpoint(advertised_host, advertised_port or port)
+        if listener.kafka is not None and kafka is not None:
+            port, advertised_host, advertised_port = listener.kafka
+            opened = self._add_kafka_listener(kafka, gateway.counts, tls, name)
+            await opened.listen(host, port, limits)
+            endpoints[endpoint_name(KAFKA, name)] = BrokerEndpoint(advertised_host, advertised_port or opened.port)
+        return endpoints
+
+    def _kafka_broker(self, core: BrokerCore) -> KafkaBroker:
+        from flyq.kafka.session import KafkaBroker, KafkaSettings
 
         kafka, listen = self._config.kafka, self._config.listen
         # With no address to advertise, Kafka clients are given the address that they connected to.
@@ -249,20 +296,27 @@ class Broker:
             self._config.log.cleanup_policy,
             self._config.limits.max_transaction_timeout_ms,
         )
-        tls = None if self._tls is None else self._tls.get_current
-        self._kafka = listener = KafkaListener(KafkaBroker(core, self._config.broker.id, settings), counts, tls)
-        await listener.listen(listen.host, kafka.port)
-        host, port = parse_advertised(kafka.advertise, listener.port, "kafka.advertise") or (host, listener.port)
-        self.kafka_address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        return {ENDPOINT: BrokerEndpoint(host, port)}
+        return KafkaBroker(core, self._config.broker.id, settings)
+
+    def _add_kafka_listener(
+        self, broker: KafkaBroker, counts: GatewayCounts, tls: ClientListenerTls | None, name: str = ""
+    ) -> KafkaListener:
+        from flyq.kafka.listener import KafkaListener
+
+        self._kafka.append(KafkaListener(broker, counts, None if tls is None else tls.get_current, name))
+        return self._kafka[-1]
 
     def _default_advertised_host(self) -> str:
         host = self._config.listen.host
         return "127.0.0.1" if host in _ANY_ADDRESS else host
 
 
-def _certificates(peer: PeerCertificateCheck, tls: ClientListenerTls | None) -> list[CertificateInfo]:
-    return peer.describe() if tls is None else [*peer.describe(), tls.describe()]
+def _certificates(peer: PeerCertificateCheck, listeners: Iterable[ClientListenerTls]) -> list[CertificateInfo]:
+    return [*peer.describe(), *(tls.describe() for tls in listeners)]
+
+
+def _format(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_advertised(text: str, port: int, key: str = "listen.advertise") -> tuple[str, int] | None:

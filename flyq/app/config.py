@@ -16,6 +16,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flyq.app.config_cluster import ClusterSection, PeerSection, check_cluster, members
+from flyq.app.config_listeners import (
+    Listener,
+    ListenerSection,
+    check_ports,
+    listener_key,
+    listener_sections,
+    resolve_listener,
+)
 from flyq.app.config_values import (
     Key,
     address,
@@ -48,6 +56,7 @@ from flyq.model.limits import (
 from flyq.model.nearest import did_you_mean
 from flyq.model.text import decode_text
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
+from flyq.security.tls.port_tls import PortFiles
 
 DEFAULT_PORT = 7171
 KAFKA_PORT = 9092
@@ -153,6 +162,13 @@ class BrokerConfig(msgspec.Struct, frozen=True):
     cluster: ClusterSection = ClusterSection()
     peer: PeerSection = PeerSection()
     kafka: KafkaSection = KafkaSection()
+    listeners: dict[str, ListenerSection] = {}
+
+    def additional_listeners(self) -> list[Listener]:
+        """Return the `listeners.NAME` sections with their defaults applied. Raises `ConfigError`."""
+        listen = self.listen
+        tls = PortFiles(listen.certificate, listen.key, listen.client_authority)
+        return [resolve_listener(name, section, listen.host, tls) for name, section in self.listeners.items()]
 
     def check(self) -> None:
         """Raise `ConfigError` for combinations of settings with which a broker must not start."""
@@ -168,6 +184,13 @@ class BrokerConfig(msgspec.Struct, frozen=True):
         if self.kafka.enabled and self.kafka.port == listen.port != 0:
             raise ConfigError(f"kafka.port and listen.port are both {listen.port}; Kafka clients need their own port")
         check_cluster(self.broker.id, self.broker.cluster_id, self.cluster, self.peer)
+        ports = {"listen.port": (listen.host, listen.port)}
+        if self.kafka.enabled:
+            ports["kafka.port"] = listen.host, self.kafka.port
+        if self.cluster.brokers:
+            peer = self.peer
+            ports |= {"peer.port": (peer.host, peer.port), "peer.raft_port": (peer.host, peer.raft_port)}
+        check_ports(self.additional_listeners(), ports)
 
     def topic_defaults(self) -> dict[str, str]:
         """Return the `log` settings that take effect and differ from the built-in defaults, as topic configuration."""
@@ -301,7 +324,7 @@ KEYS: dict[str, Key] = {
     "client.password": Key(text(1000), "password; keep it in a private file or in the environment"),
     "client.token": Key(text(200), "API token, used instead of user and password"),
 }
-"""Every key of `flyq.toml`, by `section.key`."""
+"""Every key of `flyq.toml`, by `section.key`, except those of `listeners.NAME`."""
 
 _SECTIONS: dict[str, type[msgspec.Struct]] = {
     "broker": BrokerSection,
@@ -321,7 +344,8 @@ _SECTIONS: dict[str, type[msgspec.Struct]] = {
 _PATH_KEYS = frozenset(
     ("broker.data_dir", "broker.first_user", "peer.authority", "peer.certificate", "peer.key",
      "listen.certificate", "listen.key", "listen.client_authority", "validation.folder",
-     "client.authority", "client.certificate", "client.key"),
+     "client.authority", "client.certificate", "client.key",
+     "listeners.certificate", "listeners.key", "listeners.client_authority"),
 )  # fmt: skip
 """Path settings. In a file, they are relative to that file, so that its directory can be moved as a whole."""
 
@@ -361,17 +385,28 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
     overrides += [(f"flag --{_flag(key)}", key, value) for key, value in flags.items() if value is not None]
     for origin, key, value in overrides:
         values[key] = parse_value(origin, key, value)
-        if key in _PATH_KEYS and values[key] and origin.startswith("file "):
+        is_path = f"{key.partition('.')[0]}.{key.rpartition('.')[2]}" in _PATH_KEYS  # without a listener's name
+        if is_path and values[key] and origin.startswith("file "):
             values[key] = os.path.join(os.path.dirname(str(file)), values[key])
         origins[key] = origin
     return Settings(values, origins)
 
 
+def key_definition(key: str) -> Key:
+    """Return the parser and description of a setting. Raises `ConfigError` if there is no such setting."""
+    if key.startswith("listeners."):
+        return listener_key(key)
+    if key not in KEYS:
+        raise ConfigError(f"unknown setting {key!r}{_suggest_key(key)}")
+    return KEYS[key]
+
+
 def parse_value(origin: str, key: str, value: object) -> Any:
     """Parse and validate the value of `section.key`. Raises `ConfigError`."""
-    definition = KEYS.get(key)
-    if definition is None:
-        raise ConfigError(f"{origin}: unknown setting {key!r}{_suggest_key(key)}")
+    try:
+        definition = key_definition(key)
+    except ConfigError as error:
+        raise ConfigError(f"{origin}: {error.message}") from None
     try:
         return definition.parse(value)
     except ConfigError as error:
@@ -383,7 +418,8 @@ def load_config(
 ) -> tuple[BrokerConfig, dict[str, str]]:
     """Return the validated broker configuration and the origin of every key. Raises `ConfigError`."""
     settings = load_settings(file, env, flags)
-    config = BrokerConfig(**{name: settings.section(name) for name in _SECTIONS if name != "client"})
+    sections = {name: settings.section(name) for name in _SECTIONS if name != "client"}
+    config = BrokerConfig(**sections, listeners=listener_sections(settings.values))
     config.check()
     return config, settings.origins
 
@@ -398,7 +434,7 @@ def _suggest_key(key: str) -> str:
     """Suggest the closest key, because there are too many to list."""
     section, _, name = key.partition(".")
     if section not in _SECTIONS:
-        return f"; sections are {', '.join(_SECTIONS)}"
+        return f"; sections are {', '.join(_SECTIONS)}, listeners.NAME"
     section_keys = [known.partition(".")[2] for known in KEYS if known.startswith(section + ".")]
     return did_you_mean(name, section_keys)
 
@@ -445,6 +481,11 @@ def _lookalike_hint(content: str, error: str) -> str:
 
 def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, object]]:
     for section, content in document.items():
+        if section == "listeners" and not isinstance(content, dict):
+            raise ConfigError(
+                f"configuration file {path}: write each listener as a section with its name, such as "
+                "[listeners.external]"
+            )
         if not isinstance(content, dict):
             raise ConfigError(
                 f"configuration file {path}: {section!r} is outside a section; add a header such as [listen] above it"
@@ -455,7 +496,12 @@ def _flatten(path: str, document: dict[str, object]) -> Iterator[tuple[str, obje
                 raise ConfigError(
                     f"configuration file {path}: {dotted!r} in [{section}]: write keys with underscores, not dots"
                 )
-            yield f"{section}.{key}", value
+            if section == "listeners" and isinstance(value, dict):
+                if not value:
+                    raise ConfigError(f"configuration file {path}: [listeners.{key[:100]}] is empty; set its port")
+                yield from ((f"{section}.{key}.{field}", setting) for field, setting in value.items())
+            else:
+                yield f"{section}.{key}", value
 
 
 def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
@@ -464,5 +510,7 @@ def read_environment(env: Mapping[str, str]) -> list[tuple[str, str, str]]:
     for name in sorted(env):
         section, separator, key = name.removeprefix(_ENV_PREFIX).partition("__")
         if name.startswith(_ENV_PREFIX) and separator and section:
+            if section.lower() == "listeners":
+                key = key.replace("__", ".")  # FLYQ_LISTENERS__NAME__KEY
             found.append((name, f"{section.lower()}.{key.lower()}", env[name]))
     return found + [(name, key, env[name]) for name, key in _ENV_ALIASES.items() if name in env]

@@ -33,6 +33,7 @@ _NOT_INHERITED = (
     "listen.advertise",
     "listen.names",
     "kafka.advertise",
+    "listeners.",
     "cluster.observer",
     "client.",
 )
@@ -64,7 +65,7 @@ class ConfigFile(NamedTuple):
     def encode(self) -> bytes:
         sections: dict[str, dict[str, object]] = {}
         for name, value in self.values.items():
-            section, _, key = name.partition(".")
+            section, _, key = name.rpartition(".")
             sections.setdefault(section, {})[key] = value
         return encode_toml(sections)
 

@@ -11,16 +11,18 @@ import asyncio
 import datetime
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
-from flyq.app.config import BrokerConfig, ListenSection
+from flyq.app.config import BrokerConfig
 from flyq.app.peers import PeerCertificateCheck, read_tls_files
+from flyq.gateway.origin import is_among
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import ConfigError
+from flyq.model.listeners import CLIENT, endpoint_name
 from flyq.model.messages.broker import CertificateInfo
 from flyq.security.tls.port_tls import PortFiles, PortTls, load_port_tls
 
@@ -31,10 +33,11 @@ RELOAD_INTERVAL_SECONDS = 5.0
 
 
 class ClientListenerTls:
-    """The client listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable."""
+    """A listener's reloadable TLS state. The constructor raises `ConfigError` if the files are unusable."""
 
-    def __init__(self, listen: ListenSection, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
-        self._files = PortFiles(listen.certificate, listen.key, listen.client_authority)
+    def __init__(self, files: PortFiles, use: str, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck) -> None:
+        self._files = files
+        self._use = use
         self._fs = fs
         self._clock = clock
         self._peer_check = peer
@@ -83,11 +86,40 @@ class ClientListenerTls:
             _log.error("%s has expired and clients will reject it; replace it", self._files.certificate)
         return (
             load_port_tls(self._files, certificate),
-            CertificateInfo("client", subject, round(end.timestamp() * 1000)),
+            CertificateInfo(self._use, subject, round(end.timestamp() * 1000)),
         )
 
 
-async def reload_certificates(peer: PeerCertificateCheck, listener: ClientListenerTls | None) -> None:
+def default_tls_files(config: BrokerConfig) -> PortFiles:
+    """Return the default listener's TLS files. The paths are empty for plaintext."""
+    return PortFiles(config.listen.certificate, config.listen.key, config.listen.client_authority)
+
+
+def load_listener_tls(
+    config: BrokerConfig, fs: FileSystem, clock: Clock, peer: PeerCertificateCheck, warn: Callable[[str], None]
+) -> dict[PortFiles, ClientListenerTls]:
+    """Load each distinct set of the listeners' TLS files. Blocks. Raises `ConfigError`.
+
+    `warn` is called for each advertised host of an additional listener that its certificate does not name.
+    """
+    loaded, default = {}, default_tls_files(config)
+    if default.certificate:
+        loaded[default] = ClientListenerTls(default, CLIENT, fs, clock, peer)
+    for listener in config.additional_listeners():
+        if (files := listener.tls) is None:
+            continue
+        if files not in loaded:
+            loaded[files] = ClientListenerTls(files, endpoint_name(CLIENT, listener.name), fs, clock, peer)
+        for host in listener.advertised_hosts:
+            if not is_among(host.lower().removesuffix("."), loaded[files].current.names):
+                warn(
+                    f"listeners.{listener.name} advertises {host}, which {files.certificate} does not name, so clients "
+                    "will reject the certificate; add the name with `flyq admin certificates renew --name`"
+                )
+    return loaded
+
+
+async def reload_certificates(peer: PeerCertificateCheck, listeners: Collection[ClientListenerTls]) -> None:
     """Load changed TLS files until cancelled."""
     reported = ""
     while True:
@@ -96,7 +128,7 @@ async def reload_certificates(peer: PeerCertificateCheck, listener: ClientListen
         if problem and problem != reported:
             _log.error("keeping the current peer certificate: %s", problem)
         reported = problem
-        if listener is not None:
+        for listener in listeners:
             await asyncio.to_thread(listener.reload)
 
 
@@ -105,17 +137,18 @@ def check_tls_files(config: BrokerConfig, warn: Callable[[str], None]) -> None:
 
     Args:
         config: The broker's configuration.
-        warn: Called if none of the files exists, as when a configuration is checked on another machine.
+        warn: Called if none of the files exists, as when a configuration is checked on another machine, or if a
+            certificate lacks an advertised name.
 
     Raises:
         ConfigError: The broker would not start, or other brokers would reject it.
     """
-    fs, clock, listen = OsFileSystem(), SystemClock(), config.listen
+    fs, clock = OsFileSystem(), SystemClock()
     peer = PeerCertificateCheck(config, fs, clock)
-    paths = sorted(set(filter(None, (*peer.paths, listen.certificate, listen.key, listen.client_authority))))
+    additional = (path for listener in config.additional_listeners() for path in listener.tls or ())
+    paths = sorted(set(filter(None, (*peer.paths, *default_tls_files(config), *additional))))
     if paths and not any(map(fs.exists, paths)):
         warn(f"warning: TLS files not found, so not checked; the broker needs them to start: {', '.join(paths)}")
         return
     peer.check()
-    if listen.certificate:
-        ClientListenerTls(listen, fs, clock, peer)
+    load_listener_tls(config, fs, clock, peer, lambda message: warn(f"warning: {message}"))

@@ -31,6 +31,7 @@ from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
+from flyq.broker.services.addresses import readdress
 from flyq.broker.services.admin.serving_wait import ServingWait
 from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import AllPartitions, ClusterContext, LogContext
@@ -91,6 +92,7 @@ class BrokerCore:
             session_policy=self.logins,
             applied_index=lambda: self.image.index,
         )
+        self.registry.readdress = lambda listener, response: readdress(self.image, listener, response)
         self.started = False
         self.stopping = False
         self.failure: FlyqError | None = None

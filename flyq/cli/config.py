@@ -6,7 +6,7 @@ import os
 
 import click
 
-from flyq.app.config import KEYS, SECRETS, load_config, load_settings
+from flyq.app.config import KEYS, SECRETS, key_definition, load_config, load_settings
 from flyq.app.tls import check_tls_files
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import config_file_option, format_option
@@ -32,9 +32,9 @@ def show(config_file: str | None, form: str) -> None:
             "key": key,
             "value": _hide_secret(key, settings.values[key]),
             "origin": settings.origins[key],
-            "meaning": KEYS[key].meaning,
+            "meaning": key_definition(key).meaning,
         }
-        for key in KEYS
+        for key in (*KEYS, *sorted(settings.values.keys() - KEYS.keys()))
     ]
     columns = (Column("KEY", "key"), Column("VALUE", "value"), Column("ORIGIN", "origin"))
     emit(form, {"settings": rows}, rows, columns)

@@ -67,5 +67,7 @@ async def _run(config: BrokerConfig) -> None:
         note(f"FlyQ is ready at {broker.address}")
         if broker.kafka_address:
             note(f"Kafka clients: bootstrap.servers={broker.kafka_address}")
+        for name, address in broker.listener_addresses.items():
+            note(f"Listener {name}: {address}")
 
     await serve_until_stopped(broker, on_started)

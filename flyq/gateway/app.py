@@ -7,6 +7,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 from aiohttp import web, web_app
@@ -15,6 +16,7 @@ from flyq.broker.monitoring import health
 from flyq.broker.monitoring.health import FactsSource
 from flyq.gateway.assets import PAGES, Assets
 from flyq.gateway.authenticator import HttpAuthenticator
+from flyq.gateway.dispatcher import http_handler
 from flyq.gateway.login import LoginPage, wants_html
 from flyq.gateway.origin import allowed_names, rejection_reason
 from flyq.gateway.protocol import GatewayCounts, GatewayProtocol
@@ -37,7 +39,7 @@ from flyq.model.errors import (
 from flyq.model.limits import KIB
 from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_acceptor
+from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.authn.logins import Logins
 from flyq.security.tls.port_tls import PortTls
 from flyq.telemetry.exposition import CONTENT_TYPE, Snapshot
@@ -55,6 +57,14 @@ _Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 _HANDSHAKE_LABELS = (("done",), ("failed",), ("cut",))  # "cut": evicted to free a slot for a newer connection
+
+
+class _Listener(NamedTuple):
+    """A listener's configuration section, the names allowed in `Host` besides its certificate's, and its TLS."""
+
+    section: str
+    names: frozenset[str]
+    tls: Callable[[], PortTls] | None
 
 
 class Gateway:
@@ -83,12 +93,11 @@ class Gateway:
         self._clock = clock or SystemClock()
         self._health_facts = facts
         self._metrics = metrics
-        self._allowed_hosts = allowed_names(names)
+        self._listeners = {"": _Listener("listen", allowed_names(names), tls)}
         self.counts = counts or GatewayCounts()
         self._request_timeout = request_timeout
         self._logins = logins
         self._authenticator = HttpAuthenticator(logins) if logins is not None else None
-        self._tls = tls
         self._topic_expiry_ms = expiry_ms
         self.live = (
             LiveStreams(registry, self._authenticator.require_session)
@@ -97,6 +106,7 @@ class Gateway:
         )
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | TlsAcceptor | None = None
+        self._additional_servers: list[asyncio.Server | TlsAcceptor] = []
         self.port = 0
         metrics.source(self._snapshots)
 
@@ -104,38 +114,61 @@ class Gateway:
         """Start serving. Raises `BrokerUnreachable` if the address cannot be bound."""
         self._runner = web.AppRunner(self._application(), access_log=None, handle_signals=False)
         await self._runner.setup()
-        http = self._runner.server
+        try:
+            self._server, self.port = await self._open("", host, port)
+        except BrokerUnreachable:
+            await self._runner.cleanup()
+            self._runner = None
+            raise
+
+    async def add_listener(
+        self,
+        name: str,
+        host: str,
+        port: int,
+        names: Iterable[str],
+        tls: Callable[[], PortTls] | None,
+        limits: HandshakeLimits | None = None,
+    ) -> int:
+        """After `listen`, also serve an additional listener, and return its port. Raises `BrokerUnreachable`."""
+        self._listeners[name] = _Listener(f"listeners.{name}", allowed_names(names), tls)
+        server, port = await self._open(name, host, port, limits)
+        self._additional_servers.append(server)
+        return port
+
+    async def _open(
+        self, listener: str, host: str, port: int, limits: HandshakeLimits | None = None
+    ) -> tuple[asyncio.Server | TlsAcceptor, int]:
+        http = self._runner.server if self._runner is not None else None
         assert http is not None
 
         # `binding` is the type and data of the TLS channel binding, which SCRAM authentication uses.
         def connection(binding: tuple[str, bytes] | None = None) -> GatewayProtocol:
             protocol = GatewayProtocol(http, self.counts, self._registry, timeout=self._request_timeout)
-            protocol.binding = binding
+            protocol.binding, protocol.listener = binding, listener
             return protocol
 
+        section, _, tls = self._listeners[listener]
         try:
-            if self._tls is not None:
-                self._server = acceptor = await start_tls_acceptor(
-                    host, port, BACKLOG, partial(_over_tls, self._tls, connection)
-                )
-                self.port = acceptor.port
-                return
-            self._server = await open_port(host, port, connection)
+            if tls is not None:
+                acceptor = await start_tls_acceptor(host, port, BACKLOG, partial(_over_tls, tls, connection), limits)
+                return acceptor, acceptor.port
+            server = await open_port(host, port, connection)
         except OSError as error:
-            await self._runner.cleanup()
-            self._runner = None
             raise BrokerUnreachable(
                 f"cannot listen on {host}:{port}: {error.strerror or error}; free the port or choose another"
+                + (f" for {section}.port" if listener else "")
             ) from None
-        self.port = _port_of(self._server.sockets)
+        return server, _port_of(server.sockets)
 
     async def stop_accepting(self) -> None:
         """Stop accepting connections. Existing ones stay open, except the endless event streams of `/v1/live`."""
         self.live.stop()
-        if isinstance(self._server, TlsAcceptor):
-            self._server.close()
-        elif self._server is not None:
-            await close_port(self._server)
+        for server in (self._server, *self._additional_servers):
+            if isinstance(server, TlsAcceptor):
+                server.close()
+            elif server is not None:
+                await close_port(server)
 
     async def close(self) -> None:
         """Close the HTTP connections.
@@ -149,7 +182,7 @@ class Gateway:
             await self._runner.cleanup()
             self._runner = None
             _clear_middleware_cache()
-        self._server = None
+        self._server, self._additional_servers = None, []
 
     # -- the application ----------------------------------------------------------------------------------
 
@@ -163,7 +196,7 @@ class Gateway:
                 web.get("/healthz", self._healthz),
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
-                *Rest(self._registry.handler, self._clock.wall_ms).routes(),
+                *Rest(http_handler(self._registry), self._clock.wall_ms).routes(),
                 *RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms).routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *Assets().routes(),
@@ -180,12 +213,14 @@ class Gateway:
         # Following a link to the dashboard is a cross-site request. It is allowed, because the page contains no data.
         is_navigation = request.method == "GET" and headers.get("Sec-Fetch-Dest") == "document"
         is_navigation = is_navigation and request.path in (*PAGES, "/login")
+        section, names, tls = self._listeners[getattr(request.protocol, "listener", "")]
         reason = rejection_reason(
             headers.get("Host"),
             headers.get("Origin"),
             None if is_navigation else headers.get("Sec-Fetch-Site"),
-            self._allowed_hosts if self._tls is None else self._allowed_hosts | self._tls().names,
+            names if tls is None else names | tls().names,
             local[0] if local else "",
+            section,
         )
         if reason is not None:
             self.counts.origin_rejections += 1
@@ -248,8 +283,8 @@ class Gateway:
         """Return the port's metrics. Connections upgraded to the native protocol are left for the broker to report."""
         counts = self.counts
         http = max(0, counts.open - len(self._registry.connections))
-        acceptor = self._server if isinstance(self._server, TlsAcceptor) else None
-        handshakes = (acceptor.done, acceptor.failed, acceptor.evicted) if acceptor else (0, 0, 0)
+        acceptors = [server for server in (self._server, *self._additional_servers) if isinstance(server, TlsAcceptor)]
+        handshakes = [sum(getattr(one, count) for one in acceptors) for count in ("done", "failed", "evicted")]
         return [
             metric_snapshot("flyq_tls_handshakes_total", list(zip(_HANDSHAKE_LABELS, handshakes, strict=True))),
             metric_snapshot("flyq_connections", [(("http",), http)]),

@@ -12,9 +12,27 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, UnknownPartition
 from flyq.model.messages import core as m
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_UNCOMMITTED
+from flyq.net.registry import ConnectionRegistry
 from flyq.protocol import apis
 from flyq.protocol.apis import Api, Q, R
 from flyq.protocol.request import Handler, Reply, Request
+
+
+def http_handler(registry: ConnectionRegistry) -> Handler:
+    """Return the registry's handler, with leader hints changed to the addresses of the client's listener."""
+
+    async def readdressed(request: Request) -> Reply | None:
+        try:
+            result = registry.handler(request)
+            reply = result if result is None or isinstance(result, Reply) else await result
+        except FlyqError as error:
+            registry.readdress(request.peer.listener, error)
+            raise
+        if reply is not None:
+            registry.readdress(request.peer.listener, reply.message)
+        return reply
+
+    return lambda request: readdressed(request) if request.peer.listener else registry.handler(request)
 
 
 class RequestDispatcher:

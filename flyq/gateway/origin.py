@@ -33,13 +33,23 @@ def allowed_names(names: Iterable[str]) -> frozenset[str]:
     return LOCAL_NAMES | {name.strip("[]").lower().removesuffix(".") for name in names if name}
 
 
+def is_among(name: str, names: frozenset[str]) -> bool:
+    """Return whether `names` has a lowercase name, or a wildcard for it. `*` matches one label, as in certificates."""
+    return name in names or "*." + name.partition(".")[2] in names
+
+
 def rejection_reason(
-    host: str | None, origin: str | None, fetch_site: str | None, allowed: frozenset[str], local_address: str
+    host: str | None,
+    origin: str | None,
+    fetch_site: str | None,
+    allowed: frozenset[str],
+    local_address: str,
+    section: str = "listen",
 ) -> str | None:
     """Return the reason to refuse a request, or None.
 
     `local_address`, the IP address at which the connection arrived, is always an allowed host, because DNS rebinding
-    requires a name.
+    requires a name. `section` is the part of the configuration that the advice refers to.
     """
     if host is None:
         return "the request has no Host header"
@@ -47,11 +57,10 @@ def rejection_reason(
     if parsed is None:
         return f"the Host header {host[:200]!r} is not a host and a port"
     name = parsed[0].removesuffix(".")
-    wildcard = "*." + name.partition(".")[2]  # `*` matches exactly one label, as in certificates
-    if name not in allowed and wildcard not in allowed and name != local_address.lower():
+    if not is_among(name, allowed) and name != local_address.lower():
         return (
             f"the host name {name[:200]!r} is not allowed (allowed: {', '.join(sorted(allowed))[:500]}); "
-            "add it to listen.names or set listen.advertise on the broker"
+            f"add it to {section}.names or set {section}.advertise on the broker"
         )
     if origin is not None and not _same_origin(origin, parsed):
         return f"cross-origin requests from {origin[:200]!r} are not allowed"

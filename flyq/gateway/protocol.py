@@ -83,7 +83,7 @@ class GatewayProtocol(RequestHandler):
         "_seen_requests",
         "_state",
         "_unread_response",
-        "binding",
+        "binding", "listener",
         "session",
     )  # fmt: skip
 
@@ -109,6 +109,8 @@ class GatewayProtocol(RequestHandler):
         )
         self.binding: tuple[str, bytes] | None = None
         """The type and data of the TLS channel binding, or None for plain text."""
+        self.listener = ""
+        """The name of the listener that accepted the connection; empty for the default listener."""
         self.session: Session | None = None
         """The session of the current request, or None if it is anonymous."""
         self._counts = counts

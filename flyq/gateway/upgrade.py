@@ -89,6 +89,7 @@ def peer_of(request: web.Request) -> Peer:
     dialed = split_host(request.headers.get("Host", "")) or (local[0], None)
     peer = Peer(remote=address_of(request), host=dialed[0], port=dialed[1] or int(local[1]))
     peer.binding = getattr(request.protocol, "binding", None)  # the TLS channel binding, if any
+    peer.listener = getattr(request.protocol, "listener", "")
     session = session_of(request)
     if session is not None:
         peer.set_session(session)

@@ -91,8 +91,10 @@ class _Exchange(msgspec.Struct):
 class KafkaConnection(BaseServerConnection):
     """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
-    def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]]) -> None:
-        super().__init__(broker.registry, Peer(forward=False), KafkaAssembler, _POLICY)
+    def __init__(
+        self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]], listener: str = ""
+    ) -> None:
+        super().__init__(broker.registry, Peer(forward=False, listener=listener), KafkaAssembler, _POLICY)
         self._session = Session(broker, self.peer)
         self._counts = counts
         self._tasks = tasks

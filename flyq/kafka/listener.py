@@ -11,28 +11,31 @@ from flyq.kafka.connection import ConnectionCounts, KafkaConnection
 from flyq.kafka.session import KafkaBroker
 from flyq.model.errors import BrokerUnreachable
 from flyq.net.listen import BACKLOG, close_port, open_port
-from flyq.net.tls_acceptor import HandshakeOptions, TlsAcceptor, start_tls_acceptor
+from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.tls.port_tls import PortTls
 
 
 class KafkaListener:
-    """Listens on the Kafka port.
+    """Listens on the Kafka port of the listener `name`, which is empty for the default listener.
 
     This class does not close accepted connections. The broker does that after `stop_accepting` and before `close`.
     """
 
-    def __init__(self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None) -> None:
+    def __init__(
+        self, broker: KafkaBroker, counts: ConnectionCounts, tls: Callable[[], PortTls] | None, name: str = ""
+    ) -> None:
+        self._setting = f"listeners.{name}.kafka_port" if name else "--kafka-port (kafka.port)"
         self._tasks: set[asyncio.Future[Any]] = set()
-        self._connection = partial(KafkaConnection, broker, counts, self._tasks)
+        self._connection = partial(KafkaConnection, broker, counts, self._tasks, name)
         self._tls = tls
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
 
-    async def listen(self, host: str, port: int) -> None:
+    async def listen(self, host: str, port: int, limits: HandshakeLimits | None = None) -> None:
         """Open the port. Raises `BrokerUnreachable` if the address is unavailable."""
         try:
             if self._tls is not None:
-                self._server = await start_tls_acceptor(host, port, BACKLOG, self._handshake)
+                self._server = await start_tls_acceptor(host, port, BACKLOG, self._handshake, limits)
                 self.port = self._server.port
             else:
                 self._server = await open_port(host, port, self._connection)
@@ -40,7 +43,7 @@ class KafkaListener:
         except OSError as error:
             raise BrokerUnreachable(
                 f"cannot listen for Kafka clients on {host}:{port}: {error.strerror or error}; free the port or "
-                "choose another with --kafka-port (kafka.port)"
+                f"choose another with {self._setting}"
             ) from None
 
     def _handshake(self) -> HandshakeOptions:

@@ -18,15 +18,13 @@ from flyq.kafka.lost_brokers import LostBrokers
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS
+from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
 from flyq.net.throttle import bounded_throttle_time
 from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
-
-ENDPOINT = "kafka"
-"""The name under which a broker registers the address of its Kafka listener."""
 
 OPERATIONS = {
     2: Operation.ALL, 3: Operation.READ, 4: Operation.WRITE, 5: Operation.CREATE, 6: Operation.DELETE,
@@ -45,7 +43,7 @@ R = TypeVar("R", bound=Message)
 
 
 class KafkaSettings(NamedTuple):
-    """Listener settings. With `advertise_local`, the broker advertises the address that each client connected to."""
+    """Listener settings. With `advertise_local`, the default listener advertises the address that a client dialed."""
 
     auto_create_topics: bool = True
     num_partitions: int = 1
@@ -180,12 +178,13 @@ class Call:
         return min(math.ceil(bounded_throttle_time(wait, self.rate_quotas) * 1000), 2**31 - 1)
 
     def nodes(self, also: Container[int] = ()) -> dict[int, Node]:
-        """Return this broker, the other live brokers and those in `also`, if they have a Kafka listener."""
-        nodes = {}
+        """Return this broker, the other live brokers and those in `also`, if they have the client's listener."""
+        nodes, name = {}, endpoint_name(KAFKA, self.peer.listener)
+        advertise_local = self.broker.settings.advertise_local and not self.peer.listener
         for broker_id, state in sorted(self.broker.image.brokers.items()):
-            is_local, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(ENDPOINT)
+            is_local, endpoint = broker_id == self.broker.broker_id, state.endpoints.get(name)
             if endpoint is not None and (is_local or not state.fenced or broker_id in also):
-                host = self.peer.host if is_local and self.broker.settings.advertise_local else endpoint.host
+                host = self.peer.host if is_local and advertise_local else endpoint.host
                 nodes[broker_id] = Node(host, endpoint.port, state.rack)
         return nodes
 

@@ -41,6 +41,8 @@ class Peer(msgspec.Struct):
             a transaction request on it. It is used to detect delayed duplicates of transaction requests (T1).
         added_index: The Raft index at which this connection last added partitions or a group to a transaction, or -1
             (T1).
+        listener: The name of the listener through which the client connected; empty for the default listener. It
+            selects the broker addresses that the client is given.
     """
 
     remote: str = ""
@@ -55,6 +57,7 @@ class Peer(msgspec.Struct):
     login: Any = None
     seen_index: int = 0
     added_index: int = -1
+    listener: str = ""
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

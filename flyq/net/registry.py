@@ -9,6 +9,7 @@ from typing import Protocol
 
 from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, BrokerShuttingDown, FlyqError, NotAuthorized
+from flyq.model.messages.core import Message
 from flyq.model.security import Session
 from flyq.net.throttle import ClientQuota, Meter
 from flyq.protocol.assembler import FrameAssembler
@@ -109,6 +110,8 @@ class ConnectionRegistry:
     ) -> None:
         """`applied_index` returns the index of the last Raft entry that the broker has applied."""
         self.handler = handler
+        self.readdress: Callable[[str, Message | FlyqError], None] = lambda listener, response: None
+        """Changes the leader hints in a response to the addresses of an additional listener."""
         self._applied_index = applied_index
         self._session_policy = session_policy or AnonymousSessionPolicy()
         self.observe = observe

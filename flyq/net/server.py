@@ -553,6 +553,8 @@ class ServerConnection(BaseServerConnection):
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
         if self._linger_timer is not None or (self._failure is not None and header.api_key != PRODUCE.key):
             return
+        if self.peer.listener:
+            self._registry.readdress(self.peer.listener, message)
         metadata, key = encode_message(message), header.api_key if kind == Kind.RESPONSE else None
         if self._registry.meter is not None and (wait_ms := self._throttle.charge_response(key, metadata, payload)):
             metadata = encode_message(message, wait_ms)

@@ -55,10 +55,21 @@ class HandshakeRateLimiter:
         return max(0.0, self._due - now)
 
 
+class HandshakeLimits:
+    """One port's allowance of descriptors and CPU time for handshakes, to be shared by `ports` ports."""
+
+    def __init__(self, ports: int = 1) -> None:
+        self.slots_per_port = max(1, descriptor_budget().handshakes // max(1, ports))
+        self.rate_limiter = HandshakeRateLimiter()
+
+
 class TlsAcceptor:
     """Created by `start_tls_acceptor`. `done`, `failed` and `evicted` count handshakes by outcome."""
 
-    def __init__(self, listening: Sequence[socket.socket], get_options: OptionsFactory) -> None:
+    def __init__(
+        self, listening: Sequence[socket.socket], get_options: OptionsFactory, limits: HandshakeLimits | None = None
+    ) -> None:
+        limits = limits or HandshakeLimits()
         self.done = 0
         self.failed = 0
         self.evicted = 0
@@ -66,11 +77,11 @@ class TlsAcceptor:
         self._get_options = get_options
         self.port = int(listening[0].getsockname()[1])
         self._handshakes: dict[asyncio.Task[None], None] = {}
-        self._max_handshakes = descriptor_budget().handshakes
+        self._max_handshakes = limits.slots_per_port
         self._queue_lock = asyncio.Lock()
         """Admits handshakes one at a time, in order."""
         self._queued = 0
-        self._rate_limiter = HandshakeRateLimiter()
+        self._rate_limiter = limits.rate_limiter
         self._queue_advanced = asyncio.Event()
         self._accepting = [self._loop.create_task(self._accept(sock), name="flyq-accept") for sock in listening]
 
@@ -165,7 +176,9 @@ class TlsAcceptor:
             self._loop.remove_reader(accepted)
 
 
-async def start_tls_acceptor(host: str, port: int, backlog: int, get_options: OptionsFactory) -> TlsAcceptor:
+async def start_tls_acceptor(
+    host: str, port: int, backlog: int, get_options: OptionsFactory, limits: HandshakeLimits | None = None
+) -> TlsAcceptor:
     """Listen on the same port on all addresses of `host`. Port 0 picks a free one. Raises `OSError`."""
     listening: list[socket.socket] = []
     try:
@@ -179,4 +192,4 @@ async def start_tls_acceptor(host: str, port: int, backlog: int, get_options: Op
         for sock in listening:
             sock.close()
         raise
-    return TlsAcceptor(listening, get_options)
+    return TlsAcceptor(listening, get_options, limits)

@@ -132,7 +132,7 @@ def _has_long_metadata(offsets: Iterable[OffsetCommitPartition | ResetPartition]
 
 def _address(context: ClusterContext, broker_id: int | None, request: ServiceRequest) -> dict[str, str | int]:
     for broker in brokers(context, context.image(), request.peer):
-        if broker.broker_id == broker_id:
+        if broker.broker_id == broker_id and broker.port:
             return {"host": broker.host, "port": broker.port}
     return {}
 

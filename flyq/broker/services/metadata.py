@@ -6,6 +6,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 
 from flyq.broker.groups.offsets_topic import topic_named, topic_names
+from flyq.broker.services.addresses import client_endpoint
 from flyq.broker.services.context import ClusterContext
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.leaderless import why_leaderless
@@ -71,13 +72,20 @@ def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
 
 
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
-    """Return all brokers. This broker's address is the advertised one, or else the one that the client dialed."""
-    host, port = context.advertised or (peer.host, peer.port)
+    """Return all brokers, with their addresses on the client's listener. A broker that lacks it has port 0.
+
+    On the default listener, this broker's address is the advertised one, or else the one that the client dialed.
+    """
+    if peer.listener:
+        own = client_endpoint(image, context.broker_id, peer.listener)
+        host, port = (own.host, own.port) if own else ("", 0)
+    else:
+        host, port = context.advertised or (peer.host, peer.port)
     local_broker = image.brokers.get(context.broker_id)
     infos = [BrokerInfo(context.broker_id, host, port, (local_broker.rack if local_broker else None) or "")]
     for broker_id, broker in sorted(image.brokers.items()):
         if broker_id != context.broker_id:
-            endpoint = broker.endpoints.get("client")
+            endpoint = client_endpoint(image, broker_id, peer.listener)
             infos.append(
                 BrokerInfo(
                     broker_id, endpoint.host if endpoint else "", endpoint.port if endpoint else 0, broker.rack or ""

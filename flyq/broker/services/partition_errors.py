@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from flyq.broker.services.addresses import client_endpoint
 from flyq.broker.services.context import BrokerContext
 from flyq.metadata.image.image import PartitionState
 from flyq.metadata.image.leaderless import why_leaderless
@@ -39,11 +40,8 @@ def client_partition_error(context: BrokerContext, partition_id: PartitionId, er
     message = error.message
     if state.leader is None:
         message = f"{message}; {why_leaderless(image, state)}"
-    else:
-        broker = image.brokers.get(state.leader)
-        client = broker.endpoints.get("client") if broker is not None else None
-        if client is not None:
-            details |= {"host": client.host, "port": client.port}
+    elif (client := client_endpoint(image, state.leader, "")) is not None:
+        details |= {"host": client.host, "port": client.port}  # `readdress` changes these for other listeners
     return NotLeader(message, error.details | details)
 
 

@@ -22,6 +22,7 @@ from flyq.cli.common.output import JSON, Column, emit, emit_json, note, yes_no
 from flyq.cli.common.runtime import Target, run_async, utc_now
 from flyq.model.errors import UnknownBroker
 from flyq.model.limits import MAX_NODE_ID
+from flyq.model.listeners import endpoint_name, listener_protocols
 
 if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin
@@ -38,10 +39,13 @@ def brokers() -> None:
 @format_option
 @with_client
 async def list_brokers(client: Client, form: str) -> None:
-    """List brokers with address, state and leader count."""
+    """List brokers with address, state and leader count.
+
+    HOST and PORT belong to the listener that this command connected through. LISTENERS shows the additional ones.
+    """
     cluster = await client.admin.describe_cluster()
     rows = [broker_row(broker, cluster.controller) for broker in cluster.brokers]
-    columns = (
+    columns: tuple[Column, ...] = (
         Column("BROKER", "broker", number=True),
         Column("HOST", "host"),
         Column("PORT", "port", number=True),
@@ -54,7 +58,23 @@ async def list_brokers(client: Client, form: str) -> None:
         Column("VOTER", "voter", yes_no),
         Column("DRAINING", "draining", lambda on: "yes" if on else ""),
     )
+    if any(row["listeners"] for row in rows):
+        columns += (Column("LISTENERS", "listeners", _format_listeners),)
     emit(form, {"brokers": rows}, rows, columns)
+
+
+def _listeners(broker: BrokerDescription) -> dict[str, dict[str, str]]:
+    """Return the advertised addresses of the additional listeners, by listener and protocol."""
+    found: dict[str, dict[str, str]] = {}
+    for listener, protocol in listener_protocols(broker.endpoints):
+        endpoint = broker.endpoints[endpoint_name(protocol, listener)]
+        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
+        found.setdefault(listener, {})[protocol] = f"{host}:{endpoint.port}"
+    return found
+
+
+def _format_listeners(listeners: dict[str, dict[str, str]]) -> str:
+    return "; ".join(f"{name}: {_format_value(addresses)}" for name, addresses in listeners.items()) or "-"
 
 
 def broker_row(broker: BrokerDescription, controller: int | None) -> dict[str, Any]:
@@ -70,6 +90,7 @@ def broker_row(broker: BrokerDescription, controller: int | None) -> dict[str, A
         "in_sync": broker.in_sync,
         "voter": broker.voter,
         "draining": broker.draining,
+        "listeners": _listeners(broker),
     }
 
 
@@ -88,6 +109,7 @@ def describe_brokers(target: Target, ids: tuple[str, ...], form: str) -> None:
         emit_json({"brokers": rows})
         return
     for row in rows:
+        del row["listeners"]  # they are among the endpoints
         properties = [{"what": key.replace("_", " "), "value": _format_value(value)} for key, value in row.items()]
         emit(form, {}, properties, (Column(f"BROKER {row['broker']}", "what"), Column("", "value")))
         print()
@@ -211,6 +233,9 @@ async def _write_directory(
             await client.admin.add_broker(broker_id)
     if not dry_run:
         write_broker(fs, files)
+    if names_in_use := sorted({name for info in cluster.brokers for name, _ in listener_protocols(info.endpoints)}):
+        sections = ", ".join(f"[listeners.{name}]" for name in names_in_use)
+        note(f"flyq: warning: other brokers have {sections}; add the same to {files.file.path} before starting it")
     row = {"broker": broker_id, "client": broker.client, "config": files.file.path, "dry_run": dry_run}
     columns = (Column("BROKER", "broker", number=True), Column("CLIENT", "client"), Column("CONFIG", "config"))
     emit(form, row, [row], columns)

@@ -91,6 +91,9 @@ def issue_broker(
         hosts.append(config.cluster.entry(config.broker.id).host)
     if config.listen.advertise and (advertised := split_host(config.listen.advertise)):
         hosts.append(advertised[0])
+    for listener in config.additional_listeners():
+        if listener.tls is not None and listener.tls.certificate == config.listen.certificate:
+            hosts += [*listener.advertised_hosts, *listener.names]
     if FS.exists(current := config.peer.certificate or config.listen.certificate):
         hosts += sorted(pki.host_names(_read(current)))
     identity = Identity(config.broker.cluster_id, config.broker.id)

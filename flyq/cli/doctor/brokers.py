@@ -14,6 +14,7 @@ from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviat
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.listeners import KAFKA, listener_protocols
 from flyq.model.messages.broker import DescribeBrokerResponse
 from flyq.model.units import format_size
 
@@ -60,6 +61,19 @@ def advertised(facts: Facts) -> Iterator[Finding]:
         if probe.broker_id is not None:
             advice = "two brokers advertise the same address: correct listen.advertise"
         yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, subject, observation, advice)
+
+
+def listeners(facts: Facts) -> Iterator[Finding]:
+    """Check that an additional listener exists on every broker."""
+    registered = facts.cluster.brokers if facts.cluster else []
+    present = {broker.broker_id: set(listener_protocols(broker.endpoints)) for broker in registered}
+    expected = set().union(*present.values())
+    for broker_id, found in present.items():
+        for name, protocol in sorted(expected - found):
+            key = f"listeners.{name}.{'kafka_port' if protocol == KAFKA else 'port'}"
+            observation = f"lacks {key}, so clients of the listener {name} cannot reach it"
+            advice = "configure the listener on this broker as on the others, and restart it"
+            yield Finding(ERROR, codes.ADVERTISED_UNREACHABLE, f"broker {broker_id}", observation, advice)
 
 
 def cluster_ids(facts: Facts) -> Iterator[Finding]:

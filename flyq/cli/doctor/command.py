@@ -26,6 +26,7 @@ CHECKS = (
     brokers.bootstrap,
     brokers.cluster_ids,
     brokers.advertised,
+    brokers.listeners,
     brokers.versions,
     brokers.accelerators,
     brokers.brokers,

@@ -149,7 +149,8 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
         "compaction": (admin.compaction_by_broker(compacted_only=True), {}),
         "indexes": (_indexes(client), []),
     }
-    registered_brokers = facts.cluster.brokers if facts.cluster is not None else []
+    # A broker without a port lacks the listener through which the client connected.
+    registered_brokers = [info for info in facts.cluster.brokers if info.port] if facts.cluster is not None else []
     responses, facts.advertised, facts.transactions = await asyncio.gather(
         asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
         asyncio.gather(

@@ -266,7 +266,9 @@ class Cluster:
                 await asyncio.sleep(wait)
             broker = self.cache.brokers.get(link.broker_id)
             if broker is None:
-                raise BrokerUnreachable(f"broker {link.broker_id} is not in the cluster's metadata")
+                raise BrokerUnreachable(
+                    f"broker {link.broker_id} is not in the cluster's metadata, or lacks this client's listener"
+                )
             connection = await self._connect(Address(broker.host, broker.port), link.broker_id)
         except FlyqError as error:
             link.failures += 1

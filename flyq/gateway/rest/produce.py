@@ -9,7 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
-from flyq.gateway.dispatcher import RequestDispatcher
+from flyq.gateway.dispatcher import RequestDispatcher, http_handler
 from flyq.gateway.request_body import Body, BodyReader, defer_continue
 from flyq.gateway.responses import error_body, json_response, status_of
 from flyq.gateway.rest.produce_input import PartitionWrite, expiry_warning, parse_records, plan_writes
@@ -40,7 +40,8 @@ class RestProduce:
         self._expiry_ms = expiry_ms
         self._registry = registry
         self._wall_ms = wall_ms
-        self._dispatch = RequestDispatcher(registry.handler)
+        self._handler = http_handler(registry)
+        self._dispatch = RequestDispatcher(self._handler)
         self._bodies = BodyReader(registry)
         self._parser_lock = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
 
@@ -91,7 +92,7 @@ class RestProduce:
         request = Request(apis.PRODUCE, apis.PRODUCE.max_version, 0, m.ProduceRequest(partitions), payload, peer)
         started = stopwatch()
         try:
-            result: ServiceResult[m.ProduceResponse] = self._registry.handler(request)
+            result: ServiceResult[m.ProduceResponse] = self._handler(request)
             reply = result if result is None or isinstance(result, Reply) else await result
         except FlyqError as error:
             self._registry.observe(apis.PRODUCE, stopwatch() - started, error.code, None)

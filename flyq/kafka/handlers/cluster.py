@@ -6,11 +6,12 @@ from flyq.kafka.api import api
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, fail, in_chunks, report
 from flyq.kafka.handlers.metadata import describe_topics
-from flyq.kafka.session import ENDPOINT, Call
+from flyq.kafka.session import Call
 from flyq.kafka.tables import cluster as t
 from flyq.kafka.tables.metadata import MetadataPartition
 from flyq.model import errors as e
 from flyq.model.ids import PartitionId
+from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
@@ -33,8 +34,9 @@ async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.D
         code = Code.MISMATCHED_ENDPOINT_TYPE if wants_controllers else Code.UNSUPPORTED_ENDPOINT_TYPE
         return t.DescribeClusterResponse(0, code, "FlyQ has only broker endpoints; use bootstrap.servers")
     brokers = [t.ClusterBroker(key, *node) for key, node in live.items()]
+    name = endpoint_name(KAFKA, call.peer.listener)
     for key, state in broker.image.brokers.items():
-        if request.include_fenced_brokers and key not in live and (endpoint := state.endpoints.get(ENDPOINT)):
+        if request.include_fenced_brokers and key not in live and (endpoint := state.endpoints.get(name)):
             brokers.append(t.ClusterBroker(key, endpoint.host, endpoint.port, state.rack, True))
     response = t.DescribeClusterResponse(cluster_id=broker.cluster_id, controller_id=broker.broker_id, brokers=brokers)
     if request.include_cluster_authorized_operations:

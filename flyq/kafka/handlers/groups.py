@@ -73,7 +73,8 @@ async def _coordinator(call: Call, key_type: int, key: str) -> t.Coordinator:
             raise InvalidRequest(f"coordinator key type {key_type} is not supported")
         node = call.nodes().get(found.coordinator)
         if node is None:
-            raise NotAvailable(found.message or f"the coordinator, broker {found.coordinator}, has no Kafka listener")
+            lacking = f"has no Kafka listener {call.peer.listener}".rstrip()
+            raise NotAvailable(found.message or f"the coordinator, broker {found.coordinator}, {lacking}")
     except FlyqError as error:
         codes = _FIND_TRANSACTION_ERRORS if key_type == _TRANSACTION_KEY else _FIND_ERRORS
         return t.Coordinator(key, error_code=kafka_code(error, codes), error_message=error.message)

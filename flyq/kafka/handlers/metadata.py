@@ -113,10 +113,17 @@ def _topic(call: Call, topic: m.TopicInfo, live: Container[int]) -> t.MetadataTo
     partitions = []
     for p in topic.partitions:
         leader = p.leader if p.leader is not None and p.leader in live else -1
-        code = Code.LEADER_NOT_AVAILABLE if leader < 0 else Code.NONE
+        code = _missing_leader_error(call, p.leader) if leader < 0 else Code.NONE
         offline = [replica for replica in p.replicas if replica not in live]
         partitions.append(t.MetadataPartition(code, p.partition, leader, p.leader_epoch, p.replicas, p.isr, offline))
     return t.MetadataTopic(0, topic.name, call.broker.topic_uuid(topic.topic_id), is_internal(topic.name), partitions)
+
+
+def _missing_leader_error(call: Call, leader: int | None) -> Code:
+    """Metadata has a separate code, from version 6, for a live leader that lacks the client's named listener."""
+    if call.peer.listener and call.version >= 6 and leader is not None and leader not in call.broker.image.fenced:
+        return Code.LISTENER_NOT_FOUND
+    return Code.LEADER_NOT_AVAILABLE
 
 
 APIS = (api(3, "Metadata", (0, 12), 9, t.MetadataRequest, t.MetadataResponse, metadata),)

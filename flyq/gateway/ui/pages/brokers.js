@@ -33,7 +33,7 @@ class Broker {
     setChildren(this.state, !about ? state("bad", "unreachable") : row.fenced ? state("bad", "fenced") : reasons.length ? state("warn", "needs attention") : row.draining ? state("warn", "draining") : state("ok", "live"));
     setChildren(this.reasonList, reasons.map((text) => h("p", { class: "notice bad" }, text)));
     setChildren(this.facts, definitionList([
-      ["Address", `${row.host}:${row.port}`],
+      ["Address", row.port ? `${row.host}:${row.port}` : "none on this listener"],
       row.rack && ["Rack", row.rack],
       ["Role", row.broker_id === controller ? h("strong", {}, "controller") : row.voter ? "follower" : "observer"],
       ["Leaders", `${count(row.leads)} of ${plural(row.replicas, "replica")}`],
