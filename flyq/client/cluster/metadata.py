@@ -47,6 +47,8 @@ class MetadataCache:
     def __init__(self) -> None:
         self.cluster_id = ""
         self.index = -1
+        self.version = 0
+        """Incremented whenever a leader may have changed."""
         self.controller: int | None = None
         self.brokers: dict[int, BrokerAddress] = {}
         self.topics: dict[str, TopicView] = {}
@@ -65,6 +67,7 @@ class MetadataCache:
             return False
         self.cluster_id = response.cluster_id
         self.index = response.index
+        self.version += 1
         self.controller = response.controller
         self.brokers = {b.broker_id: BrokerAddress(b.broker_id, b.host, b.port) for b in response.brokers if b.port}
         for topic in response.topics:
@@ -97,6 +100,7 @@ class MetadataCache:
             return False
         if leader_epoch <= view.partitions[partition].leader_epoch:
             return False
+        self.version += 1
         changed = list(view.partitions)
         changed[partition] = PartitionView(leader, leader_epoch)
         self.topics[topic] = msgspec.structs.replace(view, partitions=tuple(changed))

@@ -3,7 +3,10 @@
 `position` is the next offset to return and `fetch_from` the next to request; prefetched batches lie between them. A
 seek changes both and increments `generation`, so that responses to earlier requests are discarded.
 
-Fetching stops once `prefetch_bytes` are buffered. Requests in flight can add up to 1.5 times `fetch_max_bytes` per
+Partitions that are caught up wait for records in a `FetchSession`. Those with a backlog, and all on a broker that
+grants no session, use full fetches. Planning and delivery visit only the partitions that have changed.
+
+Fetching stops once `prefetch_bytes` are buffered. Requests in flight can add up to twice `fetch_max_bytes` per
 broker, and a single batch may exceed any limit. Data of paused partitions counts too, but when other partitions need
 the space, that data is discarded, to be refetched later.
 
@@ -12,22 +15,23 @@ Batches cover the log contiguously, so a gap between them is reported as corrupt
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from flyq.client.cluster.metadata import PartitionView
+from flyq.client.consumer.fetch_session import FetchSession, Key
 from flyq.client.retry import Backoff
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MIB, UNSENT_BYTE_BUDGET
-from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, FetchPartition, FetchRequest, FetchResult
+from flyq.model.messages.core import AT_EARLIEST, AT_LATEST, NEW_SESSION, FetchPartition, FetchRequest, FetchResult
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, BatchHeader, check_bounds, parse_header
 
 FETCHES_PER_BROKER = 3
-"""The maximum number of requests in flight to one broker. One normally covers all partitions; the others serve
+"""The maximum number of full fetches in flight to one broker. One normally covers all partitions; the others serve
 partitions that become fetchable while the first request waits for data."""
 
 _NEVER = float("inf")
@@ -36,7 +40,12 @@ _RUN_BYTES = MIB
 _MAX_UNTRIMMED_PARTITIONS = 32
 """A request for more partitions than this is *trimmed*: it leaves out partitions that would get no data."""
 _CAUGHT_UP_INTERVAL = 0.1
-"""Seconds between fetches of caught-up partitions, while other partitions have enough data to fill every response."""
+"""Seconds between fetches of caught-up partitions from a broker that grants no session, while other partitions have
+enough data to fill every response."""
+_MAX_WAIT_DOUBLINGS = 3
+_MAX_IDLE_WAIT_MS = 4_000
+"""An idle session doubles its wait after each empty response, within these limits, so that it costs the broker little.
+The price is that a leader that hangs meanwhile is noticed later."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -51,7 +60,7 @@ RESET_POLICIES = {"earliest": Reset(AT_EARLIEST), "latest": Reset(AT_LATEST), "n
 
 
 class PartitionState:
-    """The position, buffer and fetch state of one partition.
+    """The position, buffer and fetch state of one partition. `on_change` is told of seeks, pauses and errors.
 
     Attributes:
         error: Raised once the application has read the records before it, and again until it seeks or skips.
@@ -65,13 +74,15 @@ class PartitionState:
     """
 
     __slots__ = (
+        "_error",
+        "_on_change",
+        "_paused",
         "_position",
         "attempts",
         "buffered",
         "compacted_offsets",
         "cursor_closer",
         "decoded",
-        "error",
         "fetch_from",
         "generation",
         "high_watermark",
@@ -81,7 +92,6 @@ class PartitionState:
         "log_start",
         "moved_to",
         "moves",
-        "paused",
         "position_epoch",
         "ready",
         "reported_end",
@@ -93,7 +103,10 @@ class PartitionState:
         "was_reset",
     )  # fmt: skip
 
-    def __init__(self, tp: TopicPartition, topic_id: int) -> None:
+    def __init__(
+        self, tp: TopicPartition, topic_id: int, on_change: Callable[[PartitionState], None] = lambda state: None
+    ) -> None:
+        self._on_change = on_change
         self.tp = tp
         self.topic_id = topic_id
         self._position = -1
@@ -112,7 +125,7 @@ class PartitionState:
         self.position_epoch = -1
         """A leader epoch in which the position was valid, sent to detect truncation until `last_epoch` is set (C3)."""
         self.reset: Reset | None = None
-        self.paused = False
+        self._paused = False
         self.generation = 0
         self.moves = 0
         self.in_flight = 0
@@ -121,7 +134,7 @@ class PartitionState:
         self.decoded = 0
         """Bytes of the first run that have been decoded."""
         self.buffered = 0
-        self.error: FlyqError | None = None
+        self._error: FlyqError | None = None
         self.skip_to = -1
         self.high_watermark = -1
         self.reported_end = -1
@@ -147,6 +160,24 @@ class PartitionState:
         self.close_cursor()
         self._position = offset
 
+    @property
+    def paused(self) -> bool:
+        return self._paused
+
+    @paused.setter
+    def paused(self, paused: bool) -> None:
+        self._paused = paused
+        self._on_change(self)
+
+    @property
+    def error(self) -> FlyqError | None:
+        return self._error
+
+    @error.setter
+    def error(self, error: FlyqError | None) -> None:
+        self._error = error
+        self._on_change(self)
+
     def move(self, offset: int) -> None:
         """Seek to `offset`, discarding prefetched data, in-flight requests and any error."""
         self.moves += 1
@@ -162,7 +193,7 @@ class PartitionState:
             self.position_epoch = self.last_epoch
         self.last_epoch = -1
         self.reset = None
-        self.error = None
+        self.error = None  # also reports the change
         self.skip_to = -1
         self.generation += 1
         self.in_flight = 0
@@ -194,13 +225,26 @@ class FetchPlan(NamedTuple):
     entries: list[FetchEntry]
     trimmed: bool = False
     """Whether `_trim` left out some of the fetchable partitions."""
+    session: FetchSession[FetchEntry] | None = None
+    """Set for an incremental fetch, which has no `entries`. `number` identifies the request within the session."""
+    number: int = 0
+
+    def requested(self) -> list[tuple[FetchEntry, FetchPartition]]:
+        """Return the partitions that wait for the response."""
+        if self.session is not None:
+            return list(self.session.members.values())
+        return list(zip(self.entries, self.request.partitions, strict=True))
 
 
 class FetchState:
-    """All partitions of a consumer. `partitions` is kept in the order in which fetch requests list them."""
+    """All partitions of a consumer."""
 
     def __init__(self, settings: ConsumerSettings, backoff: Backoff) -> None:
         self.partitions: dict[TopicPartition, PartitionState] = {}
+        self.unplanned: dict[PartitionState, None] = {}
+        """The partitions that the next plan examines, in request order: those that changed, and those that wait for a
+        position, a retry, a request slot or the response to a full fetch."""
+        self.sessions: list[FetchSession[FetchEntry]] = []
         self.buffered = 0
         self.read_uncommitted = settings.read_uncommitted
         self._settings = settings
@@ -211,7 +255,13 @@ class FetchState:
         self._caught_up_due: dict[int, float] = {}
         """By broker, the time at which a trimmed request next includes the caught-up partitions."""
         self._bytes_per_offset = 0.0
-        self._round_robin: deque[PartitionState] = deque()
+        self._round_robin: OrderedDict[PartitionState, None] = OrderedDict()
+        """The partitions that may have something to deliver."""
+        self._session_of: dict[PartitionState, tuple[FetchSession[FetchEntry], Key]] = {}
+        self._opening: set[int] = set()
+        """Brokers with a request for a new session in flight."""
+        self._ended_sessions: dict[int, int] = {}
+        """By broker, the id of a session that the broker may still have. The request for the next one closes it."""
 
     def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
         """Replace the assignment with these (partition, topic id) pairs.
@@ -220,24 +270,34 @@ class FetchState:
         """
         chosen = dict(partitions)
         for tp in [tp for tp in self.partitions if tp not in chosen]:
-            state = self.partitions.pop(tp)
-            self._release_buffer(state)
-            state.move(-1)
+            self._unassign(tp)
         for tp, topic_id in chosen.items():
             if tp not in self.partitions:
-                state = self.partitions[tp] = PartitionState(tp, topic_id)
-                state.reset = reset
-        self._round_robin = deque(self.partitions.values())
+                self.add(tp, topic_id, reset)
 
     def add(self, tp: TopicPartition, topic_id: int, reset: Reset | None) -> PartitionState:
         """Assign one more partition, replacing any existing state for `tp`, such as that of a deleted topic."""
-        if (old := self.partitions.pop(tp, None)) is not None:
-            self.move(old, -1)
-            self._round_robin.remove(old)
-        state = self.partitions[tp] = PartitionState(tp, topic_id)
+        if tp in self.partitions:
+            self._unassign(tp)
+        state = self.partitions[tp] = PartitionState(tp, topic_id, self._changed)
         state.reset = reset
-        self._round_robin.append(state)
+        self._changed(state)
         return state
+
+    def _unassign(self, tp: TopicPartition) -> None:
+        state = self.partitions.pop(tp)
+        self.move(state, -1)
+        self._leave_session(state)
+        self.unplanned.pop(state, None)
+        self._round_robin.pop(state, None)
+
+    def _changed(self, state: PartitionState) -> None:
+        if self.partitions.get(state.tp) is state:
+            self.unplanned[state] = self._round_robin[state] = None
+
+    def leaders_changed(self) -> None:
+        """Make the next plan check the leaders of the partitions in sessions."""
+        self.unplanned.update(dict.fromkeys(self._session_of))
 
     def move(self, state: PartitionState, offset: int) -> None:
         self._release_buffer(state)
@@ -257,30 +317,43 @@ class FetchState:
     def plan_fetches(
         self, now: float, leader: Leaders, leaderless: list[PartitionState] | None = None
     ) -> dict[int, FetchPlan]:
-        """Plan at most one request per broker. Fetchable partitions without a leader are appended to `leaderless`."""
+        """Update the sessions, and plan at most one full fetch per broker. Call `due_sessions` afterwards.
+
+        Fetchable partitions without a leader are appended to `leaderless`.
+        """
         excess = self.buffered - self._settings.prefetch_bytes
         if excess >= 0 and not self._can_evict_paused(excess):
             return {}
-        partition_limit = self._settings.max_partition_fetch_bytes
-        by_broker: dict[int, list[_Routed]] = defaultdict(list)
-        for state in self.partitions.values():
-            if state.in_flight or state.paused or state.buffered >= partition_limit:
-                continue
-            if state.fetch_from < 0 or state.error is not None or state.retry_at > now:
-                continue
-            view = leader(state.tp)
-            if view is not None and view.leader is not None:
-                by_broker[view.leader].append((state, view))
-            elif leaderless is not None:
-                leaderless.append(state)
         plans = {
             broker: self._plan(broker, states, now)
-            for broker, states in by_broker.items()
+            for broker, states in self._route(now, leader, [] if leaderless is None else leaderless).items()
             if broker not in self._brokers_with_trimmed_fetch and self._has_request_slot(broker, states, leader)
         }
-        if plans and excess >= 0:
+        if excess >= 0 and (plans or any(session.is_due for session in self.sessions)):
             self._evict_paused()
         return plans
+
+    def _route(self, now: float, leader: Leaders, leaderless: list[PartitionState]) -> dict[int, list[_Routed]]:
+        """Put the fetchable partitions that are caught up into sessions, and return the others by leader."""
+        partition_limit = self._settings.max_partition_fetch_bytes
+        by_broker: dict[int, list[_Routed]] = defaultdict(list)
+        for state in list(self.unplanned):
+            if state.in_flight:
+                continue  # it keeps its place in the order until it gets data
+            if state.paused or state.buffered >= partition_limit or state.error is not None:
+                del self.unplanned[state]  # each of these ends with a call of `_changed`
+            elif state.fetch_from >= 0 and state.retry_at <= now:
+                view = leader(state.tp)
+                if view is None or view.leader is None:
+                    leaderless.append(state)
+                elif self.sessions and self._join_session(state, view):
+                    del self.unplanned[state]
+                    continue
+                else:
+                    by_broker[view.leader].append((state, view))
+            if state in self._session_of:
+                self._leave_session(state)
+        return by_broker
 
     def _has_request_slot(self, broker: int, states: Sequence[_Routed], leader: Leaders) -> bool:
         """Whether a request for these partitions may be sent to the broker now.
@@ -332,44 +405,132 @@ class FetchState:
         caught_up = [routed for routed in states if routed[0].fetch_from >= routed[0].reported_end]
         return caught_up + chosen if len(caught_up) + len(chosen) <= MAX_PARTITIONS_PER_REQUEST else states
 
-    def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
+    def _room(self, *, additional: bool) -> int:
+        """Return the `max_bytes` of a request."""
         settings = self._settings
         # An additional request to a broker gets a quarter of the limit, to bound the memory of responses in flight.
-        room = settings.fetch_max_bytes // (4 if self._in_flight_counts.get(broker) else 1)
+        room = settings.fetch_max_bytes // (4 if additional else 1)
         # Request only half of the free buffer space, because a response is copied when it is split by partition.
-        room = min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
+        return min(room, max((settings.prefetch_bytes - self.buffered) // 2, settings.fetch_max_bytes // 16))
+
+    def _requested(self, state: PartitionState, view: PartitionView) -> FetchPartition:
+        return FetchPartition(
+            state.topic_id, state.tp.partition, state.fetch_from, self._settings.max_partition_fetch_bytes,
+            view.leader_epoch, state.last_epoch, state.position_epoch if state.last_epoch < 0 else -1,
+        )  # fmt: skip
+
+    def _request(self, partitions: list[FetchPartition], room: int) -> FetchRequest:
+        request = FetchRequest(partitions, self._settings.fetch_max_wait_ms, self._settings.fetch_min_bytes, room)
+        request.read_uncommitted = self.read_uncommitted
+        return request
+
+    def _plan(self, broker: int, candidates: Sequence[_Routed], now: float) -> FetchPlan:
+        room = self._room(additional=bool(self._in_flight_counts.get(broker)))
         states = (
             candidates if len(candidates) <= _MAX_UNTRIMMED_PARTITIONS else self._trim(broker, candidates, room, now)
         )
         trimmed = len(states) < len(candidates)
         states = states[:MAX_PARTITIONS_PER_REQUEST]
-        partitions = [
-            FetchPartition(
-                state.topic_id, state.tp.partition, state.fetch_from, settings.max_partition_fetch_bytes,
-                view.leader_epoch, state.last_epoch, state.position_epoch if state.last_epoch < 0 else -1,
-            )
-            for state, view in states
-        ]  # fmt: skip
         # The broker fills the response in request order. `_move_to_end` rotates that order, so no partition starves.
-        request = FetchRequest(partitions, settings.fetch_max_wait_ms, settings.fetch_min_bytes, room)
-        request.read_uncommitted = self.read_uncommitted
+        request = self._request([self._requested(state, view) for state, view in states], room)
+        if broker not in self._opening and self._session_with_room(broker) is None:
+            request.session_id, request.session_epoch = self._ended_sessions.get(broker, 0), NEW_SESSION
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:
+        """Record that a full fetch has been sent."""
         self._in_flight_counts[broker] = self._in_flight_counts.get(broker, 0) + 1
         if plan.trimmed:
             self._brokers_with_trimmed_fetch.add(broker)
+        if plan.request.session_epoch == NEW_SESSION:
+            self._opening.add(broker)
         for entry in plan.entries:
             entry.state.in_flight += 1
 
     def finished(self, broker: int, plan: FetchPlan) -> None:
         """Record that a request has completed or failed. Call this before `received` or `failed`."""
+        if plan.session is not None:
+            plan.session.finished(plan.number)
+            return
         self._in_flight_counts[broker] -= 1
         if plan.trimmed:
             self._brokers_with_trimmed_fetch.discard(broker)
+        if plan.request.session_epoch == NEW_SESSION:
+            self._opening.discard(broker)
         for state, generation in plan.entries:
             if state.generation == generation:
                 state.in_flight -= 1
+
+    # -- sessions -----------------------------------------------------------------------------------------
+
+    def update_session(self, broker: int, plan: FetchPlan, session_id: int) -> None:
+        """Apply the `session_id` of a response, after its results."""
+        if plan.session is not None:
+            if session_id != plan.session.id:
+                self.end_session(plan.session)
+        elif plan.request.session_epoch == NEW_SESSION:
+            if self._ended_sessions.get(broker) == plan.request.session_id:
+                del self._ended_sessions[broker]
+            if session_id:
+                self.sessions.append(FetchSession(broker, session_id, plan.request.partitions))
+
+    def end_session(self, session: FetchSession[FetchEntry]) -> None:
+        """Return to full fetches for the session's partitions. Results of its requests in flight no longer match."""
+        if session in self.sessions:
+            self.sessions.remove(session)
+            self._ended_sessions[session.broker] = session.id
+            for entry, _ in list(session.members.values()):
+                self._leave_session(entry.state)
+                self.unplanned[entry.state] = None
+
+    def due_sessions(self) -> list[FetchSession[FetchEntry]]:
+        """Return the sessions that need a request, which `start_incremental` builds."""
+        return [s for s in self.sessions if s.is_due] if self.buffered < self._settings.prefetch_bytes else []
+
+    def start_incremental(self, session: FetchSession[FetchEntry]) -> FetchPlan:
+        changes = session.start()
+        request = self._request(changes.partitions, self._room(additional=True))
+        request.session_id, request.session_epoch, request.forget = session.id, changes.epoch, changes.forget
+        if request.min_bytes <= 1:  # the first record ends the wait, so a longer one delays nothing
+            longer = request.max_wait_ms << min(session.empty_responses, _MAX_WAIT_DOUBLINGS)
+            request.max_wait_ms = max(request.max_wait_ms, min(longer, _MAX_IDLE_WAIT_MS))
+        return FetchPlan(request, [], session=session, number=changes.number)
+
+    def match(self, plan: FetchPlan, result: FetchResult) -> tuple[FetchEntry, FetchPartition] | None:
+        """Return the partition of an incremental fetch's result, unless it was read from an outdated offset."""
+        member = None if plan.session is None else plan.session.match(plan.number, result)
+        if member is None:
+            return None
+        (state, generation), requested = member
+        if state.generation != generation or state.fetch_from != requested.offset:
+            return None
+        if result.error:
+            self._leave_session(state)  # the broker would repeat the error in every response
+        self.unplanned[state] = None
+        return member
+
+    def _session_with_room(self, broker: int | None) -> FetchSession[FetchEntry] | None:
+        return next((session for session in self.sessions if session.broker == broker and session.has_room), None)
+
+    def _join_session(self, state: PartitionState, view: PartitionView) -> bool:
+        """Add the partition to a session of its leader, or update it there. Return False if it needs a full fetch."""
+        if state.fetch_from < state.reported_end:
+            return False
+        key = state.topic_id, state.tp.partition
+        session, old_key = self._session_of.get(state, (None, None))
+        if session is None or session.broker != view.leader or old_key != key:
+            self._leave_session(state)
+            if (session := self._session_with_room(view.leader)) is None:
+                return False
+            self._session_of[state] = session, key
+        session.put(FetchEntry(state, state.generation), self._requested(state, view))
+        return True
+
+    def _leave_session(self, state: PartitionState) -> None:
+        if (found := self._session_of.pop(state, None)) is not None:
+            found[0].remove(found[1])
+
+    # -- responses ----------------------------------------------------------------------------------------
 
     def received(self, entry: FetchEntry, result: FetchResult, data: memoryview, frame_size: int) -> bool:
         """Buffer one partition's batches from a successful response of `frame_size` bytes.
@@ -456,21 +617,23 @@ class FetchState:
         return True
 
     def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
+        self._changed(state)
         state.attempts += 1
         state.last_retriable_error = error
         state.retry_at = now + self._backoff.delay(state.attempts)
 
     def next_retry(self, now: float) -> float:
         """Return the time at which the next backoff ends, or infinity if there is none."""
-        return min((s.retry_at for s in self.partitions.values() if s.retry_at > now), default=_NEVER)
+        return min((s.retry_at for s in self.unplanned if s.retry_at > now), default=_NEVER)
 
     # -- delivery -----------------------------------------------------------------------------------------
 
     def next_ready(self) -> PartitionState | None:
         """Return the next unpaused partition, in round-robin order, that has a batch or an error to deliver."""
-        for skipped, state in enumerate(self._round_robin, 1):
+        while self._round_robin:
+            state, _ = self._round_robin.popitem(last=False)
             if (state.ready or state.error is not None) and not state.paused:
-                self._round_robin.rotate(-skipped)
+                self._round_robin[state] = None
                 return state
         return None
 
@@ -483,10 +646,10 @@ class FetchState:
         state.decoded = 0
         state.buffered -= freed
         self.buffered -= freed
-        return (
-            0 < self._settings.max_partition_fetch_bytes - state.buffered <= freed
-            or 0 < self._settings.prefetch_bytes - self.buffered <= freed
-        )
+        if 0 < self._settings.max_partition_fetch_bytes - state.buffered <= freed:
+            self._changed(state)
+            return True
+        return 0 < self._settings.prefetch_bytes - self.buffered <= freed
 
     def mark_corrupt(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
         """Record that a batch cannot be decoded. The error stays until the application seeks or skips."""
@@ -511,5 +674,5 @@ class FetchState:
 
     def _move_to_end(self, state: PartitionState) -> None:
         """Move a partition that got data to the end of the request order, so that it cannot starve the others."""
-        if self.partitions.get(state.tp) is state:
-            self.partitions[state.tp] = self.partitions.pop(state.tp)
+        self.unplanned.pop(state, None)
+        self._changed(state)

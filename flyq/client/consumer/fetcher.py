@@ -22,7 +22,9 @@ from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
     ConnectionLost,
+    FetchSessionNotFound,
     FlyqError,
+    InvalidFetchSessionEpoch,
     LeaseExpired,
     LogTruncated,
     MetadataError,
@@ -32,7 +34,7 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.ids import TopicPartition
-from flyq.model.messages.core import FetchResponse, FetchResult, Message
+from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult, Message
 from flyq.protocol import apis
 
 _NEVER = float("inf")
@@ -53,9 +55,13 @@ class _Fetch:
     deadline: float
     abandoned: bool = False
 
+    @property
+    def was_overdue(self) -> bool:
+        return self.suspect_at == _NEVER
+
     def epochs(self) -> Iterator[tuple[PartitionState, int]]:
         """Yield each partition for which the response is still wanted, with the leader epoch in the request."""
-        for entry, requested in zip(self.plan.entries, self.plan.request.partitions, strict=True):
+        for entry, requested in self.plan.requested():
             if entry.generation == entry.state.generation:
                 yield entry.state, requested.leader_epoch
 
@@ -66,8 +72,7 @@ class Fetcher:
         self._cluster = cluster
         self._reset_policy = RESET_POLICIES[settings.auto_offset_reset]
         self._watch = cluster.watch
-        self._wait_seconds = settings.fetch_max_wait_ms / 1000
-        self._fetch_timeout = (settings.fetch_max_wait_ms + cluster.settings.request_timeout_ms) / 1000
+        self._request_seconds = cluster.settings.request_timeout_ms / 1000
         self._loop = asyncio.get_running_loop()
         self._fetches: dict[_Fetch, None] = {}
         self._timer: asyncio.Handle | None = None
@@ -81,6 +86,7 @@ class Fetcher:
         self._failure_logged_at = -_FAILURE_LOG_INTERVAL
         self._closed = False
         self._send_due = False
+        self._cache_version = cluster.cache.version
         self.resolver = PositionResolver(cluster, self.state, self._reset_policy, self._changed_by_resolver)
         self._replacement_reported = False
         cluster.on_replaced.add(self._cluster_replaced)
@@ -116,6 +122,11 @@ class Fetcher:
         self.resolver.stop()
         if self._timer is not None:
             self._timer.cancel()
+        for session in list(self.state.sessions):
+            self.state.end_session(session)
+            if (connection := self._cluster.ready_connection(session.broker)) is not None:
+                closing = FetchRequest([], 0, session_id=session.id)
+                connection.start_call(apis.FETCH, closing).add_done_callback(_ignore_outcome)
         self._wake()
 
     # -- waiting ------------------------------------------------------------------------------------------
@@ -165,6 +176,13 @@ class Fetcher:
             del self._fetches[fetch]
             fetch.connection.abort()  # its pending requests fail with ConnectionLost
         self._check_overdue(now)
+        if self._cache_version != self._cluster.cache.version:
+            self._cache_version = self._cluster.cache.version
+            self.state.leaders_changed()
+        self._send_full_fetches(now)
+        self._set_timer(now, self._send_incremental_fetches(now))
+
+    def _send_full_fetches(self, now: float) -> None:
         leaderless: list[PartitionState] = []
         for broker, plan in self.state.plan_fetches(now, self._leader, leaderless).items():
             connection = self._cluster.ready_connection(broker)
@@ -174,10 +192,24 @@ class Fetcher:
                 for entry in plan.entries:
                     entry.state.retry_at = connection.throttled_until
             else:
+                self.state.started(broker, plan)
                 self._start(broker, connection, plan, now)
         for state in leaderless:
             self._postpone_leaderless(state, now)
-        self._set_timer(now)
+
+    def _send_incremental_fetches(self, now: float) -> float:
+        """Send the sessions' requests. Return when to try again for those that could not be sent."""
+        retry_at = _NEVER
+        for session in self.state.due_sessions():
+            connection = self._cluster.ready_connection(session.broker)
+            if connection is None:
+                self.state.end_session(session)  # the full fetch that replaces it connects again
+                retry_at = now
+            elif connection.throttled_until > now:
+                retry_at = min(retry_at, connection.throttled_until)
+            else:
+                self._start(session.broker, connection, self.state.start_incremental(session), now)
+        return retry_at
 
     def _postpone_leaderless(self, state: PartitionState, now: float) -> None:
         topic = self._cluster.cache.topics.get(state.tp.topic)
@@ -215,7 +247,7 @@ class Fetcher:
                 self._awaiting_connection.pop(state, None)
                 state.retry_at = 0.0
         now = self._loop.time()
-        for fetch in [f for f in self._fetches if now - f.sent_at >= self._wait_seconds + self._watch.suspect_seconds]:
+        for fetch in [f for f in self._fetches if f.was_overdue or f.suspect_at <= now]:
             self._abandon_if_leader_changed(fetch)
         self.resolver.wake()
         self.send_fetches()
@@ -227,20 +259,25 @@ class Fetcher:
         del self._fetches[fetch]
         fetch.abandoned = True
         self.state.finished(fetch.broker, fetch.plan)
+        self._end_session(fetch)
         if fetch.connection.last_received < fetch.sent_at:
             fetch.connection.abort()  # an unresponsive connection would only stall other requests
+
+    def _end_session(self, fetch: _Fetch) -> None:
+        if fetch.plan.session is not None:
+            self.state.end_session(fetch.plan.session)
 
     def _leader(self, tp: TopicPartition) -> PartitionView | None:
         return self._cluster.cache.leader(tp.topic, tp.partition)
 
-    def _set_timer(self, now: float) -> None:
+    def _set_timer(self, now: float, retry_at: float) -> None:
         """Set the timer for the next retry or deadline.
 
         An existing timer that is due earlier is kept. Firing early only causes one extra `send_fetches`, whereas
         cancelled timers would pile up in the event loop.
         """
         deadline = min((min(fetch.deadline, fetch.suspect_at) for fetch in self._fetches), default=_NEVER)
-        when = min(self.state.next_retry(now), deadline)
+        when = min(self.state.next_retry(now), deadline, retry_at)
         if self._timer is not None:
             if now < self._timer_at <= when and not self._timer.cancelled():
                 return
@@ -256,9 +293,10 @@ class Fetcher:
         self.send_fetches()
 
     def _start(self, broker: int, connection: Connection, plan: FetchPlan, now: float) -> None:
-        self.state.started(broker, plan)
-        suspect_at = now + self._wait_seconds + self._watch.suspect_seconds
-        fetch = _Fetch(broker, connection, plan, now, suspect_at, now + self._fetch_timeout)
+        due_at = now + plan.request.max_wait_ms / 1000
+        fetch = _Fetch(
+            broker, connection, plan, now, due_at + self._watch.suspect_seconds, due_at + self._request_seconds
+        )
         self._fetches[fetch] = None
         future = connection.start_call(apis.FETCH, plan.request)
         future.add_done_callback(functools.partial(self._on_response, fetch))
@@ -300,12 +338,12 @@ class Fetcher:
 
     def _on_response(self, fetch: _Fetch, future: asyncio.Future[tuple[Message, memoryview]]) -> None:
         if fetch.abandoned:
-            future.cancelled() or future.exception()  # retrieve any exception, so that asyncio does not log it
+            _ignore_outcome(future)
             return
         self._fetches.pop(fetch, None)
         self.state.finished(fetch.broker, fetch.plan)
         if self._closed:
-            future.cancelled() or future.exception()  # retrieve any exception, so that asyncio does not log it
+            _ignore_outcome(future)
             return
         error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
         if error is None:
@@ -327,30 +365,48 @@ class Fetcher:
     @staticmethod
     def _matches_request(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:
         sizes = [result.size for result in response.partitions if result.size > 0]
-        return len(response.partitions) == len(plan.entries) and sum(sizes) == len(payload)
+        is_complete = plan.session is not None or len(response.partitions) == len(plan.entries)
+        return is_complete and sum(sizes) == len(payload)
 
     def _apply_response(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
         position, now, plan = 0, self._loop.time(), fetch.plan
-        for entry, result, requested in zip(plan.entries, response.partitions, plan.request.partitions, strict=True):
+        # This is lazy, so that a partition's second result in a response no longer matches.
+        matches = plan.requested() if plan.session is None else (self.state.match(plan, r) for r in response.partitions)
+        for result, match in zip(response.partitions, matches, strict=True):
             data = payload[position : position + result.size] if result.size > 0 else _NO_DATA
             position += len(data)
-            if result.error:
-                self._on_partition_error(entry, result, now, fetch.broker, requested.leader_epoch)
+            if match is None:
                 continue
-            last_retriable_error = entry.state.last_retriable_error
-            if entry.state.position_epoch < 0 and entry.generation == entry.state.generation:
-                entry.state.position_epoch = requested.leader_epoch
-            if self.state.received(entry, result, data, len(payload)) and last_retriable_error is not None:
-                self._replacement_reported = False
-                self._cluster.events.emit(
-                    "fetch_recovered", f"resumed fetching {entry.state.tp}", **entry.state.event_fields()
-                )
-            if not result.lease:  # L9: without a lease, the broker may no longer be the leader
-                self._retry_on_new_leader(entry.state, fetch.broker, requested.leader_epoch, LeaseExpired())
-            elif self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.attempts:
-                self._new_leader_backoff.attempts.pop(entry.state, None)
-                self._awaiting_leader.pop(entry.state, None)
-                self._watch.stop_watching(entry.state.tp, self._leader_found)
+            if result.error:
+                self._on_partition_error(match[0], result, now, fetch.broker, match[1].leader_epoch)
+            else:
+                self._on_result(fetch.broker, *match, result, data, len(payload))
+        self.state.update_session(fetch.broker, plan, response.session_id)
+        if fetch.was_overdue:
+            # The fetch was overdue, so its partitions are watched until each has a result. A full fetch has them all.
+            self._end_session(fetch)
+
+    def _on_result(
+        self,
+        broker: int,
+        entry: FetchEntry,
+        requested: FetchPartition,
+        result: FetchResult,
+        data: memoryview,
+        frame_size: int,
+    ) -> None:
+        state, last_retriable_error = entry.state, entry.state.last_retriable_error
+        if state.position_epoch < 0 and entry.generation == state.generation:
+            state.position_epoch = requested.leader_epoch
+        if self.state.received(entry, result, data, frame_size) and last_retriable_error is not None:
+            self._replacement_reported = False
+            self._cluster.events.emit("fetch_recovered", f"resumed fetching {state.tp}", **state.event_fields())
+        if not result.lease:  # L9: without a lease, the broker may no longer be the leader
+            self._retry_on_new_leader(state, broker, requested.leader_epoch, LeaseExpired())
+        elif self._awaiting_leader or self._watch.lost_leaders or self._new_leader_backoff.attempts:
+            self._new_leader_backoff.attempts.pop(state, None)
+            self._awaiting_leader.pop(state, None)
+            self._watch.stop_watching(state.tp, self._leader_found)
 
     def _on_partition_error(self, entry: FetchEntry, result: FetchResult, now: float, broker: int, epoch: int) -> None:
         error = error_from_code(result.error, result.message, result.details)
@@ -373,7 +429,11 @@ class Fetcher:
 
     def _fail(self, fetch: _Fetch, error: FlyqError) -> None:
         now = self._loop.time()
-        for entry, requested in zip(fetch.plan.entries, fetch.plan.request.partitions, strict=True):
+        waiting = fetch.plan.requested()
+        self._end_session(fetch)
+        if fetch.plan.session is not None and isinstance(error, FetchSessionNotFound | InvalidFetchSessionEpoch):
+            return  # a full fetch follows at once
+        for entry, requested in waiting:
             if entry.generation != entry.state.generation:
                 continue
             if error.retriable:
@@ -404,3 +464,8 @@ class Fetcher:
             self.resolver.refresh(state.tp.topic)
         else:
             self._retry_on_new_leader(state, broker, epoch, error)
+
+
+def _ignore_outcome(future: asyncio.Future[tuple[Message, memoryview]]) -> None:
+    """Retrieve any exception, so that asyncio does not log it."""
+    future.cancelled() or future.exception()

@@ -121,7 +121,7 @@ class PositionResolver:
         Reading such a partition would otherwise wait forever. Returns whether any error was set.
         """
         found = False
-        for state in self.state.partitions.values() if self._reset_policy is None else ():
+        for state in list(self.state.unplanned) if self._reset_policy is None else ():
             if state.fetch_from < 0 and state.reset is None and state.error is None and not state.paused:
                 state.error = UsageError(f"{state.tp} has no position: call seek() or set auto_offset_reset")
                 found = True
