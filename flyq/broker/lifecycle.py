@@ -277,6 +277,7 @@ class BrokerCore:
             new_replica_problems=partitions.directory.new_replica_problems,
             when_flushed=partitions.driver.flushes.add if partitions.driver is not None else None,
             isolation=self._security.isolation,
+            lease_held=partitions.lease_held,
         )
         return cluster, logs
 

@@ -46,6 +46,10 @@ class BrokerMetrics:
         for outcome in ("ok", "refused", "paused"):
             self.logins.cell(outcome)  # export 0 from the start, so that the first login shows as an increase
         self.corrupt_batches = metrics.counter(*registration_args("flyq_corrupt_batches_total")).cell()
+        self.fetch_sessions = metrics.gauge(*registration_args("flyq_fetch_sessions")).cell()
+        self.fetch_session_partitions = metrics.gauge(*registration_args("flyq_fetch_session_partitions")).cell()
+        self.fetch_sessions_evicted = metrics.counter(*registration_args("flyq_fetch_sessions_evicted_total")).cell()
+        self.fetch_sessions_declined = metrics.counter(*registration_args("flyq_fetch_sessions_declined_total")).cell()
         self.fsync = metrics.histogram(*registration_args("flyq_log_fsync_duration_seconds")).cell()
         self.journal_fsync = metrics.histogram(*registration_args("flyq_raft_journal_fsync_duration_seconds")).cell()
         self.loop_lag = metrics.histogram(*registration_args("flyq_event_loop_lag_seconds")).cell()

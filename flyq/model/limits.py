@@ -84,6 +84,14 @@ MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB
 """One fetch response."""
+MAX_FETCH_SESSIONS = 10_000
+"""Fetch sessions of one broker. Further clients send full fetches."""
+MAX_FETCH_SESSION_PARTITIONS = 200_000
+"""Partitions in all fetch sessions of one broker, at about 600 bytes each."""
+MAX_KAFKA_SESSION_PARTITIONS = 12_000
+"""Partitions in one Kafka fetch session: as many as a request can name, which bounds the work of one response."""
+FETCH_SESSION_EVICTION_MS = 120_000
+"""A fetch session may be evicted if unused for this long, or at this age for a larger one. Twice the longest wait."""
 MAX_LOOKUP_HITS = 1_000
 """Records per response to a lookup, which is a query of a secondary index."""
 MAX_LOOKUP_BYTES = 8 * MIB

@@ -22,7 +22,7 @@ from flyq.net.eager_future import EagerFuture
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.engine import ReplicationEngine
 from flyq.replica.core.messages import PeerFrame
-from flyq.replica.core.outputs import Now, Step, SweptTransaction, Sync, WriteOutcome
+from flyq.replica.core.outputs import Now, ReadAhead, Step, SweptTransaction, Sync, WriteOutcome
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.metrics import FlushWatch, IsrChanges
@@ -88,7 +88,8 @@ class ReplicationDriver:
 
     `propose` submits a metadata command without waiting. `on_advanced` is called with each partition whose high
     watermark or last stable offset rose, and `on_change` after each completed step. `on_event` reports an event to
-    operators, and receives the event's text and topic.
+    operators, and receives the event's text and topic. `on_log_changed` is called with the partition after a step that
+    may have changed what reads return, such as its log start offset or configuration.
     """
 
     def __init__(
@@ -100,6 +101,7 @@ class ReplicationDriver:
         on_advanced: Callable[[PartitionId], None],
         on_change: Callable[[], None],
         on_event: Callable[[str, str], None] = lambda text, topic: None,
+        on_log_changed: Callable[[PartitionId], None] = lambda partition: None,
     ) -> None:
         self._context = context
         self._clock = context.clock
@@ -109,6 +111,7 @@ class ReplicationDriver:
         self._on_advanced = on_advanced
         self._on_change = on_change
         self._on_event = on_event
+        self._on_log_changed = on_log_changed
         self._loop = asyncio.get_running_loop()
         self.shared = shared
         self.engine = ReplicationEngine(shared, self.now())
@@ -173,6 +176,8 @@ class ReplicationDriver:
         if self.flushes and isinstance(step, Sync) and isinstance(result, int):
             self.flushes.flushed(partition, result)
         self.engine.step_done(partition, step, result, self.now())
+        if not isinstance(step, Sync | ReadAhead):
+            self._on_log_changed(partition)
         self.execute_outputs()
         self._on_change()
 

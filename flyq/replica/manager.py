@@ -208,6 +208,7 @@ class PartitionManager:
             self._on_watermark_advanced,
             self.directory.notify,
             self._on_event,
+            self._on_log_changed,
         )
         assigned = self._assigned_partitions(image)
         await self._reconcile(image, assigned, deleted)
@@ -381,7 +382,7 @@ class PartitionManager:
         for change in local_delta.changed:
             partition = self.directory.online.get(change.after.id)
             if partition is not None and change.after.leader_epoch != change.before.leader_epoch:
-                partition.on_leader_epoch_changed()
+                partition.watchers.changed()
         if local_delta.created or local_delta.deleted or local_delta.changed:
             self._changes.put(local_delta)
         # The metadata index is stored so that the next startup can detect that the metadata was rolled back. It is
@@ -404,6 +405,15 @@ class PartitionManager:
         partition = self.directory.online.get(partition_id)
         if partition is not None:
             partition.on_watermark_advanced()
+
+    def _on_log_changed(self, partition_id: PartitionId) -> None:
+        partition = self.directory.online.get(partition_id)
+        if partition is not None:
+            partition.watchers.changed()
+
+    def lease_held(self) -> bool:
+        """Return whether this broker holds its leader lease (L9)."""
+        return self.driver is not None and self.driver.shared.lease.held(self.context.clock.monotonic())
 
     def peer_frame(self, frame: PeerFrame) -> None:
         """Handle a frame from another broker. Frames are dropped until this broker has registered (B1)."""

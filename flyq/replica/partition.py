@@ -30,7 +30,7 @@ from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
-from flyq.replica.waiters import ReadWaiters
+from flyq.replica.waiters import Watchers
 from flyq.storage.compaction.cleaner import PreparedSwap
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
@@ -57,8 +57,7 @@ class Partition:
         self._driver = driver
         self._context = context
         self._loop = asyncio.get_running_loop()
-        self._readers = ReadWaiters()
-        self._uncommitted_readers: ReadWaiters | None = None
+        self.watchers = Watchers()
         self._close_reason: str | None = None
 
     # -- state and inspection -----------------------------------------------------------------------------
@@ -291,37 +290,14 @@ class Partition:
         watermark = self.replica.leader.check_fetch(before, -1, -1, committed)
         return await self._from_disk(self.log.read_backwards, min(before, watermark), max_bytes, watermark)
 
-    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
-        """Call `wake` once when `offset` is readable, the partition closes or its leader changes.
-
-        Return a function that cancels the wait.
-        """
-        if self._close_reason is not None or not self.leads or self._readable_end(committed) > offset:
-            self._loop.call_soon(wake)
-            return _no_op
-        if committed:
-            return self._readers.add(offset, wake)
-        if self._uncommitted_readers is None:
-            self._uncommitted_readers = ReadWaiters()
-        return self._uncommitted_readers.add(offset, wake)
-
     def _readable_end(self, committed: bool) -> int:
         return self.last_stable_offset if committed else self.high_watermark
 
     def on_watermark_advanced(self) -> None:
-        """Wake the readers whose offsets are readable now that the high watermark or the LSO has advanced."""
-        self._readers.advanced(self.replica.store.log.last_stable_offset)
-        if self._uncommitted_readers is not None:
-            self._uncommitted_readers.advanced(self.high_watermark)
-
-    def on_leader_epoch_changed(self) -> None:
-        """Wake all readers after a change of leader epoch."""
-        self._wake_all_readers()
-
-    def _wake_all_readers(self) -> None:
-        self._readers.wake_all()
-        if self._uncommitted_readers is not None:
-            self._uncommitted_readers.wake_all()
+        """Notify the watchers that the high watermark or the LSO has advanced."""
+        if self.watchers:
+            log = self.replica.store.log
+            self.watchers.advanced(log.last_stable_offset, log.high_watermark)
 
     async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
         """Return (offset, timestamp) of the first readable record at or after `timestamp_ms`, or None."""
@@ -438,7 +414,7 @@ class Partition:
         """Fail waiting and later requests with `LogClosed`. The log is closed or removed by the caller."""
         if self._close_reason is None:
             self._close_reason = reason
-            self._wake_all_readers()
+            self.watchers.changed()
 
     def _check_open(self) -> None:
         if self._close_reason is not None:
@@ -480,8 +456,4 @@ class Partition:
         if self._close_reason is None and not self.replica.state.is_sole_replica(self._driver.shared.me):
             self.replica.damaged(error, self._driver.now())
             self._driver.execute_outputs()
-            self._wake_all_readers()
-
-
-def _no_op() -> None:
-    """Do nothing: the cancel function of a wait that is already over."""
+            self.watchers.changed()

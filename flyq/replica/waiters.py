@@ -1,48 +1,35 @@
-"""Cancellable long polls that wait for an offset to become readable."""
+"""Tells fetches that a partition has changed."""
 
 from __future__ import annotations
 
-import heapq
-import itertools
-from collections.abc import Callable
+from typing import Protocol
 
 
-class ReadWaiters:
-    """Callbacks ordered by the offset that they wait for. Each is called at most once."""
+class Watcher(Protocol):
+    """A fetch's interest in one partition. The methods must not read the partition or raise."""
 
-    def __init__(self) -> None:
-        self._heap: list[tuple[int, int]] = []
-        self._wake: dict[int, Callable[[], None]] = {}
-        self._numbers = itertools.count()
+    def advanced(self, stable: int, watermark: int) -> None:
+        """The last stable offset or the high watermark has risen."""
 
-    def __len__(self) -> int:
-        return len(self._wake)
+    def changed(self) -> None:
+        """Something else that reads depend on may have changed, such as the leader or the log start offset."""
 
-    def add(self, offset: int, wake: Callable[[], None]) -> Callable[[], None]:
-        """Call `wake` when `offset` becomes readable. Return a function that cancels the wait."""
-        number = next(self._numbers)
-        self._wake[number] = wake
-        heapq.heappush(self._heap, (offset, number))
 
-        def cancel() -> None:
-            self._wake.pop(number, None)
-            if len(self._heap) > 2 * len(self._wake) + 64:  # cancelled entries must not accumulate
-                self._heap = [entry for entry in self._heap if entry[1] in self._wake]
-                heapq.heapify(self._heap)
+class Watchers(dict[Watcher, None]):
+    """An ordered set of watchers. A notification removes them, so that an abandoned one costs time only once."""
 
-        return cancel
+    __slots__ = ()
 
-    def advanced(self, end: int) -> None:
-        """Wake the waiters for offsets below `end`, the new end of the readable part of the log."""
-        heap = self._heap
-        while heap and heap[0][0] < end:
-            wake = self._wake.pop(heapq.heappop(heap)[1], None)
-            if wake is not None:
-                wake()
+    def advanced(self, stable: int, watermark: int) -> None:
+        """Call and remove every watcher. A watcher may add itself again."""
+        watchers = list(self)
+        self.clear()
+        for watcher in watchers:
+            watcher.advanced(stable, watermark)
 
-    def wake_all(self) -> None:
-        """Wake every waiter, so that it rechecks the partition's state."""
-        waiting, self._wake = self._wake, {}
-        self._heap.clear()
-        for wake in waiting.values():
-            wake()
+    def changed(self) -> None:
+        """Like `advanced`, for any other change."""
+        watchers = list(self)
+        self.clear()
+        for watcher in watchers:
+            watcher.changed()

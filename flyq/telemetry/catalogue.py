@@ -54,6 +54,11 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_topic_sent_bytes_total", COUNTER, "Bytes of batches fetched", _TOPIC),
     ),
     "Connections and limits": (
+        Metric("flyq_fetch_sessions", GAUGE, "Fetch sessions of native and Kafka clients"),
+        Metric("flyq_fetch_session_partitions", GAUGE, "Partitions in all fetch sessions"),
+        Metric("flyq_fetch_sessions_evicted_total", COUNTER, "Fetch sessions evicted as unused or for lack of room"),
+        Metric("flyq_fetch_sessions_declined_total", COUNTER, "Fetches that asked for a session and got none", (),
+               "a steady rate: these clients send full fetches, which cost more CPU"),
         Metric("flyq_connections", GAUGE, "Open connections: `client` (native protocol), `http`, `broker`", ("kind",),
                "`client` near `limits.max_connections`"),
         Metric("flyq_limit_refusals_total", COUNTER,

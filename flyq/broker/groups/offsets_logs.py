@@ -109,6 +109,7 @@ class OffsetsLogs:
         found = self.partitions.get(PartitionId(topic_id, number))
         if found is not None and self._groups is not None:
             found.leader_epoch = self._groups.partitions[number].leader_epoch
+            found.watchers.changed()
 
     # -- directories --------------------------------------------------------------------------------------------
 
@@ -251,7 +252,7 @@ class OffsetsLogs:
             raise
         # After `stop`, which clears `_task`, `rebuilding` stays set so that reads keep failing.
         partition.rebuilding = self._task is None
-        partition.advanced()
+        partition.watchers.changed()
 
     def _rewrite(self, log: Log, state: State) -> int:
         """Replace the log's contents, in a worker, and return its new size."""

@@ -14,7 +14,7 @@ from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
-from flyq.replica.waiters import ReadWaiters
+from flyq.replica.waiters import Watchers
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription, ReadResult
 from flyq.storage.log.log import Log
 from flyq.storage.segment.details import SegmentDetails
@@ -46,7 +46,7 @@ class OffsetsPartition:
         self.rebuilding = False
         self._rebuild = rebuild
         self._context = context
-        self._readers = ReadWaiters()
+        self.watchers = Watchers()
         self._kafka_reader = kafka_reader
 
     @property
@@ -187,12 +187,6 @@ class OffsetsPartition:
     def _not_ready(self) -> NotReady:
         return NotReady(f"partition {self.id.partition} of {self.topic} is being rebuilt; retry shortly")
 
-    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
-        if self.rebuilding or self.high_watermark > offset:
-            asyncio.get_running_loop().call_soon(wake)
-            return _no_op
-        return self._readers.add(offset, wake)
-
     async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
         self._check_available()
         try:
@@ -201,13 +195,13 @@ class OffsetsPartition:
             raise self._on_corruption(error) from error
 
     def advanced(self) -> None:
-        """Wake waiting readers after an append or a rebuild."""
-        self._readers.advanced(self.high_watermark)
+        """Wake waiting readers after an append."""
+        self.watchers.advanced(self.high_watermark, self.high_watermark)
 
     def close(self) -> None:
         """Refuse further reads, and wake all waiting readers so that they see the error."""
         self.rebuilding = True
-        self._readers.wake_all()
+        self.watchers.changed()
 
     def _check_available(self) -> None:
         if self.rebuilding:
@@ -222,10 +216,7 @@ class KafkaOffsetsPartition:
     def __init__(self, partition: OffsetsPartition) -> None:
         self._partition = partition
         self.read = partition.read_translated
+        self.watchers = partition.watchers
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._partition, name)
-
-
-def _no_op() -> None:
-    """Do nothing. `when_readable` returns this as the cancel callback when there is no wait to cancel."""

@@ -16,6 +16,7 @@ from flyq.broker.native.handshake import api_versions, authenticate
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
 from flyq.model.errors import InvalidRequest, UnknownBroker
+from flyq.model.messages.core import NEW_SESSION, NO_SESSION, FetchRequest
 from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.protocol import apis
 from flyq.protocol.request import Handler, Request
@@ -51,7 +52,12 @@ class Pipeline:
         if key in self._handshake and peer.principal:
             return self._handshake[key](request)
         if forwarding is not None and peer.forward and key in LEADER_APIS and not forwarding.is_local(request):
-            return self._forward(request, forwarding.route, remote=False)
+            message = request.message
+            if not isinstance(message, FetchRequest):
+                return self._forward(request, forwarding.route, remote=False)
+            if message.session_epoch <= NEW_SESSION:  # an incremental fetch is never forwarded
+                message = replace(message, session_id=0, session_epoch=NO_SESSION, forget=[])
+                return self._forward(replace(request, message=message), forwarding.route, remote=False)
         # `_execute`, inlined for the hot path. The last argument is `metered`.
         return self._services.execute(ServiceRequest(peer, request.message, request.payload, request.stages, True))
 

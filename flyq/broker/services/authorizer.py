@@ -98,7 +98,8 @@ class RequestAuthorizer:
         if permission.listing is not None:
             return self._handle_listing(request, operation, permission.listing, handle)
         # `permission.each` is checked for each item of the request, and `permission.whole` for the request as a whole.
-        if permission.each is None:
+        # The fetch handler calls `require` for the partitions of a session, because requests do not repeat them.
+        if permission.each is None or (isinstance(request.message, FetchRequest) and request.message.uses_session):
             return handle(request)
         refused = self._denied_items(operation, request, permission.each)
         if refused:

@@ -26,6 +26,7 @@ from flyq.raft.interfaces import Consensus
 from flyq.records.header import BatchHeader
 from flyq.replica.maintenance.compactor import Compactor
 from flyq.replica.maintenance.secondary import SecondaryIndexes
+from flyq.replica.waiters import Watchers
 from flyq.security.validation.isolation import Isolation
 from flyq.storage.files.log_types import IndexGap, IndexState, LogDescription
 from flyq.storage.log.log import Log
@@ -108,11 +109,9 @@ class ServedPartition(Protocol):
         self, before: int, max_bytes: int, leader_epoch: int, committed: bool = True
     ) -> list[Buffer]: ...
 
-    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
-        """Call `wake` when `offset` is readable, the partition closes or its leader changes.
-
-        Return a function that cancels the wait.
-        """
+    @property
+    def watchers(self) -> Watchers:
+        """The fetches to notify of the partition's next change. Add one before reading, so that it misses nothing."""
 
     async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None: ...
 
@@ -248,3 +247,5 @@ class LogContext(BrokerContext):
     """Registers a callback for when a partition is flushed up to an offset; see `FlushWatch.add`."""
     isolation: Isolation = field(default_factory=Isolation)
     """Runs third-party record validators."""
+    lease_held: Callable[[], bool] = lambda: True
+    """Whether this broker holds its leader lease (L9)."""

@@ -25,7 +25,7 @@ from flyq.broker.services.transactions import TransactionHandlers
 from flyq.broker.transactions.manager import Transactions
 from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
-from flyq.model.messages.core import Message
+from flyq.model.messages.core import FetchRequest, KafkaFetchRequest, Message
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse
 from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.security.quotas import Quotas
@@ -49,8 +49,8 @@ class BrokerServices:
         self._transactions = transactions
         self._quotas = quotas
         self._now = asyncio.get_running_loop().time
-        self._fetch = FetchHandler(logs)
         authorizer = self._authorizer = RequestAuthorizer(cluster.image, cluster.metrics, auditor.denied)
+        self._fetch = FetchHandler(logs, authorizer.require)
         directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
         producer_ids = ProducerIds(cluster)
         dependencies = Dependencies(
@@ -63,6 +63,7 @@ class BrokerServices:
             if handler is not None:
                 handler = with_creation_quotas(operation.quota, handler, quotas, cluster.image, self._now)
                 self._handlers[operation.request] = operation, auditor.audited(operation.name, operation.audit, handler)
+        self._handlers[KafkaFetchRequest] = self._handlers[FetchRequest]
 
     def execute(
         self, request: ServiceRequest, forward: ServiceHandler | None = None, remote: bool = False

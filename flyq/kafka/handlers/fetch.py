@@ -1,4 +1,4 @@
-"""Handles Kafka's Fetch request. Fetch sessions are not supported.
+"""Handles Kafka's Fetch request, including fetch sessions (KIP-227).
 
 The record buffers that the broker's fetch service returns go into the response unchanged.
 """
@@ -8,79 +8,94 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from functools import cache, partial
-from typing import NamedTuple
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
 
 from flyq.host.filesystem import Buffer
 from flyq.kafka.api import Api, Body, Result, when_replied
 from flyq.kafka.codec import encode
-from flyq.kafka.errors import Code, Overrides, partition_code
+from flyq.kafka.errors import Code, Overrides, kafka_code, partition_code
 from flyq.kafka.session import Call
 from flyq.kafka.tables import fetch as t
-from flyq.kafka.wire import INT32, Reader, pack_length, partition_count
+from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
 from flyq.model import errors as e
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
 from flyq.records.header import MAGIC_KAFKA
 
-_OPTIONS = struct.Struct(">iiib")
-_SESSION_EPOCH = struct.Struct(">4xi")
-_RESULT = struct.Struct(">ihqqq")
+_FIRST_SESSION_VERSION = 7
 _FIRST_UUID_VERSION = 13
+_FORMATS = (MAGIC_KAFKA,)
+_MAX_SESSION_NAME = 255
+"""No topic has a longer name. A session never stores one, which bounds its memory."""
+_OPTIONS = struct.Struct(">4xiiib")
+_OPTIONS_WITH_SESSION = struct.Struct(">4xiiibii")
+_OPTIONS_WITHOUT_REPLICA_ID = struct.Struct(">iiibii")
+_HEAD = struct.Struct(">i2xi")
+"""The throttle time, error code 0 and the session id."""
+_RESULT = struct.Struct(">ihqqq")
+_TOPIC = attrgetter("topic")
 # The Java consumer fails on an error code that Kafka never sends in a fetch response, such as a timeout. These errors
 # are therefore reported as a storage error, which the consumer retries.
 _ERRORS: Overrides = dict.fromkeys((e.BrokerBusy, e.NotAvailable, e.RequestTimedOut), Code.KAFKA_STORAGE_ERROR)
 _UUID_ERRORS: Overrides = {**_ERRORS, e.UnknownTopicId: Code.UNKNOWN_TOPIC_ID}
 
 
-class _Topic(NamedTuple):
-    """A requested topic. `header` holds its encoded name or UUID and partition count, which the response repeats."""
-
-    header: bytes
-    partitions: Sequence[m.FetchPartition]
-    error: int
-
-
 def fetch(call: Call, reader: Reader) -> Result:
-    if call.version < 15:
-        reader.take(4)  # replica id
-    max_wait_ms, min_bytes, max_bytes, isolation_level = reader.unpack(_OPTIONS)
-    if call.version >= 7 and reader.unpack(_SESSION_EPOCH)[0] > 0:
-        return [encode(t.FetchResponse(0, Code.FETCH_SESSION_ID_NOT_FOUND), call.version, call.flexible)]
-    topics = [_read_topic(call, reader) for _ in range(reader.count())]
-    wanted = [partition for topic in topics if not topic.error for partition in topic.partitions]
-    if min_bytes <= 0 or max_wait_ms < 0 or any(topic.error for topic in topics):
-        max_wait_ms = 0
-    request = m.FetchRequest(
-        wanted,
-        max_wait_ms,
-        max(min_bytes, 0),
-        max(max_bytes, 1),
-        formats=(MAGIC_KAFKA,),
-        read_uncommitted=isolation_level == 0,
-    )
-    return when_replied(call.execute(request), partial(_respond, call, topics))
+    version = call.version
+    if version >= _FIRST_SESSION_VERSION:
+        options = reader.unpack(_OPTIONS_WITHOUT_REPLICA_ID if version >= 15 else _OPTIONS_WITH_SESSION)
+    else:
+        options = (*reader.unpack(_OPTIONS), 0, m.NO_SESSION)
+    max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, epoch = options
+    incremental, by_name = epoch not in (m.NO_SESSION, m.NEW_SESSION), version < _FIRST_UUID_VERSION
+    wanted: list[Any] = []
+    forget: list[Any] = []
+    for _ in range(reader.count()):
+        topic = _read_topic(call, reader, wanted)
+        if len(topic) > _MAX_SESSION_NAME:
+            if incremental:
+                return _refuse(call, e.FetchSessionNotFound())
+            epoch = m.NO_SESSION
+    for _ in range(reader.count() if incremental else 0):
+        topic = reader.name() if by_name else bytes(reader.take(16))
+        numbers = INT32.iter_unpack(reader.take(4 * partition_count(reader)))
+        forget += [m.KafkaFetchPartition(m.NO_TOPIC_ID, number, topic=topic) for (number,) in numbers]
+        reader.tags()
+    if min_bytes <= 0 or max_wait_ms < 0:
+        max_wait_ms = min_bytes = 0
+    request = m.KafkaFetchRequest(
+        wanted, max_wait_ms, min_bytes, max_bytes if max_bytes > 0 else 1, False, _FORMATS, isolation_level == 0,
+        session_id, epoch, forget, by_name,
+    )  # fmt: skip
+    try:
+        result = call.execute(request)
+    except (e.FetchSessionNotFound, e.InvalidFetchSessionEpoch) as error:
+        return _refuse(call, error)
+    return when_replied(result, partial(_respond, call, wanted), partial(_refuse, call))
 
 
-def _read_topic(call: Call, reader: Reader) -> _Topic:
-    start, error = reader.position, Code.NONE
-    if call.version >= _FIRST_UUID_VERSION:
-        if (topic_id := call.broker.id_of_uuid(bytes(reader.take(16)))) is None:
-            topic_id, error = 0, Code.UNKNOWN_TOPIC_ID
-    elif (topic_id := call.broker.topic_id(name := reader.name())) is None:
-        topic_id, error = 0, call.missing_topic_error(name)
-    count = partition_count(reader)
-    header = bytes(reader.data[start : reader.position])
-    rows = _read_rows(reader, _row_layout(call.version), count)
-    if call.version < 9:
+def _read_topic(call: Call, reader: Reader, wanted: list[m.KafkaFetchPartition]) -> str | bytes:
+    """Add a topic's partitions to `wanted`, and return its name or UUID."""
+    version = call.version
+    topic: str | bytes
+    if version >= _FIRST_UUID_VERSION:
+        topic_id = call.broker.id_of_uuid(topic := bytes(reader.take(16)))
+    else:
+        topic_id = call.broker.topic_id(topic := reader.name())
+    if topic_id is None:
+        topic_id = m.NO_TOPIC_ID
+    rows = _read_rows(reader, _row_layout(version), partition_count(reader))
+    if version < 9:
         rows = [(number, m.NO_EPOCH, offset, size) for number, offset, size in rows]
-    partitions = [
+    for number, epoch, offset, size in rows:
         # The fetch service reads a `max_bytes` of 1 (`ONE_BATCH`) as "one batch of any size". For a Kafka client, 1 is
         # an ordinary limit, so it is replaced with 0 to avoid that special meaning.
-        m.KafkaFetchPartition(topic_id, number, offset, size if size > m.ONE_BATCH else 0, epoch)
-        for number, epoch, offset, size in rows
-    ]
+        limit = size if size > m.ONE_BATCH else 0
+        wanted.append(m.KafkaFetchPartition(topic_id, number, offset, limit, epoch, m.NO_EPOCH, m.NO_EPOCH, topic))
     reader.tags()
-    return _Topic(header, partitions, error)
+    return topic
 
 
 @cache
@@ -109,43 +124,63 @@ def _read_rows(reader: Reader, layout: struct.Struct, count: int) -> Iterable[tu
     return rows
 
 
-def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) -> Body:
-    version, flexible = call.version, call.flexible
-    results, payload = iter(reply.message.partitions), iter(reply.payload)
-    isolated: bool | None = None
-    errors = _UUID_ERRORS if version >= _FIRST_UUID_VERSION else _ERRORS
+def _refuse(call: Call, error: e.FlyqError) -> Body:
+    """Encode the error of a session. Raise any other, because a Fetch response cannot report it."""
+    if not isinstance(error, e.FetchSessionNotFound | e.InvalidFetchSessionEpoch):
+        raise error
+    code = Code.FETCH_SESSION_TOPIC_ID_ERROR if error.details.get("topic_ids") else kafka_code(error)
+    return [encode(t.FetchResponse(call.throttle_ms(), code), call.version, call.flexible)]
+
+
+@cache
+def _fixed_fields(version: int, flexible: bool) -> tuple[bytes, bytes, bytes]:
+    """Return the fields between a result's offsets and records, those that end a result without records, and the tags.
+
+    No partition has a preferred read replica. Its list of aborted transactions is also empty, because the broker itself
+    filters out aborted batches (T10).
+    """
     tags = b"\0" * flexible
-    # Every partition reports no preferred read replica. Its list of aborted transactions is also empty, because the
-    # broker itself filters out aborted batches (T10).
-    fixed_fields = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
-    no_records = fixed_fields + pack_length(0, flexible) + tags
+    before_records = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
+    return before_records, before_records + pack_length(0, flexible) + tags, tags
+
+
+def _respond(call: Call, wanted: Sequence[m.KafkaFetchPartition], reply: Reply[m.FetchResponse]) -> Body:
+    version, flexible, message = call.version, call.flexible, reply.message
+    if type(message) is m.KafkaFetchResponse:
+        wanted = message.requested
+    results, payload = iter(message.partitions), iter(reply.payload)
+    topics: list[tuple[Any, Sequence[m.KafkaFetchPartition]]] = []
+    if len(message.partitions) == 1:
+        topics.append((wanted[0].topic, wanted))
+    elif message.partitions:
+        topics = [(topic, list(partitions)) for topic, partitions in groupby(wanted, _TOPIC)]
+    before_records, no_records, tags = _fixed_fields(version, flexible)
     body: list[Buffer] = []
-    out = bytearray(INT32.pack(call.throttle_ms(reply.payload)))
-    out += bytes(6 if version >= 7 else 0) + pack_length(len(topics), flexible)  # error code 0, session id 0
-    for header, partitions, topic_error in topics:
-        out += header
-        for wanted in partitions:
-            result = m.FetchResult() if topic_error else next(results)
-            code, size, (stable, watermark) = topic_error, result.size, result.ends
+    out = bytearray(_HEAD.pack(call.throttle_ms(reply.payload), message.session_id))
+    if version < _FIRST_SESSION_VERSION:
+        del out[4:]
+    out += pack_length(len(topics), flexible)
+    known_codes: dict[object, Code] = {}
+    for topic, partitions in topics:
+        out += topic if version >= _FIRST_UUID_VERSION else pack_string(topic, flexible)
+        out += pack_length(len(partitions), flexible)
+        for _ in partitions:
+            result = next(results)
+            code, size = 0, result.size
             if result.error:
-                code = partition_code(result, errors)
-                if code == Code.OFFSET_OUT_OF_RANGE:
-                    isolated = call.broker.is_isolated() if isolated is None else isolated
-                    if isolated:
-                        # This broker has lost contact with the controller, so a newer leader may have the offset. If
-                        # the client reset its position, it would skip or repeat records.
-                        code = Code.NOT_LEADER_OR_FOLLOWER
+                code = _error_code(call, topic, result, known_codes)
             elif not result.lease and not size:
                 # Without a leader lease, this broker cannot prove that it still leads (L9). Instead of returning an
                 # empty result, make the client look for a newer leader.
                 code = Code.NOT_LEADER_OR_FOLLOWER
-            out += _RESULT.pack(wanted.partition, code, watermark, stable, result.log_start_offset)
+            stable, watermark = result.undecided or (result.high_watermark, result.high_watermark)
+            out += _RESULT.pack(result.partition, code, watermark, stable, result.log_start_offset)
             if version < 5:
                 del out[-8:]
             if not size:
                 out += no_records
                 continue
-            out += fixed_fields + pack_length(size, flexible)
+            out += before_records + pack_length(size, flexible)
             body.append(out)
             while size:
                 body.append(piece := next(payload))
@@ -154,6 +189,22 @@ def _respond(call: Call, topics: list[_Topic], reply: Reply[m.FetchResponse]) ->
         out += tags
     body.append(out + tags)
     return body
+
+
+def _error_code(call: Call, topic: str | bytes, result: m.FetchResult, known_codes: dict[object, Code]) -> Code:
+    """Translate a partition's error. `known_codes` keeps the costly decisions for the rest of the response."""
+    if isinstance(topic, str) and result.error == e.UnknownTopicId.code:
+        if topic not in known_codes:
+            known_codes[topic] = call.missing_topic_error(topic)
+        return known_codes[topic]
+    code = partition_code(result, _ERRORS if isinstance(topic, str) else _UUID_ERRORS)
+    if code != Code.OFFSET_OUT_OF_RANGE:
+        return code
+    if code not in known_codes:
+        # If this broker has lost contact with the controller, a newer leader may have the offset. A client that reset
+        # its position would skip or repeat records.
+        known_codes[code] = Code.NOT_LEADER_OR_FOLLOWER if call.broker.is_isolated() else code
+    return known_codes[code]
 
 
 APIS = (Api(1, "Fetch", (4, 16), 12, t.FetchRequest, t.FetchResponse, fetch),)

@@ -9,6 +9,7 @@ Timestamps are milliseconds since 1970, durations milliseconds and sizes bytes. 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from msgspec import Meta, Struct, field
@@ -344,11 +345,14 @@ class FetchPartition(PartitionRef):
     position_epoch: Epoch = NO_EPOCH
 
 
-class KafkaFetchPartition(FetchPartition):
-    """Marks a fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format.
+NO_TOPIC_ID = -1
+"""Inside a broker, the id of a topic that a Kafka client has named and that does not exist."""
 
-    This class is used only inside a broker, never on the wire.
-    """
+
+class KafkaFetchPartition(FetchPartition):
+    """A partition of a `KafkaFetchRequest`. `topic` is the name or UUID that the client gave."""
+
+    topic: str | bytes = ""
 
 
 class FetchRequest(Message):
@@ -375,6 +379,20 @@ class FetchRequest(Message):
     session_id: Number = 0
     session_epoch: Epoch = NO_SESSION
     forget: Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)] = field(default_factory=list)
+
+    @property
+    def uses_session(self) -> bool:
+        """Whether the request asks for a session or continues one."""
+        return self.session_epoch != NO_SESSION and not self.backwards
+
+
+class KafkaFetchRequest(FetchRequest):
+    """A fetch from the Kafka listener, which gets `__consumer_offsets` in Kafka's record format.
+
+    With `by_name`, the client identifies topics by name. This class is used only inside a broker, never on the wire.
+    """
+
+    by_name: bool = False
 
 
 class FetchResult(PartitionResult):
@@ -408,6 +426,12 @@ class FetchResponse(Message):
 
     partitions: list[FetchResult]
     session_id: int = 0
+
+
+class KafkaFetchResponse(FetchResponse):
+    """The response to a `KafkaFetchRequest` in a session. `requested` has the partition of each result."""
+
+    requested: Sequence[KafkaFetchPartition] = ()
 
 
 # -- list_offsets (8) -------------------------------------------------------------------------------------

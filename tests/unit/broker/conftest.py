@@ -20,6 +20,7 @@ from flyq.model.messages.core import Message
 from flyq.model.request import Peer, ServiceRequest
 from flyq.model.topic_config import TopicConfig
 from flyq.protocol import apis
+from flyq.replica.waiters import Watchers
 from flyq.telemetry.metrics import Metrics
 
 
@@ -53,7 +54,7 @@ class FakePartition:
         self.responds_later = False
         self.cold: asyncio.Future[Any] | None = None
         self.reads: list[tuple[int, int]] = []
-        self.watches: dict[int, tuple[int, Callable[[], None]]] = {}
+        self.watchers = Watchers()
 
     @property
     def log_end_offset(self) -> int:
@@ -79,10 +80,7 @@ class FakePartition:
     def append(self, *records: bytes) -> None:
         self.records += records
         self.high_watermark = len(self.records)
-        for key, (offset, wake) in list(self.watches.items()):
-            if offset < self.high_watermark:
-                del self.watches[key]
-                wake()
+        self.watchers.advanced(self.last_stable_offset, self.high_watermark)
 
     def read(self, offset: int, max_bytes: int, leader_epoch: int, last_epoch: int, committed: bool = True) -> Any:
         self.reads.append((offset, max_bytes))
@@ -102,14 +100,6 @@ class FakePartition:
         if not self.log_start_offset <= before <= len(self.records):
             raise OffsetOutOfRange(f"{before}")
         return self.records[max(0, before - 2) : before]
-
-    def when_readable(self, offset: int, wake: Callable[[], None], committed: bool = True) -> Callable[[], None]:
-        if self.high_watermark > offset:
-            asyncio.get_running_loop().call_soon(wake)
-            return lambda: None
-        key = max(self.watches, default=0) + 1
-        self.watches[key] = (offset, wake)
-        return lambda: self.watches.pop(key, None) and None
 
 
 class FakePartitions:

@@ -183,27 +183,33 @@ async def test_too_many_unflushed_bytes_make_producers_wait_and_then_back_off(be
     assert offsets == list(range(1, len(offsets) + 1))
 
 
+def watch(partition: Partition, woken: list[object]) -> None:
+    class Watcher:
+        def advanced(self, stable: int, watermark: int) -> None:
+            woken.append((stable, watermark))
+
+        def changed(self) -> None:
+            woken.append("changed")
+
+    partition.watchers[Watcher()] = None
+
+
 async def test_long_polls_wake_when_something_is_readable(bench: Bench) -> None:
     partition = await bench.partition()
     await outcome(produce(partition, [b"x"]))
     bench.flusher.holding = True
-    woken: list[str] = []
-    partition.when_readable(1, lambda: woken.append("at 1"))
-    partition.when_readable(2, lambda: woken.append("at 2"))
-    leave = partition.when_readable(1, lambda: woken.append("left"))
-    leave()
+    woken: list[object] = []
+    watch(partition, woken)
     pending = produce(partition, [b"y"])
     await asyncio.sleep(0)
     assert woken == []
     bench.flusher.release()
     await outcome(pending)
     await asyncio.sleep(0)
-    assert woken == ["at 1"]
-    partition.when_readable(0, lambda: woken.append("at once"))
-    await asyncio.sleep(0)
-    assert woken == ["at 1", "at once"]
+    assert woken == [(2, 2)]
+    watch(partition, woken)
     partition.close("deleted")
-    assert woken == ["at 1", "at once", "at 2"]
+    assert woken == [(2, 2), "changed"]
 
 
 async def test_epochs_are_checked_on_every_request(bench: Bench) -> None:
@@ -391,15 +397,15 @@ async def test_t7_a_marker_wakes_committed_readers_before_it_is_flushed(bench: B
         bench.driver.apply(image.with_transactions(2, transactions), Delta((), (), (), (), ()))
 
     show(state)
-    partition.when_readable(0, lambda: woken.append("committed"))
-    partition.when_readable(0, lambda: woken.append("uncommitted"), committed=False)
+    watch(partition, woken)
     data = encode_batch([1], None, [b"v"], producer=(7, 0, 0))
     seal(data, parse_header(data)._replace(attributes=TRANSACTIONAL), 0)
     await partition.produce(memoryview(data), check_produced(data, transactional=True), ALL, -1)
-    assert woken == ["uncommitted"] and (partition.latest_offset(), partition.latest_offset(committed=False)) == (0, 1)
+    assert woken == [(0, 1)] and (partition.latest_offset(), partition.latest_offset(committed=False)) == (0, 1)
     assert not partition.read(0, MIB, -1, -1).data and await partition.read_backwards(1, MIB, -1) == []
     assert await partition.offset_for_timestamp(0) is None
     assert await partition.offset_for_timestamp(0, committed=False) == (0, 1)
     bench.flusher.holding = True
+    watch(partition, woken)
     show(TransactionState(b"t", 7, 0, 60_000, unmarked={key: TransactionDecision(2, True, 7, 0)}))
-    assert woken == ["uncommitted", "committed"] and partition.last_stable_offset == partition.high_watermark == 1
+    assert woken == [(0, 1), (1, 1)] and partition.last_stable_offset == partition.high_watermark == 1

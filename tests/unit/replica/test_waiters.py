@@ -1,36 +1,37 @@
-"""Waiters are woken once, in offset order, and do not leak."""
+"""Watchers are notified once, in order, and may watch again."""
 
 from __future__ import annotations
 
-from flyq.replica.waiters import ReadWaiters
+from flyq.replica.waiters import Watchers
 
 
-def test_readers_are_woken_once_and_in_the_order_of_offsets() -> None:
-    waiters = ReadWaiters()
-    woken: list[int] = []
-    for offset in (5, 1, 3):
-        waiters.add(offset, lambda offset=offset: woken.append(offset))
-    waiters.advanced(4)
-    assert woken == [1, 3]
-    waiters.advanced(4)
-    assert woken == [1, 3]
-    waiters.wake_all()
-    assert woken == [1, 3, 5]
+class Recorder:
+    def __init__(self, name: str, calls: list[object], again: Watchers | None = None) -> None:
+        self.name, self.calls, self.again = name, calls, again
+
+    def advanced(self, stable: int, watermark: int) -> None:
+        self.calls.append((self.name, stable, watermark))
+        if self.again is not None:
+            self.again[self] = None
+
+    def changed(self) -> None:
+        self.calls.append(self.name)
 
 
-def test_cancelled_readers_do_not_pile_up() -> None:
-    waiters = ReadWaiters()
-    for _ in range(10_000):
-        waiters.add(10, lambda: None)()
-    assert len(waiters) == 0
-    assert len(waiters._heap) < 200
+def test_watchers_are_notified_once_and_in_order() -> None:
+    watchers, calls = Watchers(), []
+    watchers.update({Recorder(name, calls): None for name in "ba"})
+    watchers.advanced(3, 4)
+    watchers.advanced(5, 5)
+    watchers.changed()
+    assert calls == [("b", 3, 4), ("a", 3, 4)] and not watchers
 
 
-def test_a_reader_may_wait_again_while_it_is_woken() -> None:
-    waiters = ReadWaiters()
-    woken: list[str] = []
-    waiters.add(0, lambda: (woken.append("first"), waiters.add(9, lambda: woken.append("second")))[0])
-    waiters.advanced(5)
-    assert woken == ["first"]
-    waiters.advanced(10)
-    assert woken == ["first", "second"]
+def test_a_watcher_may_watch_again_while_it_is_notified() -> None:
+    watchers, calls = Watchers(), []
+    watchers[Recorder("a", calls, watchers)] = None
+    watchers.advanced(1, 1)
+    watchers.advanced(2, 2)
+    watchers.changed()
+    watchers.changed()
+    assert calls == [("a", 1, 1), ("a", 2, 2), "a"]

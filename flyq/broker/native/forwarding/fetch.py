@@ -26,9 +26,10 @@ from flyq.broker.native.forwarding.split import (
 )
 from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
 from flyq.broker.services.fetch_limits import partition_limit
+from flyq.broker.services.fetch_source import EXHAUSTED_THRESHOLD_BYTES
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
-from flyq.model.limits import KIB, MAX_FETCH_BYTES, MIB
+from flyq.model.limits import MAX_FETCH_BYTES, MIB
 from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
@@ -39,8 +40,6 @@ READS_PER_LEADER = 4
 """The limit on forwarded reads in flight to one broker, over all clients. Further reads wait."""
 READ_TIMEOUT_SECONDS = 5.0
 WAIT_GRACE_SECONDS = 1.0
-_EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
-"""Response memory counts as exhausted when the size limit for a response is at or below this."""
 
 RunLocal = Callable[[Request, Sequence[int]], Awaitable[PartialResponse]]
 RunRemote = Callable[[Request, int, Sequence[int], bytes, Sequence[Buffer], float], Awaitable[PartialResponse]]
@@ -123,7 +122,7 @@ class ForwardedFetch:
         shared, request = self._shared, self._request
         if broker == shared.broker_id:
             return await shared.run_local(replace(request, message=self._with_limits(0, bytes_per_broker)), positions)
-        if shared.response_size_limit() <= _EXHAUSTED_THRESHOLD_BYTES:
+        if shared.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES:
             busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             return error_response(request.api, self._message, positions, busy)
         message = select_partitions(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)

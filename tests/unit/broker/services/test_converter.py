@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -27,8 +27,8 @@ from tests.support.kafka_batches import changed, kafka_batch
 
 
 @pytest.fixture
-def handler(world: Any) -> Iterator[FetchHandler]:
-    handler = FetchHandler(world.logs)
+async def handler(world: Any) -> AsyncIterator[FetchHandler]:
+    handler = FetchHandler(world.logs, lambda *_: None)
     yield handler
     handler.converter.join()
 

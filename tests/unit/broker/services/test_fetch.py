@@ -20,8 +20,8 @@ def wanted(offset: int = 0, partition: int = 0, **fields: Any) -> m.FetchPartiti
 
 
 @pytest.fixture
-def handler(world: Any) -> FetchHandler:
-    return FetchHandler(world.logs)
+async def handler(world: Any) -> FetchHandler:
+    return FetchHandler(world.logs, lambda *_: None)
 
 
 @pytest.fixture
@@ -56,7 +56,7 @@ async def test_a_parked_fetch_reads_once_per_wakeup(partition: Any, fetch: Any) 
     reply = await future
     assert b"".join(reply.payload) == b"abc"
     assert len(partition.reads) == 2
-    assert not partition.watches
+    assert not partition.watchers
 
 
 async def test_a_cold_read_is_waited_for_and_not_repeated(partition: Any, fetch: Any) -> None:
@@ -134,7 +134,7 @@ async def test_min_bytes_counts_over_wakes_and_holds_no_data(partition: Any, han
         partition.append(b"x" * 100)
         await turns()
     (sleeper,) = handler.sleeping
-    assert [slot.pieces for slot in sleeper._slots] == [[]]
+    assert [slot.data for slot in sleeper._slots] == [b""]
     partition.append(b"x" * 100)
     reply = await future
     assert b"".join(reply.payload) == b"x" * 300
@@ -159,7 +159,7 @@ async def test_a_cancelled_fetch_leaves_no_state(partition: Any, handler: Any, f
     future = fetch(wanted(), max_wait_ms=10_000)
     future.cancel()
     await turns()
-    assert not partition.watches and not handler.sleeping
+    assert not partition.watchers and not handler.sleeping
     partition.append(b"x")
     await turns()
     assert len(partition.reads) == 1
@@ -219,7 +219,7 @@ async def test_stop_completes_parked_fetches_empty(partition: Any, handler: Any,
     for future in futures:
         assert [r.size for r in (await future).message.partitions] == [0]
     await turns()
-    assert not handler.sleeping and not partition.watches
+    assert not handler.sleeping and not partition.watchers
 
 
 async def test_a_backward_fetch_returns_earlier_records_at_once(world: Any, partition: Any, fetch: Any) -> None:

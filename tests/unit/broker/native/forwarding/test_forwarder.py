@@ -372,7 +372,7 @@ async def test_a_long_poll_ends_with_the_first_records_anywhere(cluster: Cluster
     assert b"".join(reply.payload) == b"abc"
     assert [r.high_watermark for r in reply.message.partitions] == [int(n == where) for n in range(3)]
     await turns()
-    assert not any(p.watches for p in cluster.partitions), "nobody waits on"
+    assert not any(p.watchers for p in cluster.partitions), "nobody waits on"
     assert all(not pipeline.forwarding._waiting for pipeline in cluster.pipelines.values())  # type: ignore[union-attr]
 
 
