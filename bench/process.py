@@ -17,6 +17,16 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux
 
 
+def compiler_seconds(pid: int) -> float:
+    """Return the CPU time of a JVM's just-in-time compiler threads, or 0 for another kind of process."""
+    nanoseconds = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(OSError):  # the thread has ended
+            if "CompilerThre" in (thread / "comm").read_text():
+                nanoseconds += int((thread / "schedstat").read_text().split()[0])
+    return nanoseconds / 1e9
+
+
 def memory_mib(pid: int, field: str = "VmRSS") -> float:
     """Return a process's current (`VmRSS`) or peak (`VmHWM`) resident memory."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():

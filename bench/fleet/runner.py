@@ -15,14 +15,16 @@ from bench.flyq_cluster import FlyqCluster
 from bench.headline.brokers import temporary_topic
 from bench.headline.meter import Sample
 from bench.headline.plan import Row
+from bench.headline.report import WARM_COMPILING
 from bench.headline.runner import Runner, log_failure
 from bench.options import Options
 from bench.systems.system import System
 
 _HUNG_SECONDS = 400
 """The time after which a run counts as hung, including the start of its brokers."""
-_WARM_UP_SECONDS = {"produce": 8, "commit": 4, "replay": 2, "follow": 4}
-"""How long one Kafka broker runs a workload before it is first measured. Three share the cores and get twice that."""
+_WARM_UP_SECONDS = {"produce": 20, "commit": 8, "replay": 3, "follow": 10}
+"""The limit on the warm-up of a workload, for each second of a run. Three JVMs share the cores, and get twice that."""
+_WARM_UP_RUN_SECONDS = 3
 
 
 async def measure(
@@ -48,7 +50,7 @@ class FleetRunner(Runner):
             while active:
                 for row in list(active):
                     try:
-                        async with asyncio.timeout(_HUNG_SECONDS + 20 * self._options.seconds):
+                        async with asyncio.timeout(_HUNG_SECONDS + 60 * self._options.seconds):
                             outcome: Sample | str | None = await anext(active[row], None)
                     except Exception as error:
                         outcome = log_failure(error)
@@ -90,14 +92,17 @@ class FleetRunner(Runner):
         self._warmed_up.clear()
 
     async def _warm_up_workload(self, kafka: System, row: Row) -> None:
-        """Let the JVMs compile a workload's paths, at a rate that reaches the compiler's thresholds."""
+        """Let the JVMs compile a workload's paths, at a high rate, until their compilers are almost idle."""
         workload = row.action.partition("-")[0]
         if workload in self._warmed_up or self._options.smoke:
             return
         self._warmed_up.add(workload)
         action = "follow-20-3000" if workload == "follow" else row.action
         row = Row(row.setup._replace(durability="os", partitions=12), action, row.system, FRANZ_GO)
-        options = self._options._replace(seconds=_WARM_UP_SECONDS[workload] * min(kafka.nodes, 2), profiler="")
+        options = self._options._replace(seconds=_WARM_UP_RUN_SECONDS, profiler="")
+        deadline = time.monotonic() + _WARM_UP_SECONDS[workload] * self._options.seconds * (1 + kafka.nodes) / 2
         async with temporary_topic(kafka, row.setup) as topic:
             await workloads.write_input(row, topic, options)
-            await workloads.measure_workload(row, topic, options)
+            while time.monotonic() < deadline:
+                if (await workloads.measure_workload(row, topic, options))["compiling"] < WARM_COMPILING / 2:
+                    break

@@ -72,6 +72,7 @@ async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
     return (latency_ms(outcome.ages) if outcome.ages else {"rate": outcome.operations / outcome.seconds}) | {
         "broker_cpu": sum(timed.broker_cpu) / outcome.operations * 1e6,
         "client_cpu": timed.client_cpu / outcome.operations * 1e6,
+        "compiling": timed.compiler_cpu / sum(timed.broker_cpu),
         "core_share": 100 * max(timed.broker_cpu) / timed.seconds,
     }
 
