@@ -22,8 +22,14 @@ from bench.systems.system import System
 
 _HUNG_SECONDS = 400
 """The time after which a run counts as hung, including the start of its brokers."""
-_WARM_UP_SECONDS = {"produce": 20, "commit": 8, "replay": 3, "follow": 10}
-"""The limit on the warm-up of a workload, for each second of a run. Three JVMs share the cores, and get twice that."""
+_WARM_UPS = {
+    "produce": (20, ("produce-2", "produce-100")),
+    "commit": (8, ("commit-2", "commit-50")),
+    "replay": (3, ("replay-4",)),
+    "follow": (10, ("follow-2-3000", "follow-20-1000")),
+}
+"""Each workload's limit on the warm-up, for each second of a run, and its stages. Few clients leave a core to the
+compiler. Three JVMs share the cores, and get twice the time."""
 _WARM_UP_RUN_SECONDS = 3
 
 
@@ -92,17 +98,19 @@ class FleetRunner(Runner):
         self._warmed_up.clear()
 
     async def _warm_up_workload(self, kafka: System, row: Row) -> None:
-        """Let the JVMs compile a workload's paths, at a high rate, until their compilers are almost idle."""
+        """Let the JVMs compile a workload's paths, until their compilers are almost idle."""
         workload = row.action.partition("-")[0]
         if workload in self._warmed_up or self._options.smoke:
             return
         self._warmed_up.add(workload)
-        action = "follow-20-3000" if workload == "follow" else row.action
-        row = Row(row.setup._replace(durability="os", partitions=12), action, row.system, FRANZ_GO)
+        limit, actions = _WARM_UPS[workload]
+        limit *= self._options.seconds * (1 + kafka.nodes) / 2
+        setup, begin = row.setup._replace(durability="os", partitions=12), time.monotonic()
         options = self._options._replace(seconds=_WARM_UP_RUN_SECONDS, profiler="")
-        deadline = time.monotonic() + _WARM_UP_SECONDS[workload] * self._options.seconds * (1 + kafka.nodes) / 2
-        async with temporary_topic(kafka, row.setup) as topic:
-            await workloads.write_input(row, topic, options)
-            while time.monotonic() < deadline:
-                if (await workloads.measure_workload(row, topic, options))["compiling"] < WARM_COMPILING / 2:
-                    break
+        async with temporary_topic(kafka, setup) as topic:
+            await workloads.write_input(row._replace(setup=setup), topic, options)
+            for stage, action in enumerate(actions, 1):
+                while time.monotonic() < begin + limit * stage / len(actions):
+                    sample = await workloads.measure_workload(Row(setup, action, row.system, FRANZ_GO), topic, options)
+                    if sample["compiling"] < WARM_COMPILING / 2:
+                        break
