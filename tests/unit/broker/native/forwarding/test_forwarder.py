@@ -354,6 +354,20 @@ async def test_a_fetch_brings_records_of_all_leaders_in_order(cluster: Cluster) 
     assert b"".join(reply.payload) == b"222" + b"0" + b"11"
 
 
+async def test_a_forwarded_fetch_gets_no_session(cluster: Cluster) -> None:
+    cluster.partitions[1].append(b"abc")
+    reply = await cluster.fetch(0, 1, session_epoch=m.NEW_SESSION)
+    assert reply.message.session_id == 0 and [r.size for r in reply.message.partitions] == [0, 3]
+    assert all(world.counted("flyq_fetch_sessions") == {(): 0} for world in cluster.worlds.values())
+
+
+async def test_an_incremental_fetch_is_not_forwarded(cluster: Cluster) -> None:
+    session_id = (await cluster.fetch(0, session_epoch=m.NEW_SESSION, max_wait_ms=0)).message.session_id
+    reply = await cluster.fetch(1, session_id=session_id, session_epoch=1)
+    assert [(r.partition, r.error) for r in reply.message.partitions] == [(1, NotLeader.code)]
+    assert not any(calls.made for calls in cluster.calls.values())
+
+
 async def test_only_one_leader_s_batch_exceeds_the_limit(cluster: Cluster) -> None:
     for n in (0, 1, 2):
         cluster.partitions[n].append(b"%d" % n * 100)
