@@ -260,7 +260,7 @@ class FetchState:
         self._session_of: dict[PartitionState, tuple[FetchSession[FetchEntry], Key]] = {}
         self._opening: set[int] = set()
         """Brokers with a request for a new session in flight."""
-        self._ended_sessions: dict[int, int] = {}
+        self._lost_sessions: dict[int, int] = {}
         """By broker, the id of a session that the broker may still have. The request for the next one closes it."""
 
     def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
@@ -434,7 +434,9 @@ class FetchState:
         # The broker fills the response in request order. `_move_to_end` rotates that order, so no partition starves.
         request = self._request([self._requested(state, view) for state, view in states], room)
         if broker not in self._opening and self._session_with_room(broker) is None:
-            request.session_id, request.session_epoch = self._ended_sessions.get(broker, 0), NEW_SESSION
+            request.session_id, request.session_epoch = self._lost_sessions.get(broker, 0), NEW_SESSION
+            if request.session_id:
+                request.max_wait_ms = 0  # after a failure, partitions return one by one, and each needs the session
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:
@@ -467,18 +469,19 @@ class FetchState:
         """Apply the `session_id` of a response, after its results."""
         if plan.session is not None:
             if session_id != plan.session.id:
-                self.end_session(plan.session)
+                self.end_session(plan.session, by_broker=True)
         elif plan.request.session_epoch == NEW_SESSION:
-            if self._ended_sessions.get(broker) == plan.request.session_id:
-                del self._ended_sessions[broker]
+            if self._lost_sessions.get(broker) == plan.request.session_id:
+                del self._lost_sessions[broker]
             if session_id:
                 self.sessions.append(FetchSession(broker, session_id, plan.request.partitions))
 
-    def end_session(self, session: FetchSession[FetchEntry]) -> None:
+    def end_session(self, session: FetchSession[FetchEntry], *, by_broker: bool = False) -> None:
         """Return to full fetches for the session's partitions. Results of its requests in flight no longer match."""
         if session in self.sessions:
             self.sessions.remove(session)
-            self._ended_sessions[session.broker] = session.id
+            if not by_broker:
+                self._lost_sessions[session.broker] = session.id
             for entry, _ in list(session.members.values()):
                 self._leave_session(entry.state)
                 self.unplanned[entry.state] = None

@@ -429,10 +429,11 @@ class Fetcher:
 
     def _fail(self, fetch: _Fetch, error: FlyqError) -> None:
         now = self._loop.time()
-        waiting = fetch.plan.requested()
-        self._end_session(fetch)
-        if fetch.plan.session is not None and isinstance(error, FetchSessionNotFound | InvalidFetchSessionEpoch):
+        waiting, session = fetch.plan.requested(), fetch.plan.session
+        if session is not None and isinstance(error, FetchSessionNotFound | InvalidFetchSessionEpoch):
+            self.state.end_session(session, by_broker=True)
             return  # a full fetch follows at once
+        self._end_session(fetch)
         for entry, requested in waiting:
             if entry.generation != entry.state.generation:
                 continue

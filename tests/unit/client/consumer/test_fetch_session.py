@@ -87,7 +87,7 @@ class World:
             offsets = {p.partition: p.offset for p in request.partitions}
             if plan.session is not None:
                 offsets = {n: at for n, at in self.sessions.get(session_id, {}).items() if at < self.ends[n]}
-            if timed_out or any(at < self.ends[n] for n, at in offsets.items()):
+            if timed_out or not request.max_wait_ms or any(at < self.ends[n] for n, at in offsets.items()):
                 if request.session_epoch == NEW_SESSION:
                     self.sessions.pop(session_id, None)
                     if session_id := self.grants * (len(self.sent) * 100 + len(self.sessions)):
@@ -105,7 +105,7 @@ class World:
         self.fetch.finished(1, plan)
         if lost or session_id is None:
             if plan.session is not None:
-                self.fetch.end_session(plan.session)
+                self.fetch.end_session(plan.session, by_broker=not lost)
             return
         for position, (result, data) in enumerate(results):
             if match := self.fetch.match(plan, result) if plan.session else plan.requested()[position]:
@@ -208,12 +208,22 @@ def test_records_that_two_responses_have_are_taken_once() -> None:
 
 def test_an_evicted_session_is_replaced() -> None:
     world = idle(2)
-    (old_id,) = world.sessions
     world.sessions.clear()
     world.ends[1] = 1
     world.time_out()
     assert world.positions == [0, 1]
-    assert [r.session_id for r in world.sent if r.session_epoch == NEW_SESSION] == [0, old_id]
+    assert [r.max_wait_ms for r in world.sent if r.session_epoch == NEW_SESSION] == [500, 500]
+
+
+def test_after_a_lost_response_the_session_is_replaced_without_waiting() -> None:
+    world = idle(2)
+    (old_id,) = world.sessions
+    world.ends[1] = 1
+    world.serve()
+    world.receive(lost=True)
+    assert [(r.session_id, r.session_epoch, r.max_wait_ms) for r in world.send()] == [(old_id, NEW_SESSION, 0)]
+    world.run()
+    assert world.positions == [0, 1] and old_id not in world.sessions
 
 
 def test_a_partition_with_an_error_is_forgotten_until_its_retry() -> None:
