@@ -111,7 +111,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_disk_free_bytes", GAUGE, "Free space on the data disk", (), "below 15 %, or full in 4 hours"),
         Metric("flyq_disk_total_bytes", GAUGE, "Size of the data disk"),
         Metric("flyq_certificate_expiry_timestamp_seconds", GAUGE,
-               "Unix time at which a certificate in use expires; `use` is `client`, `peer` or `authority`", ("use",),
+               "Unix time at which a certificate in use expires; `use` is `client`, `client-LISTENER`, `peer` or "
+               "`authority`", ("use",),
                "within 30 days"),
         Metric("flyq_event_loop_lag_seconds", HISTOGRAM, "Delay of event loop timers", (), "p99 above 0.05"),
         Metric("flyq_gc_pause_seconds", HISTOGRAM, "Garbage collection pauses", ("generation",),

@@ -29,7 +29,8 @@ class CertificateInfo(Message):
 
     `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients). For `peer` and
     `authority`, this is the certificate that was loaded at startup. For `client`, it is the one that is presented now.
-    If the certificate files that are now on disk cannot be used, `problem` says why.
+    If the certificate files that are now on disk cannot be used, `problem` says why. An additional listener with
+    its own TLS files has the use `client-NAME`.
     """
 
     use: str
