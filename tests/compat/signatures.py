@@ -19,6 +19,7 @@ import click
 
 import flyq
 from flyq.app.config import BrokerConfig
+from flyq.app.config_listeners import ListenerSection
 from flyq.cli.root import root
 from flyq.telemetry.catalogue import METRICS
 
@@ -102,7 +103,8 @@ def command_entries(name: str, command: click.Command) -> Iterator[Entry]:
 
 def broker_entries() -> Iterator[Entry]:
     for section in BrokerConfig.__struct_fields__:
-        yield f"[{section}]", [f"-{key}?" for key in getattr(BrokerConfig(), section).__struct_fields__]
+        fields = ListenerSection if section == "listeners" else getattr(BrokerConfig(), section)
+        yield f"[{section}]", [f"-{key}?" for key in fields.__struct_fields__]
     source = "".join(path.read_text() for path in Path(flyq.__file__).with_name("gateway").rglob("*.py"))
     for method, route in sorted(re.findall(r'web\.(get|post)\(\s*"(.+?)"', source)):
         yield f"{method.upper()} {route}", []

@@ -153,4 +153,4 @@ async def test_a_broker_without_the_listener_has_no_address_in_metadata_or_hints
         await check_hints(cluster, topic.topic_id, {p: leader for p, leader in leaders.items() if leader != 1})
         async with flyq.connect(cluster.brokers[1].address) as native:
             findings = list(checks.listeners(Facts(cluster=await native.admin.describe_cluster())))
-        assert len(findings) == 2 and all("broker 3" in str(finding) for finding in findings)
+        assert [finding.what for finding in findings] == ["broker 3"] * 2
