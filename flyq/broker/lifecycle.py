@@ -286,6 +286,8 @@ class BrokerCore:
         assert control_plane is not None and partitions is not None
         settings = self._settings
         cluster, logs = self._contexts(control_plane, partitions, groups)
+        if partitions.driver is not None:
+            self.registry.scheduler.combining = partitions.driver.combining
         self._process_monitor, lag = start_monitoring(
             logs,
             groups.driver,

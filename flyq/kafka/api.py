@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, TypeAlias, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from flyq.host.filesystem import Buffer
@@ -26,7 +27,27 @@ R = TypeVar("R", bound=Message)
 
 Body: TypeAlias = list[Buffer] | None
 """An encoded response without its header, or None if the request has no response."""
-Result: TypeAlias = Body | Awaitable[Body]
+
+
+class PendingReply(msgspec.Struct, frozen=True):
+    """A response that can be encoded once a service's `future` is done. See `when_replied`."""
+
+    future: asyncio.Future[Any]
+    respond: Callable[[Reply[Any]], Body]
+    refuse: Callable[[FlyqError], Body] | None
+
+    def encode(self) -> Body | Exception:
+        """Return the response, or the exception that prevents one."""
+        try:
+            if type(reply := outcome(self.future)) is Reply:
+                return self.respond(reply)
+            assert isinstance(reply, Exception)
+            return self.refuse(reply) if self.refuse is not None and isinstance(reply, FlyqError) else reply
+        except Exception as error:
+            return error
+
+
+Result: TypeAlias = Body | PendingReply | Awaitable[Body]
 
 
 @dataclass(frozen=True)
@@ -117,27 +138,7 @@ def when_replied(
     if isinstance(result, Reply):
         return respond(result)
     assert result is not None
-    pending = asyncio.ensure_future(result)
-    response: EagerFuture[Body] = EagerFuture()
-
-    def done(_: object = None) -> None:
-        try:
-            if not isinstance(reply := outcome(pending), Exception):
-                body = respond(reply)
-            elif refuse is not None and isinstance(reply, FlyqError):
-                body = refuse(reply)
-            else:
-                raise reply
-        except Exception as error:
-            response.fail(error)
-        else:
-            response.settle(body)
-
-    if isinstance(pending, EagerFuture):
-        pending.set_listener(done)
-    else:
-        pending.add_done_callback(done)
-    return response
+    return PendingReply(result if type(result) is EagerFuture else asyncio.ensure_future(result), respond, refuse)
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

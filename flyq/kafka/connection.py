@@ -9,15 +9,15 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import logging
-import struct
 from collections import deque
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
-from flyq.kafka.api import Api, Body, Result
+from flyq.kafka.api import Api, Body, PendingReply, Result
 from flyq.kafka.apis import API_VERSIONS, APIS, supported_versions
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code
@@ -48,8 +48,6 @@ from flyq.security.quotas import BYTES_IN, BYTES_OUT, REQUESTS
 
 _log = logging.getLogger("flyq.kafka")
 
-_HEADER = struct.Struct(">4x4sh")
-"""The correlation id and the length of the client id."""
 _COPY_BELOW = 16 * limits.KIB
 """Smaller pieces of a response are joined, which is cheaper than writing them separately."""
 _PRODUCE, _FETCH = 0, 1
@@ -159,7 +157,7 @@ class KafkaConnection(BaseServerConnection):
             return False
         reader = Reader(frame.payload, APIS[_PRODUCE].is_flexible(version))
         try:
-            reader.take(max(reader.unpack(_HEADER)[1], 0))
+            reader.request_header()
             reader.tags()
             reader.string()  # the transactional id
             # The next field is acks. With acks=0, the client expects no response.
@@ -185,9 +183,7 @@ class KafkaConnection(BaseServerConnection):
             if waiting and self._loop.time() > turn_ends:
                 self._loop.call_soon(self._serve)
                 break
-        self._serving = False
-        self._outbox.send()
-        self._update_reading()
+        self._end_serving()
 
     def _start(self, frame: Frame) -> None:
         exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived_at)
@@ -199,16 +195,21 @@ class KafkaConnection(BaseServerConnection):
         except Exception as error:
             self._finish(exchange, error)
             return
-        if result is None or isinstance(result, list):
+        if isinstance(result, PendingReply):
+            if isinstance(result.future, EagerFuture):
+                result.future.set_listener(partial(self._on_reply, exchange, result))
+            else:
+                result.future.add_done_callback(partial(self._on_reply, exchange, result))
+        elif result is None or isinstance(result, list):
             self._finish(exchange, result)
-            return
-        if isinstance(result, EagerFuture):
-            result.set_listener(lambda: self._finish(exchange, outcome(result)))
         else:
             task = asyncio.ensure_future(result)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda done: self._finish(exchange, outcome(done)))
+
+    def _on_reply(self, exchange: _Exchange, pending: PendingReply, _: object = None) -> None:
+        self._finish(exchange, pending.encode())
 
     def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
         session, registry, version = self._session, self._registry, frame.header.api_version
@@ -220,8 +221,7 @@ class KafkaConnection(BaseServerConnection):
         if api is None:
             raise UnknownApi(f"Kafka API {exchange.key} is not supported")
         reader = Reader(frame.payload, api.is_flexible(version))
-        exchange.response_header, size = reader.unpack(_HEADER)
-        client_id = reader.take(max(size, 0))
+        exchange.response_header, client_id = reader.request_header()
         if not self._admitted_principal:
             self.peer.client_id = str(client_id[:255], "utf-8", "replace")
             self._admit()
@@ -300,13 +300,13 @@ class KafkaConnection(BaseServerConnection):
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
         if self._transport is None or self._transport.is_closing() or self._linger_timer is not None:
             return
-        size = len(header) + sum(map(len, body))
-        small: list[Buffer] = [INT32.pack(size), header]
+        size = len(header) + (len(body[0]) if len(body) == 1 else sum(map(len, body)))
         if self._registry.meter is not None:
             self._throttle.charge_response(key, header, body)
         if size < _COPY_BELOW:
-            self._outbox.add(b"".join(small + body), self._serving)
+            self._outbox.add(b"".join([INT32.pack(size), header, *body]))
             return
+        small: list[Buffer] = [INT32.pack(size), header]
         pieces: list[Buffer] = []
         for piece in body:
             if len(piece) < _COPY_BELOW:

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import struct
 
+from flyq.host import accelerator
 from flyq.model.errors import FlyqError, FrameTooLarge, MalformedFrame
 from flyq.model.limits import MIB
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.frame import FrameHeader, Kind
+
+if accelerator.ENABLED:
+    from flyq.kafka import _wire
 
 MAX_REQUEST = 8 * MIB
 """The size limit for all requests except Produce. It must allow for SyncGroup, which carries a group's assignments."""
@@ -32,6 +36,9 @@ class KafkaAssembler(FrameAssembler):
         Return the number of bytes used, and the header of the next request if only its body is incomplete.
         """
         position, shared = 0, self._shared
+        if accelerator.ENABLED:
+            # The shared buffer is smaller than `MAX_REQUEST`, so a complete request in it is within that limit.
+            position = _wire.cut(shared, end, self.max_payload, frames, Frame, _Header)
         while end - position >= 8:
             size, key, version = _SIZE_KEY_VERSION.unpack_from(shared, position)
             limit = self.max_payload if key == _PRODUCE else min(self.max_payload, MAX_REQUEST)

@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import struct
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from flyq.host import accelerator
 from flyq.model.errors import FrameTooLarge, MalformedFrame
+from flyq.model.limits import MAX_KAFKA_ITEMS, MAX_KAFKA_PARTITIONS
 
-MAX_ITEMS = 50_000
-"""The maximum number of array items and tagged fields in one request. Bounds the time and memory for decoding."""
-MAX_PARTITIONS = 12_000
-"""The maximum number of topics plus partitions in one Produce or Fetch request. Any single topic fits within it."""
 MAX_STRING = 32_767
 
 INT16 = struct.Struct(">h")
 INT32 = struct.Struct(">i")
+_REQUEST_HEADER = struct.Struct(">4x4sh")
 _TRUNCATED = "the request is truncated"
 _NULL = "a required field is null"
 _ONE_BYTE_VARINTS = [bytes((value,)) for value in range(128)]
 
 
-class Reader:
-    """A cursor over one message. Methods raise `MalformedFrame`, or `FrameTooLarge` beyond `MAX_ITEMS`."""
+class PythonReader:
+    """A cursor over one message. Methods raise `MalformedFrame`, or `FrameTooLarge` beyond `MAX_KAFKA_ITEMS`."""
 
     __slots__ = ("data", "flexible", "items", "position")
 
@@ -30,6 +29,11 @@ class Reader:
         self.flexible = flexible
         self.position = position
         self.items = 0
+
+    def request_header(self) -> tuple[bytes, memoryview]:
+        """Read a request's header up to its tagged fields. Return the encoded correlation id and the client id."""
+        correlation_id, size = self.unpack(_REQUEST_HEADER)
+        return correlation_id, self.take(max(size, 0))
 
     def unpack(self, layout: struct.Struct) -> tuple[Any, ...]:
         try:
@@ -108,16 +112,21 @@ class Reader:
 
     def _add_items(self, count: int) -> None:
         self.items += count
-        if self.items > MAX_ITEMS:
-            raise FrameTooLarge(f"a request can have at most {MAX_ITEMS} array items")
+        if self.items > MAX_KAFKA_ITEMS:
+            raise FrameTooLarge(f"a request can have at most {MAX_KAFKA_ITEMS} array items")
+
+
+if TYPE_CHECKING or not accelerator.ENABLED:
+    Reader = PythonReader
+else:
+    from flyq.kafka._wire import Reader
 
 
 def partition_count(reader: Reader) -> int:
     """Read the length of a topic's partition array."""
-    if (count := reader.count()) < 0:
-        raise MalformedFrame(_NULL)
-    if reader.items > MAX_PARTITIONS:
-        raise FrameTooLarge(f"a request can name at most {MAX_PARTITIONS} topics and partitions")
+    count = reader.required_count()
+    if reader.items > MAX_KAFKA_PARTITIONS:
+        raise FrameTooLarge(f"a request can name at most {MAX_KAFKA_PARTITIONS} topics and partitions")
     return count
 
 

@@ -8,6 +8,10 @@ GIB = 1024 * MIB
 MAX_METADATA = 256 * KIB
 """The metadata of an authenticated request: its CBOR fields, without the record batches. Decoding this much CBOR takes
 at most about 20 MiB."""
+MAX_KAFKA_ITEMS = 50_000
+"""The array items and tagged fields in one Kafka request. Bounds the time and memory for decoding."""
+MAX_KAFKA_PARTITIONS = 12_000
+"""The topics plus partitions in one Kafka Produce or Fetch request. Any single topic fits within it."""
 MAX_METADATA_UNAUTHENTICATED = 64 * KIB
 """Metadata of a request before authentication."""
 MAX_RESPONSE_METADATA = 4 * MIB

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, ClassVar, NamedTuple
 
 import msgspec
@@ -41,7 +42,7 @@ RESTORE_INCOMPLETE = "restore.incomplete"
 """Keys that a restore adds to a topic's configuration to record its progress (M11). Users cannot set them."""
 
 
-class TopicConfig(msgspec.Struct, frozen=True):
+class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     """Parsed configuration. Field names are the keys with `.` written `_`."""
 
     restoring: ClassVar[bool] = False
@@ -93,7 +94,7 @@ class TopicConfig(msgspec.Struct, frozen=True):
         expires = self.deletes and self.retention_ms != FOREVER and self.retention_strategy != "none"
         return self.retention_ms if expires else None
 
-    @property
+    @cached_property
     def compacts(self) -> bool:
         """Whether compaction keeps only the latest record of each key (S8)."""
         return "compact" in self.cleanup_policy
@@ -102,6 +103,13 @@ class TopicConfig(msgspec.Struct, frozen=True):
     def uses_append_time(self) -> bool:
         """Whether the leader replaces the producer's timestamps with its own time."""
         return self.message_timestamp_type == "LogAppendTime"
+
+    @cached_property
+    def stores_batches_as_sent(self) -> bool:
+        """Whether the topic has no validators or timestamp limits, and never rewrites a batch."""
+        narrowest = min(self.message_timestamp_before_max_ms, self.message_timestamp_after_max_ms)
+        is_unchanged = self.compression_type == "producer" and not self.uses_append_time
+        return is_unchanged and not self.validators and narrowest >= NO_TIMESTAMP_LIMIT
 
 
 class RestoringConfig(TopicConfig, frozen=True):

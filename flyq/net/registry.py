@@ -11,6 +11,7 @@ from flyq.model import limits
 from flyq.model.errors import AuthenticationFailed, BrokerShuttingDown, FlyqError, NotAuthorized
 from flyq.model.messages.core import Message
 from flyq.model.security import Session
+from flyq.net.scheduler import Scheduler
 from flyq.net.throttle import ClientQuota, Meter
 from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
@@ -115,6 +116,7 @@ class ConnectionRegistry:
         self._applied_index = applied_index
         self._session_policy = session_policy or AnonymousSessionPolicy()
         self.observe = observe
+        self.scheduler = Scheduler()
         self.budget = ByteBudget()
         """The memory for incoming requests, which all connections share."""
         self.meter: Meter | None = None

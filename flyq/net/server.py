@@ -31,12 +31,12 @@ from flyq.model.errors import (
     MalformedFrame,
     QuotaExceeded,
 )
-from flyq.model.limits import KIB
 from flyq.model.messages.core import Message, ProduceRequest
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.registry import ConnectionRegistry
+from flyq.net.scheduler import Outbox
 from flyq.net.throttle import ConnectionThrottle, ThrottlePolicy
 from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, GROUP_HEARTBEAT, PRODUCE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
@@ -60,36 +60,6 @@ receiving data, and their heartbeats are not echoed while they are queued behind
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
 _HandlerResult: TypeAlias = "Reply | Exception | None"
-
-_MAX_OUTBOX_BYTES = 64 * KIB
-"""An `Outbox` that contains more than this is sent at once."""
-
-
-class Outbox:
-    """Collects small frames and passes them to `write` together, to save system calls."""
-
-    __slots__ = ("_frames", "_loop", "_size", "_write")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, write: Callable[[bytes], None]) -> None:
-        self._loop = loop
-        self._write = write
-        self._frames: list[bytes] = []
-        self._size = 0
-
-    def add(self, frame: bytes, more: bool) -> None:
-        """Queue a frame. If `more` is true, the caller must call `send` later; otherwise a send is scheduled."""
-        self._frames.append(frame)
-        self._size += len(frame)
-        if self._size > _MAX_OUTBOX_BYTES:
-            self.send()
-        elif len(self._frames) == 1 and not more:
-            self._loop.call_soon(self.send)
-
-    def send(self) -> None:
-        if self._frames:
-            frames, self._frames = self._frames, []
-            self._size = 0
-            self._write(b"".join(frames))
 
 
 class BaseServerConnection(FrameConnection):
@@ -122,7 +92,8 @@ class BaseServerConnection(FrameConnection):
         self._writes_in_flight = 0
         self._has_written = False  # a produce request has finished on this connection
         self._has_acks0_writes = False
-        self._outbox = Outbox(loop, self._write)
+        self._scheduler = registry.scheduler
+        self._outbox = Outbox(registry.scheduler, self._write)
         self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
 
     # -- receiving ----------------------------------------------------------------------------------------
@@ -140,7 +111,7 @@ class BaseServerConnection(FrameConnection):
         except FlyqError as error:
             self._fail(error)
             return
-        deadlines = self._deadlines
+        deadlines, had_backlog = self._deadlines, bool(self._waiting)
         if frames:
             self._arrived_at = stopwatch()
             deadlines.has_first_frame = True
@@ -149,6 +120,10 @@ class BaseServerConnection(FrameConnection):
                 self._drop_waiting(keep_acks0_writes=True)
         if self._assembler.is_idle:
             deadlines.frame_started_at = None
+            # Otherwise `_serve` must run now, because it may have to pause reading.
+            if not (had_backlog or self._registry.budget.is_contended):
+                self._scheduler.serve(self._serve)
+                return
         elif deadlines.frame_started_at is None or frames:
             deadlines.frame_started_at = self.last_received
         if self._assembler.awaited_bytes:
@@ -170,6 +145,7 @@ class BaseServerConnection(FrameConnection):
             buffer[:count] = self._early_data[:count]
             self._early_data = self._early_data[count:]
             self.buffer_updated(count)
+            self._serve()  # without deferral, so that the frames release their memory before more data is processed
 
     def eof_received(self) -> bool:
         """Handle a half-close: the client sends no more, but may still read its responses."""
@@ -241,6 +217,12 @@ class BaseServerConnection(FrameConnection):
     @abstractmethod
     def _is_acks0_write(self, frame: Frame) -> bool:
         """Return whether a frame is a write with acks=0."""
+
+    def _end_serving(self) -> None:
+        self._serving = False
+        if not self._scheduler.is_serving_group:
+            self._outbox.send()
+        self._update_reading()
 
     def _report(self, error: FlyqError) -> None:
         """Send the client the reason for closing, if the protocol supports that."""
@@ -479,7 +461,7 @@ class ServerConnection(BaseServerConnection):
             elif kind == Kind.HEARTBEAT:
                 self._registry.budget.release(frame.cost)
                 if not (self._has_acks0_writes and self._client_has_closed()):
-                    self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""), True)
+                    self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""))
             else:
                 self._registry.budget.release(frame.cost)
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
@@ -487,9 +469,7 @@ class ServerConnection(BaseServerConnection):
             if waiting and self._loop.time() > slice_ends_at:
                 self._loop.call_soon(self._serve)  # yield to other connections
                 break
-        self._serving = False
-        self._outbox.send()
-        self._update_reading()
+        self._end_serving()
 
     def _start(self, frame: Frame) -> None:
         header, arrived = frame.header, self._arrived_at
@@ -564,11 +544,7 @@ class ServerConnection(BaseServerConnection):
             if self._writing_paused:
                 self._count_unsent()
         else:
-            frame = pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata)
-            send_now = self._in_flight == 1 and not self._serving  # no other response can be sent together with it
-            self._outbox.add(frame, self._serving or send_now)
-            if send_now:
-                self._outbox.send()
+            self._outbox.add(pack_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata))
 
     def _send_error(self, header: FrameHeader, error: Exception) -> int:
         if not isinstance(error, FlyqError):

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, ParamSpec, Protocol, cast
 
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.errors import FlyqError, FrameTooLarge
+from flyq.model.errors import FlyqError, FrameTooLarge, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
@@ -118,6 +119,8 @@ class ReplicationDriver:
         self.runner = StepRunner(context, self._log_of, lambda *done: self._run_or_stop_broker(self._step_done, *done))
         self.isr_changes = IsrChanges(shared.me)
         self.flushes = FlushWatch()
+        self.is_combining = False
+        """Whether appends may be deferred until `combining` ends."""
         self._scheduled = self._stopped = False
         self._timer: asyncio.TimerHandle | None = None
         self._schedule_tick()
@@ -156,6 +159,25 @@ class ReplicationDriver:
     def configure(self, partition: PartitionId, config: TopicConfig) -> None:
         """Apply a changed topic configuration."""
         self.engine.configure(partition, config, self.now())
+        self.execute_outputs()
+
+    @contextmanager
+    def combining(self) -> Iterator[None]:
+        """Return a context in which small appends may be deferred. At its end, each partition appends them at once."""
+        self.is_combining = True
+        try:
+            yield
+        finally:
+            self.is_combining = False
+            self._run_or_stop_broker(self._append_deferred)
+
+    def _append_deferred(self) -> None:
+        if self._stopped or not self.engine.has_deferred_appends:
+            return
+        self.engine.append_deferred(self.now())
+        for outcome in self._out.outcomes:
+            if outcome.error is not None and isinstance(outcome.error, StorageFull):
+                self._context.mark_disk_full()
         self.execute_outputs()
 
     def received(self, frame: PeerFrame) -> None:

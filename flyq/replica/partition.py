@@ -28,6 +28,7 @@ from flyq.records.header import BatchHeader
 from flyq.replica.context import ReplicaContext
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.outputs import WriteOutcome
+from flyq.replica.core.produce import MAX_COMBINED_REQUEST_BYTES
 from flyq.replica.core.replica import Replica
 from flyq.replica.driver import BUSY_TICK_SECONDS, PendingWrite, ReplicationDriver
 from flyq.replica.waiters import Watchers
@@ -203,14 +204,17 @@ class Partition:
         acks: int,
         leader_epoch: int,
         restore: bool = False,
+        *,
+        may_defer: bool = False,
     ) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Append batches and return the outcome (L6), or a future for it.
 
         `data` must be writable and already validated by `records.validation`. Appends are ordered by the calls to
         this method. The outcome covers offsets [base_offset, next_offset). `restore` marks a write that is allowed
-        while the topic is being restored from a backup (M11).
+        while the topic is being restored from a backup (M11). With `may_defer`, a small append within
+        `ReplicationDriver.combining` is deferred, so that it can be written together with others.
 
-        The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.produce`,
+        The call or the future raises `FencedLeaderEpoch`, `NotReady`, `LogClosed`, the errors of `Leader.admit`,
         and the sequence errors of idempotent producers (P3).
         """
         self._check_epoch(leader_epoch, restore)
@@ -220,8 +224,10 @@ class Partition:
             self._resign_for_full_disk()
             raise StorageFull(self._context.disk_full)
         driver, pending = self._driver, PendingWrite()
-        driver.engine.produce(self.id, pending, data, batches, acks, driver.now())
-        driver.execute_outputs()
+        defer = may_defer and driver.is_combining and len(data) <= MAX_COMBINED_REQUEST_BYTES
+        driver.engine.produce(self.id, pending, data, batches, acks, driver.now(), defer)
+        if not defer:
+            driver.execute_outputs()
         try:
             return pending.result()
         except StorageFull:

@@ -136,7 +136,8 @@ class Bench:
         self, request: str, acks: int = -1, count: int = 1, producer: tuple[int, int, int] = (-1, -1, -1)
     ) -> None:
         data = encode_batch([1] * count, None, [request.encode()] * count, producer=producer)
-        self.replica.leader.produce(request, memoryview(data), [(0, parse_header(data))], acks, self.now)
+        self.replica.leader.admit(request, memoryview(data), [(0, parse_header(data))], acks, self.now)
+        self.replica.append_queued(self.now)
         self.settle()
 
     def pushes(self, peer: int) -> list[PartitionPush]:

@@ -106,7 +106,13 @@ class OffsetsPartition:
         raise InternalTopic(f"topic {self.topic} is internal; its logs and indexes are rebuilt automatically")
 
     def produce(
-        self, data: memoryview, batches: Sequence[tuple[int, BatchHeader]], acks: int, leader_epoch: int
+        self,
+        data: memoryview,
+        batches: Sequence[tuple[int, BatchHeader]],
+        acks: int,
+        leader_epoch: int,
+        *,
+        may_defer: bool = False,
     ) -> asyncio.Future[object]:
         """Raises `InternalTopic`."""
         raise InternalTopic(f"topic {self.topic} is internal; commit offsets instead of producing to it")

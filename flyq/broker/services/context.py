@@ -98,7 +98,7 @@ class ServedPartition(Protocol):
     def log_end_offset(self) -> int: ...
 
     def produce(
-        self, data: memoryview, batches: Batches, acks: int, leader_epoch: int
+        self, data: memoryview, batches: Batches, acks: int, leader_epoch: int, *, may_defer: bool = False
     ) -> Appended | asyncio.Future[Any]: ...
 
     def read(

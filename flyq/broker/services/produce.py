@@ -1,6 +1,6 @@
 """Appends batches to partitions and acknowledges them as `acks` requires (L2, L6).
 
-On the hot path, batches are validated on the event loop and the append happens before the handler returns, which
+On the hot path, batches are validated on the event loop and handed to the partition before the handler returns, which
 preserves a connection's order. Batches that take longer to validate are prepared in a worker thread, and each append
 then waits for the previous append to the same partition. A transactional write may first wait in `EarlyWrites` until
 this broker's metadata allows it to be appended.
@@ -12,14 +12,15 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import Any
 
 from flyq.broker.cluster.producer_owners import check_owner
-from flyq.broker.services.batch_rewriter import AppendedWithTimes, BatchRewriter, with_append_times
+from flyq.broker.services.batch_rewriter import BatchRewriter, with_append_times
 from flyq.broker.services.context import Appended, Batches, LogContext, ServedPartition
 from flyq.broker.services.early_writes import EarlyWrites, TransactionalRequest
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.partition_errors import client_partition_error, partition_error_fields
+from flyq.broker.services.partition_errors import client_partition_error
+from flyq.broker.services.produce_reply import API, AckStages, Outcome, ProduceReplies, retrieve_exception
 from flyq.model.errors import (
     FencedLeaderEpoch,
     FlyqError,
@@ -27,14 +28,13 @@ from flyq.model.errors import (
     InvalidRequest,
     NotLeader,
     RejectedByValidator,
-    RequestTimedOut,
 )
+from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.ids import PartitionId
-from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from flyq.model.messages.core import ProducePartition, ProduceRequest, ProduceResponse
 from flyq.model.names import INTERNAL_TOPICS
-from flyq.model.request import Reply, ServiceRequest, StageTimer
+from flyq.model.request import Reply, ServiceRequest
 from flyq.model.topic_config import TopicConfig
-from flyq.net.eager_future import EagerFuture
 from flyq.records import budget
 from flyq.records.header import MAGIC_KAFKA
 from flyq.records.record_check import InlineCheck, RecordCheck, lacks_max_timestamp
@@ -42,9 +42,6 @@ from flyq.records.stored_form import check_timestamps, limits_timestamps, needs_
 from flyq.records.validation import check_produced
 from flyq.security.validation.validators import chain_of
 from flyq.storage.producers.sequence_check import ResumingBatches
-
-_API = "produce"
-_PendingT: TypeAlias = "Appended | asyncio.Future[Any]"
 
 
 class ProduceHandler:
@@ -65,6 +62,7 @@ class ProduceHandler:
         self._workers = context.workers
         self._isolation = context.isolation
         self._rewriter = BatchRewriter(context)
+        self._replies = ProduceReplies(context)
         self._last_queued_append: dict[PartitionId, asyncio.Future[None]] = {}
 
     def produce(
@@ -76,20 +74,21 @@ class ProduceHandler:
         """
         message = request.message
         partitions, payload, acks = message.partitions, request.payload, message.acks
-        principal, magic, inline = request.peer.principal, message.format, InlineCheck()
-        transactional_id = message.transactional_id
+        inline, transactional_id = InlineCheck(), message.transactional_id
         transaction = None if transactional_id is None else self._early_writes.begin(transactional_id, message)
         if len(partitions) == 1 and partitions[0].size == len(payload):
-            first = self._append(partitions[0], payload, acks, principal, magic, inline, transaction)
-            if acks and request.stages is None and not isinstance(first, asyncio.Future):
-                return Reply(ProduceResponse([self._result(partitions[0], first)]))
+            first = self._append(request, partitions[0], payload, inline, transaction)
             outcomes = [first]
+            if acks and request.stages is None:
+                if isinstance(first, asyncio.Future):
+                    return self._replies.reply_when_done(partitions, outcomes, (first,), message.timeout_ms)
+                return self._replies.reply(partitions, outcomes)
         else:
             check_sizes(message, payload)
             outcomes, position = [], 0
             for partition in partitions:
                 data = payload[position : position + partition.size]
-                outcomes.append(self._append(partition, data, acks, principal, magic, inline, transaction))
+                outcomes.append(self._append(request, partition, data, inline, transaction))
                 position += partition.size
         pending = [outcome for outcome in outcomes if isinstance(outcome, asyncio.Future)]
         ack_stages = self._start_ack_timing(request, outcomes) if request.stages is not None else None
@@ -99,12 +98,10 @@ class ProduceHandler:
             self._raise_if_wrong_leader(request, outcomes)
             return None
         if not pending:
-            return self._reply(partitions, outcomes)
-        return self._reply_when_done(partitions, outcomes, pending, message.timeout_ms, ack_stages)
+            return self._replies.reply(partitions, outcomes)
+        return self._replies.reply_when_done(partitions, outcomes, pending, message.timeout_ms, ack_stages)
 
-    def _start_ack_timing(
-        self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
-    ) -> AckStages | None:
+    def _start_ack_timing(self, request: ServiceRequest[ProduceRequest], outcomes: list[Outcome]) -> AckStages | None:
         """Start timing the acknowledgement. A request with a queued append, which runs later, is not timed."""
         message, stages = request.message, request.stages
         if stages is None or any(isinstance(outcome, asyncio.Task) for outcome in outcomes):
@@ -121,15 +118,14 @@ class ProduceHandler:
 
     def _append(
         self,
+        request: ServiceRequest[ProduceRequest],
         produce_partition: ProducePartition,
         data: memoryview,
-        acks: int,
-        principal: str,
-        magic: int,
         inline: InlineCheck,
         transaction: TransactionalRequest | None,
-    ) -> _PendingT | FlyqError:
+    ) -> Outcome:
         """Append to one partition. Errors are returned, not raised, so that the other partitions proceed."""
+        acks, magic = request.message.acks, request.message.format
         try:
             partition = self._partitions.get(
                 tuple.__new__(PartitionId, (produce_partition.topic_id, produce_partition.partition))
@@ -141,7 +137,9 @@ class ProduceHandler:
             # With `resume`, a producer for which the partition has no state may start at any sequence number (P6).
             if produce_partition.resume:
                 batches = ResumingBatches(batches)
-            check_owner(batches, principal, self._context.image())
+            image = self._context.image()
+            if image.security.enabled:
+                check_owner(batches, request.peer.principal, image)
             prepare = _needs_worker(config, data, batches, inline)
             if transaction is not None:
                 epoch = produce_partition.leader_epoch
@@ -153,19 +151,19 @@ class ProduceHandler:
             if (
                 prepare
                 or (self._last_queued_append and partition.id in self._last_queued_append)
-                or (magic == MAGIC_KAFKA and not self._kafka_level.is_active)
+                or (magic == MAGIC_KAFKA and image.feature_level < KAFKA_LEVEL)
             ):
                 return self._queue_append(partition, data, batches, acks, produce_partition.leader_epoch, prepare)
-            outcome = partition.produce(data, batches, acks, produce_partition.leader_epoch)
-            self._record_metrics(partition, len(data), batches)
+            # The stages of a sampled request can be timed only if its append is not deferred.
+            may_defer = transaction is None and request.stages is None
+            outcome = partition.produce(data, batches, acks, produce_partition.leader_epoch, may_defer=may_defer)
+            self._record_metrics(partition.topic, config, len(data), batches)
             return outcome
         except FlyqError as error:
-            self._metrics.item_error(_API, error.code)
+            self._metrics.item_error(API, error.code)
             return error
 
-    def _raise_if_wrong_leader(
-        self, request: ServiceRequest[ProduceRequest], outcomes: list[_PendingT | FlyqError]
-    ) -> None:
+    def _raise_if_wrong_leader(self, request: ServiceRequest[ProduceRequest], outcomes: list[Outcome]) -> None:
         """Raise if a client that routes its own requests used the wrong leader. Call once all outcomes are known.
 
         With acks=0 there is no response, so the client would otherwise lose records until its metadata expires.
@@ -185,10 +183,10 @@ class ProduceHandler:
         is_configured = validator in partition.config.validators.split(",")
         self._metrics.validator_refusal(partition.topic, str(validator) if is_configured else "other")
 
-    def _record_metrics(self, partition: ServedPartition, size: int, batches: Batches) -> None:
-        topic_metrics = self._metrics.topic(partition.topic)
+    def _record_metrics(self, topic: str, config: TopicConfig, size: int, batches: Batches) -> None:
+        topic_metrics = self._metrics.topic(topic)
         topic_metrics.received_bytes.value += size
-        now_ms, config = self._context.wall_ms(), partition.config
+        now_ms = self._context.wall_ms()
         for _, header in batches:
             topic_metrics.received_records.value += header.record_count
             if header.max_timestamp < now_ms - config.retention_ms and config.expiry_ms is not None:
@@ -266,7 +264,7 @@ class ProduceHandler:
                     data, batches = await stack.enter_async_context(self._rewriter.rewritten(config, data, batches))
                 end = partition.log_end_offset
                 outcome = partition.produce(data, ResumingBatches(batches) if resuming else batches, acks, leader_epoch)
-                self._record_metrics(partition, size, batches)
+                self._record_metrics(partition.topic, partition.config, size, batches)
             finally:
                 append_done.set_result(None)
                 if self._last_queued_append.get(partition.id) is append_done:
@@ -281,100 +279,6 @@ class ProduceHandler:
             return await with_append_times(partition, batches, appended)
         return appended
 
-    # -- the response -------------------------------------------------------------------------------------
-
-    def _reply_when_done(
-        self,
-        partitions: list[ProducePartition],
-        outcomes: list[_PendingT | FlyqError],
-        pending: list[asyncio.Future[Any]],
-        timeout_ms: int,
-        ack_stages: AckStages | None = None,
-    ) -> asyncio.Future[Reply[ProduceResponse] | None]:
-        """Return a future of the reply, which is set when all of `pending` are done or at the timeout.
-
-        A partition that is still pending at the timeout gets `RequestTimedOut`, because its outcome is unknown (L6).
-        """
-        loop = asyncio.get_running_loop()
-        reply: EagerFuture[Reply[ProduceResponse] | None] = EagerFuture(loop=loop)
-        payload_released: asyncio.Future[None] | None = None
-        remaining = len(pending)
-
-        def on_partition_done(_: asyncio.Future[Any] | None = None) -> None:
-            nonlocal remaining
-            remaining -= 1
-            if remaining:
-                return
-            timer.cancel()
-            if payload_released is not None:
-                payload_released.set_result(None)
-            else:
-                respond()
-
-        def on_timeout() -> None:
-            nonlocal payload_released
-            payload_released = loop.create_future()
-            respond()
-
-        def respond() -> None:
-            if ack_stages is not None:
-                ack_stages.acknowledged()
-            try:
-                response = self._reply(partitions, outcomes, payload_released)
-            except Exception as error:  # a broker bug must not leave the client without a response
-                reply.fail(error)
-            else:
-                reply.settle(response)
-
-        timer = loop.call_later(timeout_ms / 1000, on_timeout)
-        for future in pending:
-            if isinstance(future, EagerFuture):
-                future.set_listener(on_partition_done)
-            else:
-                future.add_done_callback(on_partition_done)
-        return reply
-
-    def _reply(
-        self,
-        partitions: list[ProducePartition],
-        outcomes: list[_PendingT | FlyqError],
-        payload_released: asyncio.Future[None] | None = None,
-    ) -> Reply[ProduceResponse]:
-        return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), payload_released)
-
-    def _result(self, produce_partition: ProducePartition, outcome: _PendingT | FlyqError) -> ProduceResult:
-        if isinstance(outcome, asyncio.Future):
-            outcome = self._outcome_of(outcome)
-        if isinstance(outcome, FlyqError):
-            fields = partition_error_fields(
-                self._context, PartitionId(produce_partition.topic_id, produce_partition.partition), outcome
-            )
-            return ProduceResult(topic_id=produce_partition.topic_id, partition=produce_partition.partition, **fields)
-        return ProduceResult(
-            topic_id=produce_partition.topic_id,
-            partition=produce_partition.partition,
-            base_offset=outcome.base_offset,
-            next_offset=outcome.next_offset,
-            offsets=list(outcome.offsets),
-            append_times=outcome.append_times if type(outcome) is AppendedWithTimes else [],
-        )
-
-    def _outcome_of(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
-        """Return a future's result or `FlyqError`. Any other exception is raised and fails the whole request."""
-        if not future.done() or future.cancelled():
-            future.add_done_callback(_retrieve_exception)
-            error: BaseException | None = RequestTimedOut(
-                "the records were not acknowledged within the request timeout; they may still be in the log"
-            )
-        else:
-            error = future.exception()
-        if error is None:
-            return cast(Appended, future.result())
-        if not isinstance(error, FlyqError):
-            raise error
-        self._metrics.item_error(_API, error.code)
-        return error
-
 
 def _all_done(
     pending: list[asyncio.Future[Any]], check: Callable[[], None]
@@ -385,7 +289,7 @@ def _all_done(
 
     def on_partition_done(future: asyncio.Future[Any]) -> None:
         nonlocal remaining
-        _retrieve_exception(future)
+        retrieve_exception(future)
         remaining -= 1
         if remaining or done.cancelled():
             return
@@ -399,12 +303,6 @@ def _all_done(
     for future in pending:
         future.add_done_callback(on_partition_done)
     return done
-
-
-def _retrieve_exception(future: asyncio.Future[Any]) -> None:
-    """Retrieve the exception of an abandoned future, so that asyncio does not log it."""
-    if not future.cancelled():
-        future.exception()
 
 
 def _rewrites(config: TopicConfig, batches: Batches) -> bool:
@@ -426,47 +324,12 @@ def _checks_records(config: TopicConfig, batches: Batches) -> bool:
 
 def _needs_worker(config: TopicConfig, data: memoryview, batches: Batches, inline: InlineCheck) -> bool:
     """Return whether the batches need `ProduceHandler._prepare`. If not, they have passed every check."""
-    if _reads_records(config, batches):
+    if config.stores_batches_as_sent:
+        if config.validate_records == "full":  # the default configuration
+            return not inline.accepts(data, batches, config.compacts)
+    elif _reads_records(config, batches):
         return True
     return _checks_records(config, batches) and not inline.accepts(data, batches, config.compacts)
-
-
-class AckStages:
-    """Times the `fsync` and `replicate` stages of a produce request, from its appends until `acknowledged`.
-
-    `waiting` lists the partitions whose outcome is still unknown. Each stage is recorded only if the acknowledgement
-    has to wait for it.
-    """
-
-    def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
-        self._stages = stages
-        self._cancel_callbacks: list[Callable[[], None]] = []
-        self._unflushed = 0
-        image = context.image()
-        states = [image.partition(partition_id) for partition_id in waiting]
-        # A negative `acks` means acks=all.
-        self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
-        if context.when_flushed is None:
-            return
-        for partition_id in waiting:
-            partition = context.partitions.get(partition_id)
-            if partition.config.flush_policy == "group":
-                self._unflushed += 1
-                self._cancel_callbacks.append(
-                    context.when_flushed(partition_id, partition.log_end_offset, self._flushed)
-                )
-
-    def _flushed(self) -> None:
-        self._unflushed -= 1
-        if not self._unflushed:
-            self._stages.mark("fsync")
-
-    def acknowledged(self) -> None:
-        """Stop timing, because all outcomes are known or the request has timed out."""
-        # An empty stage name discards the time since the previous mark.
-        self._stages.mark("replicate" if self._awaits_followers else "")
-        for cancel in self._cancel_callbacks:
-            cancel()
 
 
 def check_sizes(message: ProduceRequest, payload: memoryview) -> None:

@@ -11,20 +11,18 @@ import msgspec
 from flyq.kafka.api import Api, Body, Result, when_replied
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.transaction_common import may_use, transactional_id
+from flyq.kafka.produce_request import read_produce
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
-from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
+from flyq.kafka.wire import INT32, Reader, pack_length, pack_string
 from flyq.model import errors as e
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
 from flyq.model.messages import core as m
 from flyq.model.request import Reply
 from flyq.model.security import ResourceKind
-from flyq.records.header import HEADER_SIZE, MAGIC_KAFKA, PREFIX_SIZE, TRANSACTIONAL, check_batch
+from flyq.records.header import MAGIC_KAFKA, check_batch
 
-_OPTIONS = struct.Struct(">hi")
-_BATCH = struct.Struct(">qi9xh20xqhi")
-"""Base offset, length, attributes, producer id, producer epoch and base sequence."""
 _RESULT = struct.Struct(">ihqq")
 """Partition, error code, base offset and log append time."""
 _LOCAL_TIMEOUT_MS = 30_000
@@ -54,8 +52,8 @@ class _Write(msgspec.Struct, gc=False):
     topic_id: int | None
     partition: int
     batch: memoryview
+    sequence: int
     stream: int | None = None
-    sequence: int = -1
     is_transactional: bool = False
     is_oldest_unacked: bool = False
     is_retry: bool = False
@@ -74,42 +72,31 @@ _Topics = list[tuple[bytes, list[_Write]]]
 def produce(call: Call, reader: Reader) -> Result:
     if call.version < 3:
         raise e.UnsupportedVersion("Produce before version 3 is not supported; configure the client for Kafka 0.11+")
-    transaction = reader.string()
-    acks, timeout_ms = reader.unpack(_OPTIONS)
+    transaction, acks, timeout_ms, requested = read_produce(reader)
     topics: _Topics = []
     writes, wanted = [], []
     # acks=0 is served as acks=1: the handler needs the result, because a failed write must close the connection.
     effective_acks = acks or 1
-    for _ in range(reader.count()):
-        start = reader.position
-        name, count = reader.name(), partition_count(reader)
+    for name, header, batches in requested:
         topic_id = call.broker.topic_id(name)
         partitions: list[_Write] = []
-        topics.append((bytes(reader.data[start : reader.position]), partitions))
-        for _ in range(count):
-            write = _read_partition(call, reader, topic_id)
+        topics.append((header, partitions))
+        for partition, data, is_one_batch, producer_id, epoch, sequence, is_transactional in batches:
+            write = _Write(topic_id, partition, data, sequence)
             partitions.append(write)
-            if write.is_transactional and not transaction:
-                write.code, write.message = (
-                    Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                    "the transactional id is missing",
-                )
-            elif not -1 <= acks <= 1:
-                write.code = Code.INVALID_REQUIRED_ACKS
-            elif topic_id is None or (write.code and call.missing_topic_error(name) == Code.TOPIC_AUTHORIZATION_FAILED):
-                write.code, write.message = call.missing_topic_error(name), ""
-                if transaction and write.is_transactional and not may_use(call, transaction):
-                    write.code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-            elif not write.code:
-                writes.append(write)
-                wanted.append(m.ProducePartition(topic_id, write.partition, len(write.batch), -1, write.may_resume))
-                if write.stream is not None:
-                    # An idempotent write always waits for all in-sync replicas.
-                    effective_acks = -1
-        reader.tags()
-    request = m.ProduceRequest(
-        wanted, effective_acks, max(timeout_ms, 0) if acks < 0 else _LOCAL_TIMEOUT_MS, MAGIC_KAFKA
-    )
+            if producer_id >= 0:
+                write.is_transactional = is_transactional
+                _track_order(call, write, hash((topic_id, partition, producer_id, epoch)))
+            is_valid = is_one_batch and -1 <= acks <= 1 and (transaction or not write.is_transactional)
+            if topic_id is None or not is_valid:
+                _refuse(call, write, name, transaction, acks)
+                continue
+            writes.append(write)
+            wanted.append(m.ProducePartition(topic_id, partition, len(data), -1, write.may_resume))
+            if producer_id >= 0:
+                effective_acks = -1  # an idempotent write always waits for all in-sync replicas
+    timeout_ms = _LOCAL_TIMEOUT_MS if acks >= 0 else timeout_ms if timeout_ms > 0 else 0
+    request = m.ProduceRequest(wanted, effective_acks, timeout_ms, MAGIC_KAFKA)
     try:
         if transaction and any(write.is_transactional for write in writes):
             request.transactional_id = transactional_id(transaction)
@@ -120,27 +107,32 @@ def produce(call: Call, reader: Reader) -> Result:
     return when_replied(result, partial(_respond, call, acks, topics, writes))
 
 
-def _read_partition(call: Call, reader: Reader, topic_id: int | None) -> _Write:
-    (partition,), size = reader.unpack(INT32), reader.length()
-    write = _Write(topic_id, partition, reader.take(max(size, 0)))
-    reader.tags()
-    if size >= HEADER_SIZE:
-        base_offset, length, attributes, producer_id, epoch, write.sequence = _BATCH.unpack_from(write.batch)
-        if producer_id >= 0:
-            write.stream = stream = hash((topic_id, partition, producer_id, epoch))
-            write.is_transactional = attributes & TRANSACTIONAL != 0
-            order = call.session.batch_order
-            write.is_oldest_unacked = order.received(stream, write.sequence)
-            write.may_resume = write.is_oldest_unacked and write.sequence == 0
-            if write.is_oldest_unacked and stream in order.refused_in_epoch:
-                write.is_retry = order.refused_in_epoch[stream] == _leader_epoch(call, write)
-                # With KIP-890, every transaction starts at sequence 0, so a higher one means that a batch is missing.
-                starts_at_zero = write.is_transactional and call.version >= _TRANSACTIONS_V2
-                write.may_resume |= write.is_retry and not starts_at_zero
-        if length + PREFIX_SIZE == size and not base_offset:
-            return write
-    write.code, write.message = Code.INVALID_RECORD, "expected exactly one record batch with magic 2 and base offset 0"
-    return write
+def _track_order(call: Call, write: _Write, stream: int) -> None:
+    """Record an idempotent producer's batch, and decide whether it may set the producer's first sequence (P6)."""
+    write.stream, order = stream, call.session.batch_order
+    if not order.received(stream, write.sequence):
+        return
+    write.is_oldest_unacked, write.may_resume = True, write.sequence == 0
+    if stream in order.refused_in_epoch:
+        write.is_retry = order.refused_in_epoch[stream] == _leader_epoch(call, write)
+        # With KIP-890, every transaction starts at sequence 0, so a higher one means that a batch is missing.
+        starts_at_zero = write.is_transactional and call.version >= _TRANSACTIONS_V2
+        write.may_resume |= write.is_retry and not starts_at_zero
+
+
+def _refuse(call: Call, write: _Write, topic: str, transaction: str | None, acks: int) -> None:
+    """Set the error of a write that cannot be submitted."""
+    if write.is_transactional and not transaction:
+        write.code, write.message = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, "the transactional id is missing"
+    elif not -1 <= acks <= 1:
+        write.code = Code.INVALID_REQUIRED_ACKS
+    elif write.topic_id is None or call.missing_topic_error(topic) == Code.TOPIC_AUTHORIZATION_FAILED:
+        write.code, write.message = call.missing_topic_error(topic), ""
+        if transaction and write.is_transactional and not may_use(call, transaction):
+            write.code = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    else:
+        write.code = Code.INVALID_RECORD
+        write.message = "expected exactly one record batch with magic 2 and base offset 0"
 
 
 def _leader_epoch(call: Call, write: _Write) -> int:
@@ -166,7 +158,8 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
 def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
     # An append that timed out may still be using the request's buffer.
     call.payload_released = reply.payload_released
-    for write, result in zip(writes, reply.message.partitions, strict=True):
+    for number, result in enumerate(reply.message.partitions):
+        write = writes[number]
         if result.error:
             write.code, write.message = _error_code(call, write, result), result.message
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):

@@ -73,6 +73,7 @@ class ReplicationEngine:
         still checked (F1)."""
         self._due_at: dict[PartitionId, float] = {}
         """When `tick` must next check each replica. Any input makes a replica due at once. Idle ones are absent."""
+        self._deferred: dict[PartitionId, None] = {}
         self._heartbeats_at = self._reachability_checked_at = self._swept_at = now.seconds
         self._update_links(now)
 
@@ -164,10 +165,34 @@ class ReplicationEngine:
         return replica
 
     def produce(
-        self, partition: PartitionId, request: Any, data: memoryview, batches: Batches, acks: int, now: Now
+        self,
+        partition: PartitionId,
+        request: Any,
+        data: memoryview,
+        batches: Batches,
+        acks: int,
+        now: Now,
+        defer: bool = False,
     ) -> None:
-        """See `Leader.produce`."""
-        self.require_replica(partition).produce(request, data, batches, acks, now)
+        """See `Leader.admit`. The batches are appended now or, with `defer`, by `append_deferred` at the latest."""
+        replica = self.require_replica(partition)
+        replica.leader.admit(request, data, batches, acks, now)
+        if defer:
+            self._deferred[partition] = None
+        else:
+            replica.append_queued(now)
+
+    @property
+    def has_deferred_appends(self) -> bool:
+        """Whether `append_deferred` must be called."""
+        return bool(self._deferred)
+
+    def append_deferred(self, now: Now) -> None:
+        """Append the deferred requests, with one write per partition where possible (L2)."""
+        deferred, self._deferred = self._deferred, {}
+        for partition in deferred:
+            if (replica := self._mark_due(partition)) is not None:
+                replica.append_queued(now)
 
     # -- messages, steps, time ----------------------------------------------------------------------------------
 

@@ -135,8 +135,8 @@ class Leader:
 
     # -- produce ----------------------------------------------------------------------------------------------
 
-    def produce(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
-        """Admit a produce request (L2). Its outcome is delivered through the outbox.
+    def admit(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
+        """Admit a produce request (L2), which `append_queued` then appends. Its outcome goes to the outbox.
 
         `data` must be writable and `batches` validated. Raises `NotReady`, `NotEnoughReplicas`, `LeaseExpired`,
         `StorageFull`, `PartitionOverloaded` or `InvalidRequest` without writing anything.
@@ -155,7 +155,14 @@ class Leader:
         disk_full_at = self.produce_queue.disk_full_at
         if disk_full_at is not None and now.seconds - disk_full_at < DISK_FULL_BACKOFF_SECONDS:
             raise StorageFull
-        if self.produce_queue.offer(request, data, batches, acks, now):
+        self.produce_queue.add(request, data, batches, acks)
+
+    def append_queued(self, now: Now) -> None:
+        """Append the admitted requests that need not wait for the disk."""
+        if not self.serving:
+            return
+        disk_full_at = self.produce_queue.disk_full_at
+        if self.produce_queue.drain(now):
             self._appended(now)
         else:  # nothing was appended, but a duplicate batch may be acknowledged at once (P3)
             self.produce_queue.complete_up_to(self._acks_leader_offset(self._store.position), self._acks_all_offset())

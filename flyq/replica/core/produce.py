@@ -3,6 +3,7 @@
 Requests are appended whole and in order. They wait in a bounded queue while a step (a disk operation in a worker)
 modifies the log, or while too much data is unflushed. Each request completes exactly once. A request with acks=0
 completes as soon as its buffer is no longer needed. Transaction markers go ahead of all queued requests (T4).
+Consecutive small requests in the queue are appended with one write if all of them would succeed on their own.
 
 Invariant: every request awaiting acknowledgement was admitted in the current leader epoch.
 """
@@ -25,6 +26,7 @@ from flyq.model.errors import (
     StorageFailed,
     StorageFull,
 )
+from flyq.model.limits import KIB
 from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.replica.core.admission import check_admitted, check_duplicate
 from flyq.replica.core.duplicates import find_duplicates
@@ -34,9 +36,14 @@ from flyq.replica.core.outputs import BeginEpoch, Now, Prepare, ReleaseReserve, 
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
 from flyq.storage.producers.sequence_check import NEW
+from flyq.storage.segment.retention import segment_limit
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
 Batches = Sequence[tuple[int, BatchHeader]]
+
+MAX_COMBINED_REQUEST_BYTES = 16 * KIB
+"""A larger request is appended on its own, because copying it would cost more than a separate write."""
+_MAX_COMBINED_BYTES = 256 * KIB
 
 
 class _QueuedRequest(msgspec.Struct, frozen=True):
@@ -80,8 +87,8 @@ class ProduceQueue:
         """The number of requests without an outcome."""
         return len(self._queue) + len(self._awaiting_leader) + len(self._awaiting_quorum)
 
-    def offer(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> bool:
-        """Append or queue a request, and return whether anything was appended.
+    def add(self, request: Any, data: memoryview, batches: Batches, acks: int) -> None:
+        """Queue a request for `drain`.
 
         When the request completes, its outcome is added to `store.out.outcomes`. Raises `PartitionOverloaded` or
         `InvalidRequest` (P1) without writing anything.
@@ -96,11 +103,10 @@ class ProduceQueue:
             )
         self._queue.append(_QueuedRequest(request, data, batches, acks))
         self._queued_bytes += len(data)
-        return self.drain(now)
 
     def drain(self, now: Now) -> bool:
         """Append markers, then queued requests, in order until one must wait. Return whether anything was appended."""
-        appended = False
+        appended, may_combine = False, True
         store, markers = self._store, self.markers
         while (self._queue or markers.unwritten) and store.busy is None:
             queued = None if markers.unwritten else self._queue[0]
@@ -117,11 +123,67 @@ class ProduceQueue:
                 break
             elif queued is None:
                 appended |= self._append_markers(now)
+            elif may_combine and len(self._queue) > 1 and len(requests := self._combinable(now)) > 1:
+                may_combine = self._append_combined(requests, now)
+                appended |= may_combine
             else:
                 self._queue.popleft()
                 self._queued_bytes -= size
                 appended |= self._append(queued, now)
         return appended
+
+    def _combinable(self, now: Now) -> list[_QueuedRequest]:
+        """Return the leading requests of the queue that may be appended with one write."""
+        requests: list[_QueuedRequest] = []
+        store, size = self._store, 0
+        if store.log.has_transactions:  # each batch must be checked against its producer's transaction (T3)
+            return requests
+        limit = min(_MAX_COMBINED_BYTES, segment_limit(store.log.config))
+        for queued in self._queue:
+            length = len(queued.data)
+            if length > MAX_COMBINED_REQUEST_BYTES or size + length > limit:
+                break
+            if queued.batches[0][1].attributes & TRANSACTIONAL:
+                break
+            requests.append(queued)
+            size += length
+        # Near the end of a segment or the limit on unflushed bytes, the requests are appended one by one.
+        return requests if store.log.ready_to_append(size, now.wall_ms) and not store.flush.must_wait(size) else []
+
+    def _append_combined(self, requests: list[_QueuedRequest], now: Now) -> bool:
+        """Append the leading `requests` of the queue with one write (L2), and return whether that succeeded.
+
+        If a request is a duplicate or is refused, all stay queued, so that each gets its own outcome from `_append`.
+        """
+        log, size = self._store.log, 0
+        batches = []
+        for queued in requests:
+            for position, header in queued.batches:
+                batches.append((size + position, header))
+            size += len(queued.data)
+        try:
+            if log.check_sequences(batches, self._shared.may_evict_producers) is not None:
+                return False
+            data = memoryview(bytearray().join([queued.data for queued in requests]))
+            result = log.append(data, batches, self._leader_epoch, now.wall_ms)
+        except StorageFailed as error:
+            self._queued_bytes -= size
+            for _ in requests:
+                self._reject_after_failure(self._queue.popleft(), error)
+            return False
+        except FlyqError:
+            return False
+        self._queued_bytes -= size
+        self._store.appended(result, now)
+        self._on_append(data, result.base_offset, result.next_offset, now)
+        end = result.base_offset
+        for queued in requests:
+            self._queue.popleft()
+            base = end
+            for _, header in queued.batches:
+                end += header.last_offset_delta + 1
+            self._await_acks(queued, end, base, end)
+        return True
 
     def _append_markers(self, now: Now) -> bool:
         """Append the next markers, and return whether they were written.
@@ -186,9 +248,8 @@ class ProduceQueue:
             self.disk_full_at = now.seconds
             self._reject(queued, error)
             return False
-        except StorageFailed as error:  # the data may have reached the disk, where recovery would find it
-            self._reject(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
-            self._store.fail(error)
+        except StorageFailed as error:
+            self._reject_after_failure(queued, error)
             return False
         except FlyqError as error:
             self._reject(queued, error)
@@ -223,6 +284,11 @@ class ProduceQueue:
 
     def _reject(self, queued: _QueuedRequest, error: FlyqError) -> None:
         self._store.out.outcomes.append(WriteOutcome(queued.request, error=error))
+
+    def _reject_after_failure(self, queued: _QueuedRequest, error: StorageFailed) -> None:
+        """Report an unknown outcome, because the data may have reached the disk, where recovery would find it."""
+        self._reject(queued, StorageFailed(error.message, error.details | {"outcome": "unknown"}))
+        self._store.fail(error)
 
     def _await_acks(
         self,

@@ -31,7 +31,6 @@ from flyq.replica.core.outputs import (
     Swap,
     Sync,
 )
-from flyq.replica.core.produce import Batches
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, ReplicaLog, Store
 from flyq.storage.compaction.cleaner import PreparedSwap
@@ -147,13 +146,13 @@ class Replica:
 
     # -- requests ---------------------------------------------------------------------------------------------
 
-    def produce(self, request: Any, data: memoryview, batches: Batches, acks: int, now: Now) -> None:
-        """See `Leader.produce`. Also raises `NotLeader` or `PartitionOffline`."""
-        leader = self.leader
-        try:
-            leader.produce(request, data, batches, acks, now)
-        except CorruptLog as error:
-            self.damaged(error, now)
+    def append_queued(self, now: Now) -> None:
+        """Append the admitted produce requests, if this replica is the leader."""
+        if isinstance(self.role, Leader):
+            try:
+                self.role.append_queued(now)
+            except CorruptLog as error:
+                self.damaged(error, now)
 
     def push_pending(self, now: Now) -> None:
         """Send the followers their pending pushes, if this replica is the leader."""

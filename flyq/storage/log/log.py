@@ -721,7 +721,7 @@ class Log:
         if now_ms > active.last_append_ms:
             active.last_append_ms = now_ms
         active.last_used = now_ms
-        newest, offset = -1, base
+        newest, offset, seen_ms = -1, base, self._now_ms()
         for batch_position, header in batches:
             active.index_batch(position + batch_position, offset, header.max_timestamp)
             if header.producer_id >= 0 and (not header.attributes & TRANSACTIONAL or self._fold(header, offset)):
@@ -731,7 +731,7 @@ class Log:
                     header.base_sequence,
                     header.last_offset_delta,
                     offset,
-                    self._now_ms(),
+                    seen_ms,
                 )
             if header.max_timestamp > newest:
                 newest = header.max_timestamp

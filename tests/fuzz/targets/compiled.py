@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from operator import methodcaller
 from typing import Any
 from unittest.mock import patch
 
@@ -12,6 +13,10 @@ from flyq.client.producer.columns import decode_headers, encode_headers
 from flyq.client.records import ConsumerRecord
 from flyq.client.settings import ConsumerSettings
 from flyq.host import accelerator
+from flyq.kafka import produce_request, wire
+from flyq.kafka.codec import encode
+from flyq.kafka.framing import KafkaAssembler
+from flyq.kafka.tables.produce import ProducePartition, ProduceRequest, ProduceTopic
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import ErrorResponse
@@ -21,6 +26,7 @@ from flyq.protocol.frame import pack_frame
 from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
 from flyq.records.builder import encode_batch
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
+from flyq.records.validation import check_produced
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import kafka_records
 from tests.fuzz.targets.records import batches, seal_batches
@@ -57,23 +63,25 @@ def compare_scans(data: bytes) -> None:
         assert scan_run(*arguments) == python_scan_run(*arguments)
 
 
+def result_or_error(function: Callable[..., object], *arguments: object) -> str:
+    try:
+        return repr(function(*arguments))
+    except FlyqError as error:
+        return f"{type(error).__name__}: {error}"
+
+
 def assert_same(function: Callable[..., object], *arguments: object) -> None:
     """Assert that a function has the same result or error with and without the accelerator."""
-
-    def outcome() -> str:
-        try:
-            return repr(function(*arguments))
-        except FlyqError as error:
-            return f"{type(error).__name__}: {error}"
-
-    compiled = outcome()
+    compiled = result_or_error(function, *arguments)
     with patch.object(accelerator, "ENABLED", False):
-        assert compiled == outcome(), arguments
+        assert compiled == result_or_error(function, *arguments), arguments
 
 
-def assemble(data: bytes, max_metadata: int = 2000, max_payload: int = 5000) -> object:
+def assemble(
+    data: bytes, max_metadata: int = 2000, max_payload: int = 5000, kind: type[FrameAssembler] = FrameAssembler
+) -> object:
     budget = ByteBudget()
-    assembler = FrameAssembler(exact(data), budget, max_metadata=max_metadata, max_payload=max_payload)
+    assembler = kind(exact(data), budget, max_metadata=max_metadata, max_payload=max_payload)
     frames = assembler.received(len(data))
     return [(frame.header, bytes(frame.metadata), bytes(frame.payload), frame.cost) for frame in frames], budget.used
 
@@ -82,6 +90,36 @@ def compare_request_parsers(data: bytes) -> None:
     assert_same(assemble, data)
     assert_same(lambda: encode_message(decode_message(ErrorResponse, exact(data))))
     assert_same(check_batch, exact(data), 0, len(data))
+
+
+def compare_produced(data: bytes) -> None:
+    for magic in (2, 3):
+        assert_same(check_produced, exact(data), 2000, magic)
+
+
+_READER_METHODS = ("varint", "length", "count", "required_count", "string", "name", "tags", "request_header")
+
+
+def copied(value: Any) -> Any:
+    """Replace memoryviews with bytes, so that `repr` shows their content."""
+    if isinstance(value, dict):
+        value = list(value.items())
+    if isinstance(value, list | tuple):
+        return [copied(item) for item in value]
+    return bytes(value) if isinstance(value, memoryview) else value
+
+
+def compare_kafka_parsers(data: bytes) -> None:
+    def read(kind: Any, flexible: bool, function: Callable[[Any], object]) -> object:
+        reader = kind(exact(data), flexible)
+        return copied(function(reader)), reader.position, reader.items
+
+    assert_same(assemble, data, 0, 5000, KafkaAssembler)
+    pairs = [(methodcaller(name), methodcaller(name)) for name in _READER_METHODS]
+    for compiled, python in (*pairs, (produce_request.read_produce, produce_request.python_read_produce)):
+        for flexible in (False, True):
+            expected = result_or_error(read, wire.PythonReader, flexible, python)
+            assert result_or_error(read, wire.Reader, flexible, compiled) == expected
 
 
 def round_trip_headers(data: bytes) -> None:
@@ -94,10 +132,15 @@ def round_trip_headers(data: bytes) -> None:
 _MESSAGE = encode_message(ErrorResponse(1, "é" * 300, {"a": [True, None, -300, 2**40], "b": {"c": b"bytes"}}))
 _FRAME = pack_frame(1, 7, 1, 9, b"meta", 3) + b"abc"
 _RUN = b"".join(encode_batch([n], [b"k"], [b"v" * 300 * n], [(("é", b"1"),)], base_offset=n) for n in range(4))
+_BATCH = bytes(encode_batch([1], [b"k"], [b"v"], producer=(7, 1, 2)))
+_PRODUCE = ProduceRequest("id", topic_data=[ProduceTopic("é", [ProducePartition(n, _BATCH * n) for n in range(3)])])
+_KAFKA = [encode(_PRODUCE, 8, False), encode(_PRODUCE, 9, True), b"\0\0\0\x0b\0\0\0\x09corr\0\1c" * 2, b"\1\5\2ab"]
 
 TARGETS = (
     Target("consumed", compare_decoders, [*batches(), _RUN], seal=seal_batches, tree=CBOR._replace(offset=HEADER_SIZE)),
     Target("request_parts", compare_request_parsers, [_MESSAGE, _FRAME * 2, _RUN], tree=CBOR),
+    Target("produced_batch", compare_produced, [*batches(), _BATCH], seal=seal_batches),
+    Target("kafka_parts", compare_kafka_parsers, _KAFKA),
     Target("sent_headers", round_trip_headers, [b"trace=1\nnull\n\xe9="]),
     Target("batch_run", compare_scans, [*batches(), _RUN]),
 )

@@ -103,10 +103,25 @@ class Clients:
                     raise NotReady  # C1: a client never uses a leader of a lower epoch than it has seen
                 if node.disk is not None and not node.disk.admit_produce(request.partition, len(batch)):
                     raise StorageFull
-                node.engine.produce(request.partition, request, memoryview(batch), batches, request.acks, node.now())
+                defer = request.number % 4 == 0
+                data = memoryview(batch)
+                node.engine.produce(request.partition, request, data, batches, request.acks, node.now(), defer)
                 self.world.count("produce")
+                if defer:  # for much longer than in a broker, so that requests combine and faults happen in between
+                    self.world.after(0.02, self.append_deferred, node)
             except FlyqError as error:
                 self.world.count(f"refused {type(error).__name__}")
+            node.flush_outputs()
+        self.world.check_node(node)
+
+    def append_deferred(self, node: Node) -> None:
+        if node.engine is None:
+            return
+        if node.paused_until > self.world.now:
+            self.world.at(node.paused_until, self.append_deferred, node)
+            return
+        with self.world.attempt(node):
+            node.engine.append_deferred(node.now())
             node.flush_outputs()
         self.world.check_node(node)
 

@@ -233,7 +233,7 @@ async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(
         (connection,) = broker.registry.connections
         for size in sizes:
             send(client, size)
-        await until(lambda: len(connection._waiting) == 2)
+        await until(lambda: len(connection._waiting) == 2 and not connection._reading)
         client.last_received = 0.0
         connection.check_deadlines(asyncio.get_running_loop().time() + 600)
         await until(lambda: client.last_received > 0)  # a heartbeat

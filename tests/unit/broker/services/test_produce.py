@@ -98,7 +98,7 @@ async def test_acks_0_reports_the_wrong_leader_when_a_batch_needs_a_worker(
 ) -> None:
     """Otherwise the producer would lose every record until its metadata expires."""
 
-    def refuse(*_: Any) -> None:
+    def refuse(*_: Any, **__: Any) -> None:
         raise error("the leader has changed")
 
     partitions = [partition, make_partition(1, 1)]

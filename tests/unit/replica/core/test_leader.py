@@ -198,7 +198,8 @@ def test_l3_appends_of_one_moment_share_a_push(bench: Bench) -> None:
     bench.pushes(2)
     for request in "ab":
         data = encode_batch([1], None, [request.encode()])
-        bench.replica.leader.produce(request, memoryview(data), [(0, parse_header(data))], -1, bench.now)
+        bench.replica.leader.admit(request, memoryview(data), [(0, parse_header(data))], -1, bench.now)
+        bench.replica.append_queued(bench.now)
     assert bench.pushes(2) == []
     bench.settle()
     [push] = bench.pushes(2)

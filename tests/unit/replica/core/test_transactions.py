@@ -75,7 +75,8 @@ class Leading(Bench):
     def write(self, request: str, sequence: int, epoch: int = 0, producer_id: int = PRODUCER) -> None:
         data = encode_batch([1], None, [b"v"], producer=(producer_id, epoch, sequence))
         seal(data, parse_header(data)._replace(attributes=TRANSACTIONAL), 0)
-        self.replica.produce(request, memoryview(data), [(0, parse_header(data))], -1, self.now)
+        self.replica.leader.admit(request, memoryview(data), [(0, parse_header(data))], -1, self.now)
+        self.replica.append_queued(self.now)
         self.settle()
 
     def replicate(self) -> None:

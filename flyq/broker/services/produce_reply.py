@@ -1,0 +1,206 @@
+"""Builds the reply to a produce request from the outcomes of its appends, waiting for them until the timeout (L6)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import weakref
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
+
+import msgspec
+
+from flyq.broker.services.batch_rewriter import AppendedWithTimes
+from flyq.broker.services.context import Appended, LogContext
+from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.model.errors import FlyqError, RequestTimedOut
+from flyq.model.ids import PartitionId
+from flyq.model.messages.core import ProducePartition, ProduceResponse, ProduceResult
+from flyq.model.request import Reply, StageTimer
+from flyq.net.eager_future import EagerFuture
+
+API = "produce"
+Outcome: TypeAlias = "Appended | asyncio.Future[Any] | FlyqError"
+
+_TIMEOUT_RESOLUTION_SECONDS = 0.02
+"""The shortest interval between two searches for requests that have timed out."""
+
+
+class ProduceReplies:
+    """Builds replies, and times out the requests that wait. All of those share one timer, which is cheaper."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self.deadlines: dict[_WaitingReply, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = math.inf
+
+    def reply(
+        self,
+        partitions: list[ProducePartition],
+        outcomes: list[Outcome],
+        payload_released: asyncio.Future[None] | None = None,
+    ) -> Reply[ProduceResponse]:
+        """Return the reply. A partition that is still pending gets `RequestTimedOut`: its outcome is unknown (L6)."""
+        if len(outcomes) == 1:
+            return Reply(ProduceResponse([self._result(partitions[0], outcomes[0])]), (), payload_released)
+        return Reply(ProduceResponse(list(map(self._result, partitions, outcomes))), (), payload_released)
+
+    def reply_when_done(
+        self,
+        partitions: list[ProducePartition],
+        outcomes: list[Outcome],
+        pending: Sequence[asyncio.Future[Any]],
+        timeout_ms: int,
+        ack_stages: AckStages | None = None,
+    ) -> asyncio.Future[Reply[ProduceResponse] | None]:
+        """Return a future of the reply, which is set when all of `pending` are done or at the timeout."""
+        if (loop := self._loop) is None:
+            loop = self._loop = asyncio.get_running_loop()
+        waiting = _WaitingReply(self, partitions, outcomes, len(pending), ack_stages, EagerFuture(loop=loop))
+        deadline = self.deadlines[waiting] = loop.time() + timeout_ms / 1000
+        if deadline < self._timer_due:
+            self._start_timer(loop, deadline)
+        for future in pending:
+            if isinstance(future, EagerFuture):
+                future.set_listener(waiting.on_partition_done)
+            else:
+                future.add_done_callback(waiting.on_partition_done)
+        return waiting.future
+
+    def _start_timer(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        # The timer refers to this object weakly, so that it does not keep a stopped broker in memory.
+        self._timer, self._timer_due = loop.call_at(due, _on_timer, weakref.ref(self), loop), due
+
+    def time_out(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Respond to the requests whose deadline has passed."""
+        now = max(loop.time(), self._timer_due)
+        self._timer, self._timer_due = None, math.inf
+        for waiting in [waiting for waiting, deadline in self.deadlines.items() if deadline <= now]:
+            waiting.time_out()
+        if self.deadlines:
+            self._start_timer(loop, max(min(self.deadlines.values()), now + _TIMEOUT_RESOLUTION_SECONDS))
+
+    def _result(self, produce_partition: ProducePartition, outcome: Outcome) -> ProduceResult:
+        if isinstance(outcome, asyncio.Future):
+            outcome = self._outcome_of(outcome)
+        topic_id, partition = produce_partition.topic_id, produce_partition.partition
+        if isinstance(outcome, FlyqError):
+            fields = partition_error_fields(self._context, PartitionId(topic_id, partition), outcome)
+            return ProduceResult(topic_id=topic_id, partition=partition, **fields)
+        return ProduceResult(
+            topic_id=topic_id,
+            partition=partition,
+            base_offset=outcome.base_offset,
+            next_offset=outcome.next_offset,
+            offsets=[*outcome.offsets],
+            append_times=outcome.append_times if type(outcome) is AppendedWithTimes else [],
+        )
+
+    def _outcome_of(self, future: asyncio.Future[Any]) -> Appended | FlyqError:
+        """Return a future's result or `FlyqError`. Any other exception is raised and fails the whole request."""
+        if not future.done() or future.cancelled():
+            future.add_done_callback(retrieve_exception)
+            error: BaseException | None = RequestTimedOut(
+                "the records were not acknowledged within the request timeout; they may still be in the log"
+            )
+        else:
+            error = future.exception()
+        if error is None:
+            appended: Appended = future.result()
+            return appended
+        if not isinstance(error, FlyqError):
+            raise error
+        self._context.metrics.item_error(API, error.code)
+        return error
+
+
+def _on_timer(reference: weakref.ref[ProduceReplies], loop: asyncio.AbstractEventLoop) -> None:
+    if (replies := reference()) is not None:
+        replies.time_out(loop)
+
+
+class _WaitingReply(msgspec.Struct, eq=False):
+    """A request with `remaining` appends whose outcome is unknown."""
+
+    replies: ProduceReplies
+    partitions: list[ProducePartition]
+    outcomes: list[Outcome]
+    remaining: int
+    ack_stages: AckStages | None
+    future: EagerFuture[Reply[ProduceResponse] | None]
+    payload_released: asyncio.Future[None] | None = None
+
+    def on_partition_done(self, _: asyncio.Future[Any] | None = None) -> None:
+        self.remaining -= 1
+        if self.remaining:
+            return
+        if self.payload_released is not None:
+            self.payload_released.set_result(None)
+        else:
+            self._respond()
+
+    def time_out(self) -> None:
+        if self in self.replies.deadlines:  # the response to another request may have completed this one
+            self.payload_released = self.future.get_loop().create_future()
+            self._respond()
+
+    def _respond(self) -> None:
+        del self.replies.deadlines[self]
+        if self.ack_stages is not None:
+            self.ack_stages.acknowledged()
+        if self.future.cancelled():
+            return
+        try:
+            response = self.replies.reply(self.partitions, self.outcomes, self.payload_released)
+        except Exception as error:  # a broker bug must not leave the client without a response
+            self.future.fail(error)
+        else:
+            self.future.settle(response)
+
+
+def retrieve_exception(future: asyncio.Future[Any]) -> None:
+    """Retrieve the exception of an abandoned future, so that asyncio does not log it."""
+    if not future.cancelled():
+        future.exception()
+
+
+class AckStages:
+    """Times the `fsync` and `replicate` stages of a produce request, from its appends until `acknowledged`.
+
+    `waiting` lists the partitions whose outcome is still unknown. Each stage is recorded only if the acknowledgement
+    has to wait for it.
+    """
+
+    def __init__(self, stages: StageTimer, context: LogContext, waiting: Sequence[PartitionId], acks: int) -> None:
+        self._stages = stages
+        self._cancel_callbacks: list[Callable[[], None]] = []
+        self._unflushed = 0
+        image = context.image()
+        states = [image.partition(partition_id) for partition_id in waiting]
+        # A negative `acks` means acks=all.
+        self._awaits_followers = acks < 0 and any(state is not None and len(state.replicas) > 1 for state in states)
+        if context.when_flushed is None:
+            return
+        for partition_id in waiting:
+            partition = context.partitions.get(partition_id)
+            if partition.config.flush_policy == "group":
+                self._unflushed += 1
+                self._cancel_callbacks.append(
+                    context.when_flushed(partition_id, partition.log_end_offset, self._flushed)
+                )
+
+    def _flushed(self) -> None:
+        self._unflushed -= 1
+        if not self._unflushed:
+            self._stages.mark("fsync")
+
+    def acknowledged(self) -> None:
+        """Stop timing, because all outcomes are known or the request has timed out."""
+        # An empty stage name discards the time since the previous mark.
+        self._stages.mark("replicate" if self._awaits_followers else "")
+        for cancel in self._cancel_callbacks:
+            cancel()

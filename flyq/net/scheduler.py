@@ -1,0 +1,113 @@
+"""Handles the requests that arrive in one event loop iteration together.
+
+The first request of an iteration is served at once, so a lone request never waits. Requests that other connections
+receive in the same iteration are served after all sockets have been read, and their responses are written after the
+last of them. This lets the broker combine their appends. It also saves CPU time, because system calls no longer
+alternate with Python code and a client is woken once for several responses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+
+from flyq.model.limits import KIB
+
+_MAX_OUTBOX_BYTES = 64 * KIB
+"""An `Outbox` that contains more than this is sent at once."""
+_MAX_GROUP_SECONDS = 0.02
+"""After serving requests for this long, the responses so far are written before more requests are served."""
+
+
+class Scheduler:
+    """Decides when the connections of one broker serve their requests and write their responses."""
+
+    def __init__(self) -> None:
+        self.combining: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns the context in which several connections are served. Work that is deferred within the context must be
+        done when it ends."""
+        self.is_serving_group = False
+        """Whether several connections are being served. They must then leave their responses in their outboxes."""
+        self._is_scheduled = False
+        self._deferred: list[Callable[[], None]] = []
+        self._sends: list[Callable[[], None]] = []
+
+    def serve(self, serve: Callable[[], None]) -> None:
+        """Call `serve` now if it is the first call in this iteration, and otherwise at the end of the iteration."""
+        if self._is_scheduled:
+            self._deferred.append(serve)
+        else:
+            self._schedule()
+            serve()
+
+    def send_later(self, send: Callable[[], None]) -> None:
+        """Call `send` at the end of this iteration."""
+        self._sends.append(send)
+        if not self._is_scheduled:
+            self._schedule()
+
+    def _schedule(self) -> None:
+        self._is_scheduled = True
+        asyncio.get_running_loop().call_soon(self._finish_iteration)
+
+    def _finish_iteration(self) -> None:
+        try:
+            while self._deferred or self._sends:
+                if self._deferred:
+                    self._serve_group()
+                sends, self._sends = self._sends, []
+                for send in sends:
+                    _call(send)
+        finally:
+            self._is_scheduled = False
+
+    def _serve_group(self) -> None:
+        deferred, now, served = self._deferred, asyncio.get_running_loop().time, 0
+        ends_at = now() + _MAX_GROUP_SECONDS
+        self.is_serving_group = True
+        try:
+            with self.combining() if len(deferred) > 1 else nullcontext():
+                for serve in deferred:
+                    served += 1
+                    _call(serve)
+                    if now() > ends_at:
+                        break
+        finally:
+            self.is_serving_group = False
+            del deferred[:served]
+
+
+def _call(function: Callable[[], None]) -> None:
+    try:
+        function()
+    except Exception as error:  # a bug in one connection must not leave the others unserved
+        asyncio.get_running_loop().call_exception_handler({"message": "a connection failed", "exception": error})
+
+
+class Outbox:
+    """Collects small frames and passes them to `write` together, to save system calls."""
+
+    __slots__ = ("_frames", "_scheduler", "_size", "_write")
+
+    def __init__(self, scheduler: Scheduler, write: Callable[[bytes], None]) -> None:
+        self._scheduler = scheduler
+        self._write = write
+        self._frames: list[bytes] = []
+        self._size = 0
+
+    def add(self, frame: bytes) -> None:
+        """Queue a frame. It is sent at the end of this event loop iteration, unless `send` is called earlier."""
+        if not self._frames:
+            self._scheduler.send_later(self.send)
+        self._frames.append(frame)
+        self._size += len(frame)
+        if self._size > _MAX_OUTBOX_BYTES:
+            self.send()
+
+    def send(self) -> None:
+        """Write the queued frames."""
+        if self._frames:
+            frames, self._frames = self._frames, []
+            self._size = 0
+            self._write(b"".join(frames))
