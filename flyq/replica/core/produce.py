@@ -161,6 +161,8 @@ class ProduceQueue:
             for position, header in queued.batches:
                 batches.append((size + position, header))
             size += len(queued.data)
+        if len(log.producers) + len(batches) > log.producers.limit:  # a request might evict a later one's producer
+            return False
         try:
             if log.check_sequences(batches, self._shared.may_evict_producers) is not None:
                 return False

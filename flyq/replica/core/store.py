@@ -35,6 +35,7 @@ from flyq.replica.core.outputs import (
 from flyq.storage.files.log_types import AppendResult, ReadResult
 from flyq.storage.flush_policy import FlushPolicy, needs_unflushed_marker
 from flyq.storage.producers.snapshot import ProducerRows
+from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.epochs import LeaderEpochCache
 
 FOREVER = float("inf")
@@ -45,6 +46,7 @@ class ReplicaLog(Protocol):
 
     config: TopicConfig
     leader_epochs: LeaderEpochCache
+    producers: ProducerTable
 
     @property
     def log_start_offset(self) -> int: ...

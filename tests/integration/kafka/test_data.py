@@ -136,7 +136,7 @@ async def test_a_refusal_in_an_earlier_leader_epoch_does_not_make_a_batch_a_retr
 async def test_a_batch_that_was_refused_by_a_follower_is_not_a_retry(
     raw: RawClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse_once(*_: object) -> None:
+    def refuse_once(*_: object, **__: object) -> None:
         monkeypatch.undo()
         raise NotLeader
 
@@ -166,7 +166,7 @@ async def test_an_evicted_producer_gets_its_result_on_the_retry(
 async def test_a_batch_does_not_overtake_a_refused_one(
     raw: RawClient, monkeypatch: pytest.MonkeyPatch, topic: str, retried_from: int
 ) -> None:
-    def refuse_once(*_: object) -> None:
+    def refuse_once(*_: object, **__: object) -> None:
         monkeypatch.undo()
         raise NotEnoughReplicas
 
