@@ -11,6 +11,7 @@ from flyq.broker.services.visible_reads import Reader
 from flyq.model.errors import FetchSessionNotFound
 from flyq.model.messages.core import (
     NEW_SESSION,
+    FetchPartition,
     FetchRequest,
     FetchResponse,
     FetchResult,
@@ -71,7 +72,11 @@ class FetchSession(SlotSet):
                     slot.checked = False
                 if wanted.last_epoch < 0 and wanted.position_epoch < 0 and not reader.kafka:
                     slot.reported = None  # after a seek, the client needs a result that confirms its offset (C3)
-                slot.wanted, slot.next_offset, slot.idle = wanted, wanted.offset, False
+                slot.idle = _has_caught_up(slot, wanted)
+                slot.wanted, slot.next_offset, slot.served_to = wanted, wanted.offset, None
+                if slot.idle:
+                    changed.pop(slot, None)
+                    continue
             changed[slot] = None
         if self.incremental:
             for forgotten in message.forget:
@@ -102,6 +107,7 @@ class FetchSession(SlotSet):
                 slot.reported = offsets
                 included.append(result)
                 requested.append(slot.wanted)
+            slot.served_to = result.high_watermark if result.size else None
             if result.size:
                 # The slot stays changed, because only the client advances its offset.
                 if self.incremental:
@@ -129,6 +135,22 @@ class FetchSession(SlotSet):
             slot.release()
         self.slots.clear()
         self.changed.clear()
+
+
+def _has_caught_up(slot: Slot, wanted: FetchPartition) -> bool:
+    """Return whether an update only consumes the last result, so that a read would find nothing and no error."""
+    partition, previous = slot.partition, slot.wanted
+    return (
+        wanted.offset == slot.served_to
+        and slot.checked
+        and slot.reported is not None
+        and partition is not None
+        and slot in partition.watchers  # nothing has changed since that result
+        and wanted.leader_epoch == previous.leader_epoch
+        and wanted.last_epoch == previous.last_epoch
+        # An older epoch must be checked against the log (C3).
+        and (wanted.last_epoch if wanted.last_epoch >= 0 else wanted.position_epoch) in (-1, partition.leader_epoch)
+    )
 
 
 def slot_key(ref: PartitionRef) -> tuple[int | str | bytes, int]:

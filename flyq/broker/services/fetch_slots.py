@@ -30,7 +30,7 @@ class Slot:
 
     __slots__ = (
         "checked", "data", "error", "has_records", "idle", "next_offset", "order", "owner", "partition", "reported",
-        "scanned", "size", "wanted",
+        "scanned", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -54,6 +54,8 @@ class Slot:
         """Whether a session has resolved and authorized the topic since the partition's last `changed`."""
         self.reported: tuple[object, ...] | None = None
         """The offsets in a session's last successful result. None after an error."""
+        self.served_to: int | None = None
+        """The partition's readable end, if the session's latest fetch returned records from it."""
 
     def advanced(self, stable: int, watermark: int) -> None:
         """See `Watcher`."""

@@ -78,6 +78,9 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     def start(self, wait_ms: int, oversized_first: bool) -> Reply[FetchResponse] | WaitingFetch:
         """Find the partitions and read. `oversized_first` begins at the oversized batch that has waited longest."""
         self._wait_expired = not wait_ms
+        if not self._slots:  # no partition of the session has changed
+            self._respond_or_sleep()
+            return self._reply_or_wait(wait_ms)
         self._find_partitions()
         if oversized_first:
             self._first_slot = self._source.oversized.pop_oldest(slot.wanted for slot in self._slots)
@@ -114,6 +117,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
 
     def _find_partitions(self) -> None:
         for slot in self._slots:
+            slot.served_to = None  # this fetch may see changes and then be cancelled
             if slot.error is not None:  # it is not authorized
                 self._failed = True
                 continue

@@ -113,6 +113,7 @@ async def test_idle_partitions_are_not_touched(world: Any, client: Client, parti
         partitions[2].append(b"abc")
         assert sizes(await waiting) == [(2, 3)]
     assert sizes(client.send(at(2, 3))) == [] and client.checks == checks
+    assert [offset for offset, _ in partitions[2].reads[-3:]] == [0, 1, 2], "a caught-up partition is not read either"
 
 
 async def test_a_timeout_reports_offsets_that_moved(client: Client, partitions: list[Partition]) -> None:
@@ -131,6 +132,14 @@ async def test_records_are_repeated_until_the_client_advances(client: Client, pa
     assert sizes(client.send()) == sizes(client.send()) == [(0, 3)]
     assert sizes(client.send(at(0, 1))) == []
     assert sizes(client.send(m.FetchPartition(1, 0, 1))) == [(0, 0)], "a seek is confirmed"
+
+
+async def test_a_cancelled_fetch_hides_no_records(client: Client, partitions: list[Partition]) -> None:
+    partitions[0].append(b"a")
+    assert sizes(client.send()) == [(0, 1)]
+    partitions[0].append(b"bc")
+    client.send(max_wait_ms=LONG_MS, min_bytes=100).cancel()
+    assert sizes(client.send(at(0, 1))) == [(0, 2)]
 
 
 @pytest.mark.parametrize("record_sizes", [(10, 10, 10), (10, 100, 100), (100, 100, 100)])
