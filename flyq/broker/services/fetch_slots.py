@@ -124,6 +124,7 @@ class SlotSet:
         """Release what the fetch held, whether or not it has responded."""
         self.fetch = None
         for slot in self.changed:
-            slot.release()
+            if slot.partition is not None:
+                slot.partition.watchers.pop(slot, None)
             slot.error = None  # its traceback refers to the slot
         self.changed.clear()

@@ -263,7 +263,7 @@ class Comparison:
         elif choice < 0.65:
             if choice < 0.2:
                 partition.open_from = partition.high_watermark if partition.open_from is None else None
-            partition.append(self.random.randbytes(self.random.choice((5, 20, 45))))
+            partition.append(self.random.randbytes(self.random.choice((3, 10, 22))).hex().encode())
         elif choice < 0.75:
             partition.log_start_offset = self.random.randint(partition.log_start_offset, partition.high_watermark)
             partition.watchers.changed()
