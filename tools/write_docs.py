@@ -30,6 +30,7 @@ from flyq.cli.root import root  # noqa: E402
 from flyq.kafka.apis import APIS  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
+from tools import write_chart  # noqa: E402
 
 WIDTH = 88  # of command help; wider text would scroll on the site
 
@@ -174,7 +175,7 @@ def runbook() -> str:
 
 COMMAND_PAGES = command_pages()
 
-FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook}
+FILES: dict[str, Callable[[], str]] = {"flyq/gateway/ui/runbook.json": runbook, **write_chart.FILES}
 """Files that are generated whole."""
 
 PARTS: dict[str, tuple[str, Callable[[], str]]] = {

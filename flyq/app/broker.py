@@ -88,6 +88,11 @@ class Broker:
         return _format(host, port)
 
     @property
+    def is_open(self) -> bool:
+        """Whether `core` exists: `start` has created it, and `stop` has not been called."""
+        return self._core is not None
+
+    @property
     def core(self) -> BrokerCore:
         """The running broker, without its listeners."""
         assert self._core is not None, "the broker is not started"

@@ -29,6 +29,7 @@ COMMANDS = {
     "log": ("flyq.cli.log.command:log", "Inspect and repair segment files offline."),
     "config": ("flyq.cli.config:config", "Show and check the configuration."),
     "perf": ("flyq.cli.perf:perf", "Measure throughput and latency."),
+    "kubernetes": ("flyq.cli.kubernetes.command:kubernetes", "Run the containers of the Helm chart."),
     "completion": ("flyq.cli.completion:completion", "Print a shell completion script."),
 }
 

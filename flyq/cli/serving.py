@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
+Work = Callable[[], Coroutine[Any, Any, None]]
+
 
 def create_broker(config: BrokerConfig) -> Broker:
     """Configure logging, the open file limit, the allocator and the garbage collector; return an unstarted broker."""
@@ -42,11 +44,11 @@ def create_broker(config: BrokerConfig) -> Broker:
     return Broker(config)
 
 
-async def serve_until_stopped(broker: Broker, on_started: Callable[[], Coroutine[Any, Any, None]]) -> None:
+async def serve_until_stopped(broker: Broker, on_started: Work, before_stop: Work | None = None) -> None:
     """Start the broker, run `on_started`, and wait for SIGINT or SIGTERM.
 
-    The first signal stops the broker cleanly; a second ends the process immediately. Raises the broker's startup
-    error, its fatal error (S3), or the error of `on_started`.
+    The first signal stops the broker cleanly, once `before_stop` has returned; a second ends the process immediately.
+    Raises the broker's startup error, its fatal error (S3), or the error of `on_started`.
     """
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
@@ -64,7 +66,7 @@ async def serve_until_stopped(broker: Broker, on_started: Callable[[], Coroutine
             return
         clean = False
         try:
-            clean = await _until_stopped(broker, stop, on_started)
+            clean = await _until_stopped(broker, stop, on_started, before_stop)
         finally:
             await broker.stop(clean=clean)
     finally:
@@ -90,11 +92,15 @@ async def _start(broker: Broker, stop: asyncio.Event) -> bool:
         stopped.cancel()
 
 
-async def _until_stopped(
-    broker: Broker, stop: asyncio.Event, on_started: Callable[[], Coroutine[Any, Any, None]]
-) -> bool:
+async def _until_stopped(broker: Broker, stop: asyncio.Event, on_started: Work, before_stop: Work | None) -> bool:
     """Return True once a stop is requested. Raises the broker's fatal error or the error of `on_started`."""
-    stopped = asyncio.create_task(stop.wait())
+
+    async def wait_for_stop() -> None:
+        await stop.wait()
+        if before_stop is not None:
+            await before_stop()
+
+    stopped = asyncio.create_task(wait_for_stop())
     failed = asyncio.create_task(broker.wait_failed())
     work = asyncio.create_task(on_started())
     try:

@@ -1,0 +1,291 @@
+# Generated from deploy/prometheus/alerts.yml by tools/write_docs.py. Do not edit.
+# Alert rules. `runbook` links to the fix. Severities: critical = act now, warning = act today.
+# Detecting lag that grows without commits requires flyq exporter; other conditions need only the brokers.
+# List topics that must always receive records in FlyqTopicSilent.
+groups:
+  - name: flyq-cluster
+    rules:
+      - alert: FlyqTargetDown
+        expr: up{job=~"flyq.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Prometheus has not been able to read the metrics of {{ $labels.instance }} ({{ $labels.job }}) for a minute."
+          runbook: docs/runbook.md#broker-unreachable
+
+      - alert: FlyqClusterUnreachable
+        expr: flyq_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The exporter cannot reach any broker of {{ $labels.cluster }}"
+          description: "All brokers are down or unreachable from the exporter at {{ $labels.instance }}."
+          runbook: docs/runbook.md#bootstrap-unreachable
+
+      - alert: FlyqBrokersMissing
+        expr: min by (cluster) (flyq_cluster_brokers) < max by (cluster) (flyq_cluster_brokers_configured)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Only {{ $value }} brokers are live in {{ $labels.cluster }}"
+          description: "A broker is down or disconnected. Another failure may make the cluster unavailable."
+          runbook: docs/runbook.md#broker-fenced
+
+      - alert: FlyqBrokersImpaired
+        expr: max by (cluster) (flyq_cluster_brokers_impaired) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} brokers of {{ $labels.cluster }} have a full or stalled disk"
+          description: "flyq admin cluster health names the brokers and the cause."
+          runbook: docs/runbook.md#disk-stalled
+
+      - alert: FlyqHealthProblem
+        expr: max by (cluster, instance, code) (flyq_health_problems) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} needs attention: {{ $labels.code }}"
+          description: "Run flyq admin cluster health or flyq doctor for details."
+          runbook: docs/runbook.md#{{ $labels.code }}
+
+  - name: flyq-partitions
+    rules:
+      - alert: FlyqPartitionsLeaderless
+        expr: max by (cluster) (flyq_partitions_leaderless) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} have no leader"
+          description: "They cannot be read or written. List them with flyq admin partitions list --unavailable."
+          runbook: docs/runbook.md#leaderless
+
+      - alert: FlyqPartitionsUnderMinIsr
+        expr: max by (cluster) (flyq_partitions_under_min_isr) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} refuse acks=all"
+          description: "Fewer replicas are in sync than min.insync.replicas. See flyq admin partitions list --under-min-isr."
+          runbook: docs/runbook.md#under-min-isr
+
+      - alert: FlyqDataLoss
+        expr: max by (cluster) (flyq_partitions_data_loss) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} may have lost acknowledged records"
+          description: "flyq admin cluster health lists them, until flyq admin partitions acknowledge-loss is run."
+          runbook: docs/runbook.md#data-loss
+
+      - alert: FlyqPartitionsUnderReplicated
+        expr: max by (cluster) (flyq_partitions_under_replicated) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.cluster }} are under-replicated"
+          description: "A broker is down or cannot keep up. See flyq admin partitions list --under-replicated."
+          runbook: docs/runbook.md#under-replicated
+
+      - alert: FlyqReassignmentStuck
+        expr: sum by (cluster) (flyq_reassignments_stuck) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} reassignments of {{ $labels.cluster }} make no progress"
+          description: "See flyq admin partitions list-reassignments."
+          runbook: docs/runbook.md#reassignment-stuck
+
+      - alert: FlyqCorruptBatches
+        expr: sum by (cluster, instance) (increase(flyq_corrupt_batches_total[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} found corrupt record batches"
+          description: "Batches read from disk failed their checksum. Check the disk; other replicas hold the same records."
+          runbook: docs/runbook.md#damaged-data
+
+      - alert: FlyqDamagedCopies
+        expr: sum by (cluster, instance) (increase(flyq_log_damaged_copies_total[10m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} found corrupt replicas"
+          description: "They are quarantined and fetched again from other replicas. Check the disk."
+          runbook: docs/runbook.md#damaged-data
+
+      - alert: FlyqIndexStale
+        expr: max by (cluster, topic, index) (flyq_index_staleness_seconds) > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Index {{ $labels.index }} of {{ $labels.topic }} is {{ $value | humanizeDuration }} behind"
+          description: "Lookups and seeks are slower but correct. See flyq admin indexes describe {{ $labels.topic }}."
+          runbook: docs/runbook.md#index-stale
+
+      - alert: FlyqTopicSilent
+        expr: sum by (cluster, topic) (changes(flyq_partition_high_watermark{topic=~"name-topics-here"}[10m])) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing was written to {{ $labels.topic }} for ten minutes"
+          description: "Producers of {{ $labels.topic }} are down, or cannot reach the cluster."
+          runbook: docs/runbook.md#topic-silent
+
+  - name: flyq-metadata
+    rules:
+      - alert: FlyqMetadataLeader
+        expr: sum by (cluster) (flyq_raft_is_leader) != 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} active controllers in {{ $labels.cluster }}; expected one"
+          description: "Leader elections and topic changes need a controller. Partitions that have a leader remain available."
+          runbook: docs/runbook.md#no-controller
+
+      - alert: FlyqMetadataLeaderChanges
+        expr: max by (cluster) (increase(flyq_raft_leader_changes_total[10m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "The controller of {{ $labels.cluster }} changed {{ $value | humanize }} times in ten minutes"
+          description: "Inter-broker connections are unstable, or slow disks or CPUs are delaying heartbeats."
+          runbook: docs/runbook.md#no-controller
+
+  - name: flyq-requests
+    rules:
+      - alert: FlyqProduceSlow
+        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_request_duration_seconds_bucket{api="produce", stage="total"}[5m]))) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Produce p99 latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "The brokers dashboard shows the latency of each stage."
+          runbook: docs/runbook.md#slow-requests
+
+      - alert: FlyqRequestErrors
+        expr: sum by (cluster, api) (rate(flyq_requests_total{error!="0"}[5m])) / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.api }} requests to {{ $labels.cluster }} fail"
+          description: "See the `error` label of flyq_requests_total and the error codes in docs/reference/protocol.md."
+          runbook: docs/runbook.md#request-errors
+
+      - alert: FlyqPartitionErrors
+        expr: sum by (cluster, api) (rate(flyq_request_item_errors_total[5m])) / sum by (cluster, api) (rate(flyq_requests_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.api }} requests to {{ $labels.cluster }} fail for some of their partitions or topics"
+          description: "See the `error` label of flyq_request_item_errors_total and the error codes in docs/reference/protocol.md."
+          runbook: docs/runbook.md#request-errors
+
+      - alert: FlyqAuthFailures
+        expr: sum by (cluster, reason) (rate(flyq_auth_failures_total[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} access attempts per second are rejected by {{ $labels.cluster }} ({{ $labels.reason }})"
+          description: "A client is misconfigured or attempting unauthorized access. The broker logs show its address."
+          runbook: docs/runbook.md#auth-failures
+
+  - name: flyq-machines
+    rules:
+      - alert: FlyqFsyncSlow
+        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_log_fsync_duration_seconds_bucket[5m]))) > 0.25
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Fsync p99 latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Producers with acks=all wait for flushes."
+          runbook: docs/runbook.md#slow-fsync
+
+      - alert: FlyqDiskLow
+        expr: flyq_disk_free_bytes / flyq_disk_total_bytes < 0.15
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free"
+          description: "Produce requests are rejected when the disk is full."
+          runbook: docs/runbook.md#disk-full
+
+      - alert: FlyqDiskFullSoon
+        expr: predict_linear(flyq_disk_free_bytes[1h], 4 * 3600) < 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within four hours"
+          description: "Projected from the last hour. Produce requests are rejected when the disk is full."
+          runbook: docs/runbook.md#disk-full
+
+      - alert: FlyqCertificateExpiring
+        expr: flyq_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires within 30 days, or has expired"
+          description: "Clients and other brokers refuse connections that use an expired certificate."
+          runbook: docs/runbook.md#certificate
+
+      - alert: FlyqEventLoopLag
+        expr: histogram_quantile(0.99, sum by (cluster, instance, le) (rate(flyq_event_loop_lag_seconds_bucket[5m]))) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of CPU"
+          description: "Event loop lag p99 is {{ $value | humanizeDuration }}, which delays every request."
+          runbook: docs/runbook.md#event-loop-lag
+
+  - name: flyq-transactions
+    rules:
+      - alert: FlyqTransactionOpen
+        expr: max by (cluster) (flyq_transaction_oldest_open_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction has been open for {{ $value | humanizeDuration }}"
+          description: "Consumers of its partitions wait for it. Find it with flyq admin transactions list."
+          runbook: docs/runbook.md#transaction-open
+
+      - alert: FlyqTransactionMarkers
+        expr: max by (cluster) (flyq_transaction_marker_wait_seconds) > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A decided transaction has lacked a marker for {{ $value | humanizeDuration }}"
+          description: "Its producer cannot write to that partition, and consumers may be waiting. flyq doctor names the partition."
+          runbook: docs/runbook.md#transaction-markers
+
+  - name: flyq-groups
+    rules:
+      - alert: FlyqGroupLate
+        expr: max by (cluster, group, topic) (flyq_consumer_group_lag_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}"
+          description: "This is the age of the next record that the group will consume."
+          runbook: docs/runbook.md#consumer-lag
+
+      - alert: FlyqGroupStuck
+        expr: |
+          count by (cluster, consumergroup, topic) (
+            kafka_consumergroup_lag > kafka_consumergroup_lag offset 10m
+            and kafka_consumergroup_current_offset == kafka_consumergroup_current_offset offset 10m
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.consumergroup }} has committed nothing in {{ $value }} partitions of {{ $labels.topic }} for ten minutes"
+          description: "Records are arriving but the group makes no progress: a consumer is stuck or keeps failing on one record."
+          runbook: docs/runbook.md#consumer-lag
+
+      - alert: FlyqGroupWithoutMembers
+        expr: |
+          sum by (cluster, group) (max by (cluster, group, topic, partition) (flyq_consumer_group_lag)) > 0
+          and on (cluster, group) max by (cluster, group) (flyq_consumer_group_members) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has no members and a lag of {{ $value }} records"
+          description: "Start its consumers, or remove an unused group with flyq admin groups delete."
+          runbook: docs/runbook.md#consumer-lag

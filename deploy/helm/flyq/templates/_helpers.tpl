@@ -1,0 +1,125 @@
+{{/*
+The prefix of all names. It has at most 40 characters, so that suffixes fit, and is a valid Service name. A name that has
+to be changed for that gets a hash, so that releases stay distinct.
+*/}}
+{{- define "flyq.name" -}}
+{{- $name := .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-flyq" .Release.Name) (contains "flyq" .Release.Name)) -}}
+{{- if regexMatch "^[a-z][-a-z0-9]{0,39}$" $name -}}
+{{- $name -}}
+{{- else -}}
+{{- $valid := ternary $name (printf "flyq-%s" $name) (regexMatch "^[a-z]" $name) | replace "." "-" -}}
+{{- printf "%s-%s" ($valid | trunc 31 | trimAll "-") (sha256sum $name | trunc 8) -}}
+{{- end -}}
+{{- end }}
+
+{{- define "flyq.voters" -}}
+{{- int .Values.voters | default (ternary 1 3 (eq (int .Values.replicas) 1)) -}}
+{{- end }}
+
+{{- define "flyq.serviceHost" -}}
+{{ include "flyq.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "flyq.podDomain" -}}
+{{ include "flyq.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The Secret whose ca.crt verifies the brokers for clients inside Kubernetes. */}}
+{{- define "flyq.authoritySecret" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-authority" (include "flyq.name" .)) }}
+{{- end }}
+
+{{- define "flyq.commonLabels" -}}
+app.kubernetes.io/name: flyq
+flyq/cluster: {{ include "flyq.name" . | quote }}
+{{- end }}
+
+{{- define "flyq.labels" -}}
+{{ include "flyq.commonLabels" . }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{/* Selects the brokers' pods, and not those of the Jobs. */}}
+{{- define "flyq.brokerLabels" -}}
+{{ include "flyq.commonLabels" . }}
+app.kubernetes.io/component: broker
+{{- end }}
+
+{{/* The settings that flyq/app/kubernetes/pod.py reads. They omit `replicas`, so that scaling restarts no pod. */}}
+{{- define "flyq.settings" -}}
+{{- $name := include "flyq.name" . -}}
+{{- $namespace := .Release.Namespace -}}
+{{- $settings := dict
+  "name" $name
+  "namespace" $namespace
+  "voters" (include "flyq.voters" . | int)
+  "host" (printf "%s-{ordinal}.%s" $name (include "flyq.podDomain" .))
+  "names" (list (include "flyq.serviceHost" .) (printf "%s.%s.svc" $name $namespace) (printf "%s.%s" $name $namespace) $name)
+  "kafka" .Values.kafka.enabled
+  "tlsDirectory" (ternary "/etc/flyq/tls" "" (ne .Values.tls.existingSecret ""))
+  "metricsToken" .Values.metrics.enabled
+  "graceSeconds" (int .Values.terminationGracePeriodSeconds)
+  "config" .Values.config
+-}}
+{{- with .Values.external }}{{ if .enabled -}}
+{{- $directory := ternary "/etc/flyq/external-tls" "" (ne .existingSecret "") -}}
+{{- $_ := set $settings "external" (dict "type" .type "host" .host "port" (int .port) "kafkaPort" (int .kafkaPort) "tlsDirectory" $directory) -}}
+{{- end }}{{ end -}}
+{{- toJson $settings -}}
+{{- end }}
+
+{{/* The fields that the brokers' and the Jobs' pods share. */}}
+{{- define "flyq.podFields" -}}
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  seccompProfile: {type: RuntimeDefault}
+  fsGroupChangePolicy: OnRootMismatch
+  {{- range $key, $value := .Values.podSecurityContext }}{{ if not (kindIs "invalid" $value) }}
+  {{ $key }}: {{ toJson $value }}
+  {{- end }}{{ end }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}{{ with get $.Values $key }}
+{{ $key }}: {{ toJson . }}
+{{- end }}{{ end }}
+{{- end }}
+
+{{- define "flyq.containerFields" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | toJson | trimAll "\"") | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* A Job's connection settings. Kubernetes starts its container once the brokers have created the Secrets. */}}
+{{- define "flyq.jobEnv" -}}
+- {name: FLYQ_BOOTSTRAP_SERVERS, value: "{{ include "flyq.serviceHost" . }}:7171"}
+- {name: FLYQ_CLIENT__USER, value: admin}
+- name: FLYQ_CLIENT__PASSWORD
+  valueFrom:
+    secretKeyRef: {name: {{ include "flyq.name" . }}-admin, key: password}
+{{- end }}
+
+{{- define "flyq.jobMounts" -}}
+- {name: authority, mountPath: /etc/flyq/authority, readOnly: true}
+- {name: tmp, mountPath: /tmp}
+{{- end }}
+
+{{- define "flyq.jobVolumes" -}}
+- name: authority
+  secret:
+    secretName: {{ include "flyq.authoritySecret" . | quote }}
+    items: [{key: ca.crt, path: ca.crt}]
+    # The Secret of a certificate from a public CA has no ca.crt.
+    optional: {{ ne .Values.tls.existingSecret "" }}
+- {name: tmp, emptyDir: {}}
+{{- end }}

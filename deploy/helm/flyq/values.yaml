@@ -1,0 +1,122 @@
+# See docs/operations/kubernetes.md. In host names, {ordinal} stands for a pod's number, from 0.
+
+# The number of brokers: 1, or 3 to 32. Raising it adds brokers; lowering it moves their replicas first.
+# A cluster of one broker cannot grow.
+replicas: 3
+# The brokers that keep the metadata quorum: 1, 3 or 5, fixed at installation. 0 means 1 for one broker, otherwise 3.
+voters: 0
+
+image:
+  # No image is published: build deploy/Dockerfile and push it to your registry.
+  repository: flyq
+  # Empty means the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with registry credentials.
+  pullSecrets: []
+
+# A broker uses about one core.
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+  limits: {memory: 2Gi}
+
+storage:
+  size: 10Gi
+  # Empty means the default storage class.
+  className: ""
+
+# Broker settings by section, as in flyq.toml. For example: {kafka: {num_partitions: 6}, log: {retention_ms: 3d}}
+config: {}
+
+kafka:
+  enabled: true
+
+tls:
+  # A Secret with tls.crt, tls.key and, unless its CA is public, ca.crt. Clients then see this certificate instead of one
+  # from the cluster's own CA. It must cover *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
+  existingSecret: ""
+
+# A second listener, with a Service for each broker, for clients outside Kubernetes.
+external:
+  enabled: false
+  # LoadBalancer, NodePort, or ClusterIP for use behind your own TCP proxy.
+  type: LoadBalancer
+  # The name under which clients reach each broker, such as "flyq-{ordinal}.example.com".
+  host: ""
+  # With NodePort, these are the first broker's node ports, and each further broker takes the next ones.
+  port: 31100
+  kafkaPort: 31200
+  # Like tls.existingSecret, for this listener only.
+  existingSecret: ""
+  # For the Services. {ordinal} is replaced in the values.
+  annotations: {}
+
+# These create objects of the Prometheus Operator, which must be installed.
+metrics:
+  # A PodMonitor, and a token for it.
+  enabled: false
+  interval: 15s
+  # A PrometheusRule with FlyQ's alerts. They cover all FlyQ clusters, so enable them in one release.
+  alerts: false
+  # The labels by which your Prometheus selects these objects.
+  labels: {}
+
+# A CronJob that runs `flyq admin backup create`.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # An s3://, gs:// or az:// URL, or a directory under /backup if existingClaim is set.
+  location: ""
+  # How many backups to keep, and for how long, such as 30d. 0 and "" omit the option.
+  keep: 7
+  keepFor: ""
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
+  existingSecret: ""
+  # A PersistentVolumeClaim to mount at /backup.
+  existingClaim: ""
+  # A service account with access to the bucket, as an alternative to existingSecret.
+  serviceAccountName: ""
+  # Further environment variables, such as AWS_ENDPOINT_URL.
+  env: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+# A Job that runs `flyq admin apply` after every install and upgrade, if `content` or `file` is set.
+apply:
+  # The file's sections as YAML: defaults, topics, users, acls and quotas.
+  content: {}
+  # Alternatively, the text of a file: --set-file apply.file=cluster.toml
+  file: ""
+  # The sections whose unlisted entries are deleted.
+  prune: []
+  # Secrets with passwords. Each is mounted at /secrets/NAME, for use in password_file.
+  secrets: []
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+# `preferred` places brokers on different nodes where possible; `required` leaves a pod pending otherwise.
+# Both also spread them over zones where possible.
+spread: preferred
+nodeSelector: {}
+tolerations: []
+# These two replace the corresponding part of `spread`.
+affinity: {}
+topologySpreadConstraints: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+# Set runAsUser, runAsGroup and fsGroup to null where the platform assigns them.
+podSecurityContext:
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+
+disruptionBudget:
+  enabled: true
+
+# A stop takes seconds. This limits how long a pod waits for a scale-down or for other replicas during an update.
+terminationGracePeriodSeconds: 1800
+
+clusterDomain: cluster.local
+# The name of the StatefulSet and the prefix of all other names. Empty means a name derived from the release's.
+fullnameOverride: ""

@@ -1,0 +1,1 @@
+"""Run a broker as a pod of the Helm chart's StatefulSet. See docs/operations/kubernetes.md."""

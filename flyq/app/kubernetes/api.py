@@ -1,0 +1,142 @@
+"""The four Kubernetes API requests that a pod makes, with its service account.
+
+Each request names its object, so the chart's Role can be limited to this release's objects.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Mapping
+from typing import NamedTuple, Protocol, TypeVar
+
+import aiohttp
+import msgspec
+
+from flyq.app.kubernetes.pod import Release
+from flyq.app.peers import read_tls_files
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import ConfigError, NotAvailable
+from flyq.security.tls.port_tls import client_tls
+
+T = TypeVar("T")
+
+_TIMEOUT = aiohttp.ClientTimeout(total=10)
+_NOT_FOUND, _CONFLICT = 404, 409
+
+
+class Secret(NamedTuple):
+    """A Secret's data, and the resource version at which it was read."""
+
+    data: Mapping[str, bytes]
+    version: str = ""
+
+
+class Rollout(NamedTuple):
+    """The number of pods that the StatefulSet wants, and the revision that it wants them to have."""
+
+    replicas: int
+    revision: str
+
+
+class Api(Protocol):
+    """Every method raises `NotAvailable` if it fails. A write that fails may have taken effect."""
+
+    async def read_secret(self, name: str) -> Secret | None: ...
+
+    async def create_secret(self, name: str, data: Mapping[str, bytes]) -> None:
+        """Create a Secret. Existing keys never change: if one has another value, nothing is written."""
+
+    async def add_to_secret(self, name: str, version: str, data: Mapping[str, bytes]) -> None:
+        """Add keys, unless the Secret has changed since `version`."""
+
+    async def read_rollout(self) -> Rollout | None:
+        """Return None if the StatefulSet does not exist."""
+
+
+class _Metadata(msgspec.Struct, rename="camel"):
+    resource_version: str = ""
+
+
+class _Secret(msgspec.Struct):
+    metadata: _Metadata
+    data: dict[str, bytes] = {}
+
+
+class _Spec(msgspec.Struct):
+    replicas: int
+
+
+class _Status(msgspec.Struct, rename="camel"):
+    update_revision: str = ""
+
+
+class _StatefulSet(msgspec.Struct):
+    spec: _Spec
+    status: _Status = msgspec.field(default_factory=_Status)
+
+
+class HttpApi:
+    """The API server that Kubernetes names in the pod's environment. The constructor raises `ConfigError`."""
+
+    def __init__(self, release: Release, env: Mapping[str, str], fs: FileSystem) -> None:
+        host, port = env.get("KUBERNETES_SERVICE_HOST"), env.get("KUBERNETES_SERVICE_PORT")
+        if not host or not port:
+            raise ConfigError("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT must be set, as they are in a pod")
+        self._url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+        self._secrets = f"/api/v1/namespaces/{release.namespace}/secrets"
+        self._release = release
+        self._fs = fs
+
+    async def read_secret(self, name: str) -> Secret | None:
+        found = await self._get(f"{self._secrets}/{name}", _Secret)
+        return None if found is None else Secret(found.data, found.metadata.resource_version)
+
+    async def create_secret(self, name: str, data: Mapping[str, bytes]) -> None:
+        # Unlike a POST, a server-side apply can be authorized by name. It conflicts if it would change a field that
+        # another field manager has set, and no two requests have the same manager.
+        labels = {"app.kubernetes.io/name": "flyq", "flyq/cluster": self._release.name}
+        body = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "labels": labels}, "data": data}
+        path = f"{self._secrets}/{name}?fieldManager=flyq-{secrets.token_hex(8)}"
+        await self._request("PATCH", path, _CONFLICT, body, "application/apply-patch+yaml")
+
+    async def add_to_secret(self, name: str, version: str, data: Mapping[str, bytes]) -> None:
+        body = {"metadata": {"resourceVersion": version}, "data": data}
+        await self._request("PATCH", f"{self._secrets}/{name}", _CONFLICT, body, "application/merge-patch+json")
+
+    async def read_rollout(self) -> Rollout | None:
+        release = self._release
+        found = await self._get(
+            f"/apis/apps/v1/namespaces/{release.namespace}/statefulsets/{release.name}", _StatefulSet
+        )
+        return None if found is None else Rollout(found.spec.replicas, found.status.update_revision)
+
+    async def _get(self, path: str, kind: type[T]) -> T | None:
+        content = await self._request("GET", path, _NOT_FOUND)
+        try:
+            return None if content is None else msgspec.json.decode(content, type=kind)
+        except msgspec.DecodeError as error:
+            raise NotAvailable(f"the Kubernetes API sent an invalid response for {path}: {error}") from None
+
+    async def _request(
+        self, method: str, path: str, tolerated: int, body: object = None, content_type: str = "application/json"
+    ) -> bytes | None:
+        """Return the response's content, or None for the `tolerated` status."""
+        account = self._release.account_directory
+        try:
+            # Kubernetes rotates these files, so they are read for every request.
+            (token,) = await asyncio.to_thread(read_tls_files, self._fs, [f"{account}/token"])
+            tls = await asyncio.to_thread(client_tls, f"{account}/ca.crt")
+            headers = {"Authorization": f"Bearer {token.decode().strip()}", "Content-Type": content_type}
+            data = None if body is None else msgspec.json.encode(body)
+            async with aiohttp.ClientSession(timeout=_TIMEOUT, headers=headers) as session:
+                response = await session.request(method, self._url + path, data=data, ssl=tls, allow_redirects=False)
+                content = await response.read()
+        except (aiohttp.ClientError, OSError, ConfigError) as error:
+            raise NotAvailable(f"cannot reach the Kubernetes API: {str(error) or 'timed out'}") from None
+        if response.status == tolerated:
+            return None
+        if response.status not in (200, 201):
+            reason = content[:500].decode(errors="replace")
+            raise NotAvailable(f"the Kubernetes API refused {method} {path} with status {response.status}: {reason}")
+        return content

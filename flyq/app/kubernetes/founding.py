@@ -1,0 +1,92 @@
+"""Read and write the cluster's Secrets. Each function can be interrupted anywhere, and run by several pods at once.
+
+A write may lose against another pod's, so a pod acts only on what it reads back. A retriable `FlyqError` means that
+the caller should try again later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+
+from flyq.app.kubernetes import state
+from flyq.app.kubernetes.api import Api, Secret
+from flyq.app.kubernetes.pod import Pod
+from flyq.app.kubernetes.state import Cluster, Volume
+from flyq.app.kubernetes.volume import disk_id, write_volume
+from flyq.app.new_cluster import FIRST_USER
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import NotReady
+
+_log = logging.getLogger("flyq.broker")
+
+AskVolume = Callable[[int], Awaitable[str | None]]
+"""Returns the cluster id on the volume of the pod with an ordinal: "" if it is empty, None if there is no response."""
+
+
+async def find_or_found(api: Api, pod: Pod, ask_volume: AskVolume, now: datetime.datetime) -> Cluster:
+    """Return the cluster that an empty volume is to join, founding it if none has ever existed."""
+    release = pod.release
+    if await api.read_secret(release.secret("cluster")) is None:
+        others = [ordinal for ordinal in range(release.voters) if ordinal != pod.ordinal]
+        state.check_may_found(pod, dict(zip(others, await asyncio.gather(*map(ask_volume, others)), strict=True)))
+        if await api.read_secret(release.secret("admin")) is None:
+            credentials = {"username": FIRST_USER.encode(), "password": secrets.token_hex(24).encode()}
+            await api.create_secret(release.secret("admin"), credentials)
+        password = state.admin_password(release, (await _read(api, release.secret("admin"))).data)
+        proposed = await asyncio.to_thread(state.new_cluster, release.voters, password, now)
+        await api.create_secret(release.secret("cluster"), state.encode_cluster(proposed))
+    cluster = state.decode_cluster(release, (await _read(api, release.secret("cluster"))).data)
+    state.check_voters(release, cluster)
+    await _publish_authority(api, pod, cluster)
+    return cluster
+
+
+async def prepare_voter(api: Api, fs: FileSystem, pod: Pod, cluster: Cluster) -> Volume:
+    """Write the data directory of a voter whose volume is empty."""
+    name, key = pod.release.secret("cluster"), state.disk_key(pod.broker_ids[0])
+    own_id = await asyncio.to_thread(disk_id, fs, pod)
+    while True:
+        secret = await _read(api, name)
+        if state.decode_cluster(pod.release, secret.data) != cluster:
+            raise NotReady(f"Secret {name} was replaced")
+        if key in secret.data:
+            break
+        await api.add_to_secret(name, secret.version, {key: own_id})
+    volume = state.voter_volume(pod, cluster, own_id, secret.data[key])
+    await asyncio.to_thread(write_volume, fs, pod, volume)
+    return volume
+
+
+async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> None:
+    """Write the cluster and CA Secrets again if they were deleted. Raises `ConfigError` for another cluster's."""
+    name = pod.release.secret("cluster")
+    secret = await api.read_secret(name)
+    if secret is None:
+        # An observer's volume may be left over from an earlier cluster whose voters' volumes were deleted.
+        if pod.is_voter:
+            await api.create_secret(name, state.encode_cluster(volume.cluster, restored=True))
+            _log.warning("Secret %s was missing, and was written again from this broker's volume", name)
+        secret = await _read(api, name)
+    state.check_same_cluster(pod, volume, state.decode_cluster(pod.release, secret.data))
+    await _publish_authority(api, pod, volume.cluster)
+
+
+async def _publish_authority(api: Api, pod: Pod, cluster: Cluster) -> None:
+    """Keep the CA certificate in a Secret of its own, which clients can mount without getting a key or password."""
+    name, data = pod.release.secret("authority"), {"ca.crt": cluster.authority.certificate}
+    secret = await api.read_secret(name)
+    if secret is None:
+        await api.create_secret(name, data)
+    elif secret.data.get("ca.crt") != data["ca.crt"]:
+        await api.add_to_secret(name, secret.version, data)
+
+
+async def _read(api: Api, name: str) -> Secret:
+    secret = await api.read_secret(name)
+    if secret is None:
+        raise NotReady(f"Secret {name} does not exist")
+    return secret

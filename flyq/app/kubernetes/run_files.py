@@ -1,0 +1,120 @@
+"""The configuration and certificate that a pod writes to its in-memory directory at every start."""
+
+from __future__ import annotations
+
+import datetime
+from collections.abc import Mapping
+
+import msgspec
+
+from flyq.app.config import BrokerConfig, ClientSection, load_config, parse_value
+from flyq.app.kubernetes.pod import Pod, with_ordinal
+from flyq.app.kubernetes.state import Cluster, Volume
+from flyq.app.new_broker import ConfigFile, write_files
+from flyq.app.new_cluster import FIRST_USER, encode_toml
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import ConfigError
+from flyq.security.tls.certificates import issue_node
+from flyq.security.tls.identity import Identity
+from flyq.storage.datadir.directory import translate_os_errors
+
+RESERVED = (
+    "broker.id", "broker.cluster_id", "broker.data_dir", "broker.first_user", "cluster.", "client.", "listeners.",
+    "listen.host", "listen.port", "listen.advertise", "listen.certificate", "listen.key", "listen.insecure",
+    "listen.names", "kafka.enabled", "kafka.port", "kafka.advertise", "peer.host", "peer.port", "peer.raft_port",
+    "peer.authority", "peer.certificate", "peer.key", "peer.tls", "peer.insecure",
+)  # fmt: skip
+"""Prefixes of the settings that the chart determines, and that its `config` value therefore cannot set."""
+
+
+def user_settings(pod: Pod) -> dict[str, object]:
+    """Return the chart's `config` value by `section.key`. Raises `ConfigError`."""
+    values = {f"{name}.{key}": value for name, keys in pod.release.config.items() for key, value in keys.items()}
+    for key, value in values.items():
+        if key.startswith(RESERVED):
+            raise ConfigError(f"config.{key} cannot be set, because the chart determines it")
+        parse_value("the chart's config", key, value)
+    return values
+
+
+def broker_settings(pod: Pod, volume: Volume) -> dict[str, object]:
+    """Return the broker's settings by `section.key`. Raises `ConfigError`."""
+    release, ports = pod.release, pod.release.ports
+    values = user_settings(pod) | {
+        "broker.id": volume.broker_id,
+        "broker.cluster_id": volume.cluster.cluster_id,
+        "broker.data_dir": pod.data_dir,
+        "broker.first_user": "first-user",
+        "listen.host": pod.bind,
+        "listen.port": ports.client,
+        "listen.advertise": release.host_of(pod.ordinal),
+        "listen.names": list(release.names),
+        **_key_pair("listen", release.tls_directory),
+        "kafka.enabled": release.kafka,
+        "kafka.port": ports.kafka,
+        "cluster.brokers": [str(release.member(voter)) for voter in release.voter_ids],
+        "cluster.observer": "" if pod.is_voter else str(release.member(volume.broker_id)),
+        "peer.host": pod.bind,
+        "peer.port": ports.peer,
+        "peer.raft_port": ports.raft,
+        "peer.authority": "authority.pem",
+        **_key_pair("peer", ""),
+    }
+    if (external := release.external) is not None:
+        host, offset = with_ordinal(external.host, pod.ordinal), pod.ordinal if external.type == "NodePort" else 0
+        values["listeners.external.port"] = ports.external
+        values["listeners.external.advertise"] = f"{host}:{external.port + offset}"
+        values |= _key_pair("listeners.external", external.tls_directory or release.tls_directory)
+        if release.kafka:
+            values["listeners.external.kafka_port"] = ports.external_kafka
+            values["listeners.external.kafka_advertise"] = f"{host}:{external.kafka_port + offset}"
+    return values
+
+
+def _key_pair(section: str, directory: str) -> dict[str, str]:
+    """Return the settings for a mounted TLS Secret, or for the pod's own certificate if `directory` is empty."""
+    certificate, key = (f"{directory}/tls.crt", f"{directory}/tls.key") if directory else ("node.pem", "node.key")
+    return {f"{section}.certificate": certificate, f"{section}.key": key}
+
+
+def write_broker_files(
+    fs: FileSystem, pod: Pod, volume: Volume, env: Mapping[str, str], now: datetime.datetime
+) -> BrokerConfig:
+    """Issue a certificate for the pod's current names, write its files and load them. Raises `FlyqError`."""
+    release, cluster, directory = pod.release, volume.cluster, pod.release.run_directory
+    hosts = [release.host_of(pod.ordinal), *release.names, "localhost", "127.0.0.1", "::1"]
+    if release.external is not None:
+        hosts.append(with_ordinal(release.external.host, pod.ordinal))
+    pair = issue_node(cluster.authority, Identity(cluster.cluster_id, volume.broker_id), now, dict.fromkeys(hosts))
+    file = ConfigFile(f"{directory}/flyq.toml", broker_settings(pod, volume))
+    files = {
+        "authority.pem": cluster.authority.certificate,
+        "node.pem": pair.certificate,
+        "node.key": pair.key,
+        "first-user": cluster.first_user.encode(),
+        "flyq.toml": file.encode(),
+    }
+    with translate_os_errors(f"writing {directory}", directory):
+        write_files(fs, directory, files)
+    return load_config(file.path, env, {})[0]
+
+
+def write_client_files(fs: FileSystem, pod: Pod, cluster: Cluster, password: str) -> ClientSection:
+    """Write and return the superuser's client settings, which `flyq` commands in the pod use. Raises `FlyqError`."""
+    release, directory = pod.release, pod.release.run_directory
+    servers = ",".join(f"{release.host_of(ordinal)}:{release.ports.client}" for ordinal in range(release.voters))
+    authority = trusted_authority(fs, release.tls_directory) if release.tls_directory else f"{directory}/authority.pem"
+    client = ClientSection(servers, tls=True, authority=authority, user=FIRST_USER, password=password)
+    files = {
+        "authority.pem": cluster.authority.certificate,
+        "client.toml": encode_toml({"client": msgspec.structs.asdict(client)}),
+    }
+    with translate_os_errors(f"writing {directory}", directory):
+        write_files(fs, directory, files)
+    return client
+
+
+def trusted_authority(fs: FileSystem, directory: str) -> str:
+    """Return the CA file of a mounted TLS Secret, or "" for the system's CAs: a public CA's Secret has no such file."""
+    path = f"{directory}/ca.crt"
+    return path if fs.exists(path) and fs.file_size(path) else ""

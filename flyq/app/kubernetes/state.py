@@ -1,0 +1,155 @@
+"""What identifies a cluster on Kubernetes, and the decisions that found it exactly once. No I/O.
+
+The cluster Secret holds the `Cluster`, and for each voter the id of its first disk. Only that disk gets the Raft state
+of a new cluster (RF22). Any later one rejoins as a lost disk (RF18). Every volume also has a copy of the `Cluster`, so
+that its broker starts without the Kubernetes API and a deleted Secret can be written again.
+"""
+
+from __future__ import annotations
+
+import datetime
+import secrets
+from collections.abc import Mapping
+
+import msgspec
+
+from flyq.app.kubernetes.pod import Pod, Release
+from flyq.app.new_cluster import FIRST_USER
+from flyq.model.errors import ConfigError, CorruptState, NotReady
+from flyq.security.authn.verifier import new_credentials, write_verifier
+from flyq.security.tls.certificates import KeyPair, create_authority
+
+CLUSTER_KEY = "cluster.json"
+MANUAL = "docs/operations/kubernetes.md"
+
+
+class Cluster(msgspec.Struct, frozen=True):
+    """What never changes after founding. `first_user` is the superuser's initial SCRAM verifier."""
+
+    cluster_id: str
+    voters: int
+    authority_certificate: str
+    authority_key: str
+    first_user: str
+
+    @property
+    def authority(self) -> KeyPair:
+        return KeyPair(self.authority_certificate.encode(), self.authority_key.encode())
+
+
+class Volume(msgspec.Struct, frozen=True):
+    """The broker that a volume belongs to. `replacement` means that it is not that voter's first disk."""
+
+    cluster: Cluster
+    broker_id: int
+    replacement: bool = False
+
+
+def new_cluster(voters: int, password: str, now: datetime.datetime) -> Cluster:
+    cluster_id = secrets.token_hex(8)
+    authority = create_authority(cluster_id, now)
+    first_user = write_verifier(FIRST_USER, *new_credentials(password))
+    return Cluster(cluster_id, voters, authority.certificate.decode(), authority.key.decode(), first_user)
+
+
+def disk_key(broker_id: int) -> str:
+    return f"first-disk-{broker_id}"
+
+
+def encode_cluster(cluster: Cluster, *, restored: bool = False) -> dict[str, bytes]:
+    """Return the cluster Secret's data. A `restored` Secret assumes that every voter has had a disk."""
+    disks = {disk_key(voter): b"unknown" for voter in range(1, cluster.voters + 1) if restored}
+    return {CLUSTER_KEY: msgspec.json.encode(cluster), **disks}
+
+
+def decode_cluster(release: Release, data: Mapping[str, bytes]) -> Cluster:
+    """Parse the cluster Secret's data. Raises `CorruptState`."""
+    try:
+        return msgspec.json.decode(data.get(CLUSTER_KEY, b""), type=Cluster)
+    except msgspec.DecodeError as error:
+        raise CorruptState(
+            f"Secret {release.secret('cluster')} has no valid {CLUSTER_KEY} ({error}); delete the Secret, and a broker "
+            "that has its volume will write it again"
+        ) from None
+
+
+def admin_password(release: Release, data: Mapping[str, bytes] | None) -> str:
+    """Return the password in the admin Secret's data. Raises `ConfigError`."""
+    try:
+        password = (data or {}).get("password", b"").decode()
+    except UnicodeDecodeError:
+        password = ""
+    if not password or not password.isprintable():
+        raise ConfigError(
+            f"Secret {release.secret('admin')} must have the key `password`, with the password of the user "
+            f"{FIRST_USER} and no line break; see {MANUAL}#credentials"
+        )
+    return password
+
+
+def check_may_found(pod: Pod, volumes: Mapping[int, str | None]) -> None:
+    """Raise `NotReady` unless the missing cluster Secret can only mean that there is no cluster.
+
+    `volumes` gives, by ordinal, the cluster id on each other voter's volume: "" if it is empty, None if not known.
+    """
+    release = pod.release
+    missing = f"Secret {release.secret('cluster')} does not exist"
+    if not pod.is_voter:
+        raise NotReady(f"{missing}; waiting for the voters to write it")
+    for ordinal, cluster_id in sorted(volumes.items()):
+        if cluster_id:
+            raise NotReady(
+                f"{missing}, but the volume of {release.name}-{ordinal} belongs to cluster {cluster_id}; waiting for "
+                "that pod to write the Secret again"
+            )
+    if unknown := [release.host_of(ordinal) for ordinal, found in sorted(volumes.items()) if found is None]:
+        raise NotReady(
+            f"{missing}, and a new cluster is founded only when every voter has reported an empty volume; waiting for "
+            f"{', '.join(unknown)} on port {release.ports.probes}"
+        )
+
+
+def check_voters(release: Release, cluster: Cluster) -> None:
+    """Raise `ConfigError` if the chart's values would change the number of voters."""
+    if cluster.voters != release.voters:
+        raise ConfigError(
+            f"cluster {cluster.cluster_id} has {cluster.voters} voter(s), but the chart's values give "
+            f"{release.voters}, and that number cannot change; uninstall the release and install it with "
+            f"replicas={cluster.voters} and voters={cluster.voters}, or {start_over(release)}"
+        )
+
+
+def check_volume(pod: Pod, volume: Volume) -> None:
+    """Raise `ConfigError` if this pod must not start the volume's broker."""
+    check_voters(pod.release, volume.cluster)
+    if volume.broker_id not in pod.broker_ids:
+        raise ConfigError(f"the volume of {pod.name} belongs to broker {volume.broker_id}; attach the pod's own volume")
+
+
+def check_same_cluster(pod: Pod, volume: Volume, cluster: Cluster) -> None:
+    """Raise `ConfigError` if the volume does not belong to `cluster`, which the Secret describes."""
+    if volume.cluster.cluster_id != cluster.cluster_id:
+        raise ConfigError(
+            f"the volume of {pod.name} belongs to cluster {volume.cluster.cluster_id}, but Secret "
+            f"{pod.release.secret('cluster')} describes cluster {cluster.cluster_id}; delete the Secret if it is "
+            f"outdated, or else the claim data-{pod.name} and the pod"
+        )
+
+
+def voter_volume(pod: Pod, cluster: Cluster, disk_id: bytes, first_disk_id: bytes) -> Volume:
+    """Decide what a voter's empty volume becomes. Raises `ConfigError` if the only broker has lost its volume."""
+    replacement = disk_id != first_disk_id
+    if replacement and cluster.voters == 1:
+        raise ConfigError(
+            f"the volume of {pod.name} is empty, but cluster {cluster.cluster_id} has run before and has no other "
+            f"broker; attach the original volume, or {start_over(pod.release)}"
+        )
+    return Volume(cluster, pod.broker_ids[0], replacement)
+
+
+def start_over(release: Release) -> str:
+    """Return the advice for a cluster that cannot be recovered."""
+    return (
+        f"start a new, empty cluster: uninstall the release, run `kubectl delete pvc,secret -n {release.namespace} -l "
+        f"flyq/cluster={release.name}`, which deletes all data, install it again and restore a backup"
+    )

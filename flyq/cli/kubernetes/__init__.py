@@ -1,0 +1,1 @@
+"""`flyq kubernetes`: the commands that the Helm chart's containers run."""

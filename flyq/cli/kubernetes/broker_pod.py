@@ -1,0 +1,266 @@
+"""The life of a broker's pod: prepare the volume, serve, and delay a stop until it is safe."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
+
+from flyq.app.broker import Broker
+from flyq.app.config import ClientSection
+from flyq.app.kubernetes import founding, probes, rollout, run_files, state
+from flyq.app.kubernetes.api import Api
+from flyq.app.kubernetes.pod import Pod
+from flyq.app.kubernetes.state import Cluster, Volume
+from flyq.app.kubernetes.volume import read_volume, set_aside, write_volume
+from flyq.broker.monitoring import health
+from flyq.cli.common.runtime import Target, utc_now
+from flyq.cli.kubernetes import membership
+from flyq.cli.serving import SIGNALS, create_broker, serve_until_stopped
+from flyq.client.admin.admin import Admin
+from flyq.host.filesystem import FileSystem
+from flyq.model.errors import (
+    AuthenticationFailed,
+    BrokerUnreachable,
+    ConfigError,
+    FlyqError,
+    NotAuthorized,
+    NotAvailable,
+    NotReady,
+    OutcomeUnknown,
+)
+
+_log = logging.getLogger("flyq.broker")
+
+_POLL_SECONDS = 1.0
+_SCALE_SECONDS = 3.0
+_SECRETS_SECONDS = 30.0
+_REPEAT_SECONDS = 30.0
+"""How often an unchanged reason for waiting is logged."""
+_SHUTDOWN_SECONDS = 30
+"""The part of the grace period, besides `broker.shutdown_timeout_ms`, that is left for flushing the logs."""
+_API_PATIENCE_SECONDS = 30.0
+"""How long a delayed stop continues to wait while the Kubernetes API fails."""
+
+
+class BrokerPod:
+    """Runs the broker of one pod. The constructor raises `FlyqError` if the settings or the volume are unusable."""
+
+    def __init__(self, pod: Pod, api: Api, fs: FileSystem, env: Mapping[str, str]) -> None:
+        self._pod, self._release, self._api, self._fs, self._env = pod, pod.release, api, fs, env
+        run_files.user_settings(pod)
+        self._volume = read_volume(fs, pod)
+        self._broker: Broker | None = None
+        self._client: ClientSection | None = None
+        self._waiting = "the volume is being prepared"
+        self._caught_up = False
+        self._logged: dict[str, tuple[str, float]] = {}
+
+    async def run(self) -> None:
+        """Serve until SIGTERM or SIGINT. Raises `FlyqError` if the broker must not start, or has failed."""
+        async with probes.serve_probes(self._pod, self._not_ready, self._cluster_id):
+            volume = await self._prepare_until_signal()
+            if volume is None:
+                return
+            config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, utc_now())
+            broker = self._broker = create_broker(config)
+            tasks = [
+                asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
+                asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, volume))),
+            ]
+            stay = self._release.grace_seconds - _SHUTDOWN_SECONDS - config.broker.shutdown_timeout_ms / 1000
+            try:
+                await serve_until_stopped(
+                    broker,
+                    partial(self._repeat, "upkeep", _SCALE_SECONDS, partial(self._upkeep, broker, volume)),
+                    partial(self._delay_stop, broker, volume.broker_id, stay),
+                )
+            except FlyqError as error:
+                if self._pod.is_voter or "was decommissioned" not in error.message:
+                    raise
+                _log.info("broker %d has been removed from the cluster", volume.broker_id)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
+
+    # -- before the broker starts -------------------------------------------------------------------------
+
+    async def _prepare_until_signal(self) -> Volume | None:
+        """Prepare the volume. A container's first process ignores the signals that it does not handle."""
+        loop, task = asyncio.get_running_loop(), asyncio.create_task(self._prepare())
+        for number in SIGNALS:
+            loop.add_signal_handler(number, task.cancel)
+        await asyncio.wait((task,))
+        return None if task.cancelled() else task.result()
+
+    async def _prepare(self) -> Volume:
+        while True:
+            try:
+                if self._volume is not None and not self._pod.is_voter:
+                    await self._check_observer(self._volume)
+                self._volume = self._volume or await self._prepare_empty_volume()
+                return self._volume
+            except FlyqError as error:
+                if not _is_transient(error):
+                    raise
+                self._waiting = error.message
+                self._report("start", logging.INFO, error.message)
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _prepare_empty_volume(self) -> Volume:
+        pod = self._pod
+        cluster = await founding.find_or_found(self._api, pod, partial(probes.ask_volume, pod.release), utc_now())
+        if pod.is_voter:
+            return await founding.prepare_voter(self._api, self._fs, pod, cluster)
+        await self._load_password(cluster)
+        broker_id = await self._admit(pod.broker_ids)
+        assert broker_id is not None
+        volume = Volume(cluster, broker_id)
+        await asyncio.to_thread(write_volume, self._fs, pod, volume)
+        return volume
+
+    async def _check_observer(self, volume: Volume) -> None:
+        """Set the data directory aside if a scale-down has removed its broker, which the others would refuse."""
+        try:
+            secret = await self._api.read_secret(self._release.secret("cluster"))
+        except NotAvailable as error:
+            _log.warning("starting without checking whether this broker was removed: %s", error.message)
+            return
+        if secret is None:
+            raise NotReady(f"Secret {self._release.secret('cluster')} does not exist; waiting for the voters")
+        state.check_same_cluster(self._pod, volume, state.decode_cluster(self._release, secret.data))
+        try:
+            await self._load_password(volume.cluster)
+            if await self._admit([volume.broker_id]) is not None:
+                return
+        except (ConfigError, NotAuthorized) as error:
+            _log.warning("starting without checking whether this broker was removed: %s", error.message)
+            return
+        path = await asyncio.to_thread(set_aside, self._fs, self._pod, volume)
+        _log.info("broker %d was removed earlier; its directory is now %s, and can be deleted", volume.broker_id, path)
+        self._volume = None
+
+    async def _admit(self, broker_ids: Iterable[int]) -> int | None:
+        async with self._admin() as admin:
+            return await membership.admit(admin, broker_ids)
+
+    # -- probes -------------------------------------------------------------------------------------------
+
+    def _cluster_id(self) -> str:
+        return "" if self._volume is None else self._volume.cluster.cluster_id
+
+    def _not_ready(self) -> str:
+        """Return why the pod is not ready, or "".
+
+        Replicas must catch up only once: later, a lagging replica must not take the broker out of the Service.
+        """
+        broker, volume = self._broker, self._volume
+        if broker is None or volume is None:
+            return self._waiting
+        if not broker.is_open:
+            return "the broker is not running"
+        facts = broker.core.facts()
+        if facts.failure:
+            return "the broker has failed; see its log"  # the failure can name a topic
+        if reasons := health.not_ready(facts):
+            return "; ".join(reason.text for reason in reasons)
+        if not self._caught_up and (count := rollout.replicas_behind(broker.core.image, volume.broker_id)):
+            return f"{count} replica(s) are catching up"
+        self._caught_up = True
+        return ""
+
+    async def _report_status(self) -> None:
+        """Log why the pod has not become ready, because the kubelet does not show a probe's response."""
+        if self._caught_up or not (reason := self._not_ready()):
+            return
+        if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
+            reason = (
+                "this broker has lost its volume, and needs all other voters to run with theirs. If several voters "
+                f"have lost their volumes, see {state.MANUAL}#lost-volumes, or {state.start_over(self._release)}"
+            )
+        self._report("ready", logging.INFO, f"not ready: {reason}")
+
+    # -- while the broker runs ----------------------------------------------------------------------------
+
+    async def _check_secrets(self, volume: Volume) -> None:
+        await founding.restore_secrets(self._api, self._pod, volume)
+        await self._load_password(volume.cluster)
+
+    async def _upkeep(self, broker: Broker, volume: Volume) -> None:
+        """On the controller, continue any scale-down, even if the pod that it concerns is gone."""
+        if broker.core.leader != volume.broker_id or self._client is None:
+            return
+        if broker.core.image.roster.added:
+            wanted = await self._api.read_rollout()
+            if surplus := rollout.surplus_brokers(broker.core.image, self._release, wanted):
+                async with self._admin() as admin:
+                    await membership.shrink(admin, surplus)
+        if self._release.metrics_token and await self._api.read_secret(self._release.secret("metrics")) is None:
+            async with self._admin() as admin:
+                token = await membership.create_metrics_token(admin)
+            await self._api.create_secret(self._release.secret("metrics"), {"token": token.encode()})
+
+    async def _delay_stop(self, broker: Broker, broker_id: int, seconds: float) -> None:
+        """Return when the broker may stop, or after `seconds`."""
+        now = asyncio.get_running_loop().time
+        deadline, patience = now() + seconds, now()
+        while now() < deadline and not health.not_ready(broker.core.facts()):
+            try:
+                wanted = await self._api.read_rollout()
+            except NotAvailable as error:
+                self._report("stop", logging.WARNING, error.message)
+                if now() >= patience:
+                    return
+            else:
+                patience = now() + _API_PATIENCE_SECONDS
+                reason = rollout.reason_to_stay(broker.core.image, self._pod, broker_id, wanted)
+                if not reason:
+                    return
+                self._report("stop", logging.INFO, f"not stopping yet: {reason}")
+            await asyncio.sleep(_POLL_SECONDS)
+
+    # -- shared -------------------------------------------------------------------------------------------
+
+    async def _load_password(self, cluster: Cluster) -> None:
+        secret = await self._api.read_secret(self._release.secret("admin"))
+        password = state.admin_password(self._release, None if secret is None else secret.data)
+        if self._client is None or self._client.password != password:
+            self._client = await asyncio.to_thread(run_files.write_client_files, self._fs, self._pod, cluster, password)
+
+    @contextlib.asynccontextmanager
+    async def _admin(self) -> AsyncIterator[Admin]:
+        assert self._client is not None
+        try:
+            async with Target(self._client).connect() as client:
+                yield client.admin
+        except AuthenticationFailed:
+            raise ConfigError(
+                f"the password in Secret {self._release.secret('admin')} was refused; see {state.MANUAL}#credentials"
+            ) from None
+
+    async def _repeat(self, job: str, seconds: float, step: Callable[[], Awaitable[None]]) -> None:
+        """Run `step` until cancelled. Its errors must not stop the broker."""
+        while True:
+            pause = seconds
+            try:
+                await step()
+            except FlyqError as error:
+                self._report(job, logging.WARNING, f"{job}: {error.message}")
+                pause = min(seconds, _SCALE_SECONDS)
+            except Exception:
+                _log.exception("%s failed", job)
+            await asyncio.sleep(pause)
+
+    def _report(self, job: str, level: int, message: str) -> None:
+        now = asyncio.get_running_loop().time()
+        previous, logged_at = self._logged.get(job, ("", 0.0))
+        if message != previous or now - logged_at >= _REPEAT_SECONDS:
+            self._logged[job] = message, now
+            _log.log(level, "%s", message)
+
+
+def _is_transient(error: FlyqError) -> bool:
+    return error.retriable or isinstance(error, BrokerUnreachable | NotAvailable | OutcomeUnknown)

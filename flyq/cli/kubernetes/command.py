@@ -1,0 +1,86 @@
+"""`flyq kubernetes`: the commands that the Helm chart's containers run."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import click
+
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.output import note
+from flyq.cli.common.runtime import Target, make_target, run_async
+from flyq.model.errors import BrokerUnreachable, FlyqError, RequestTimedOut
+
+_RETRY_SECONDS = 2.0
+
+
+@click.group(epilog=EXIT_CODES)
+def kubernetes() -> None:
+    """Run the containers of the Helm chart."""
+
+
+@kubernetes.command(epilog=EXIT_CODES)
+def serve() -> None:
+    """Run the broker of a StatefulSet pod.
+
+    Founds the cluster if it has never existed, prepares an empty volume, and serves the probes. After SIGTERM, the
+    broker keeps running while a scale-down moves its replicas or a rolling update would leave too few in sync. The
+    chart passes the settings in FLYQ_KUBERNETES.
+    """
+    from flyq.app.kubernetes.api import HttpApi
+    from flyq.app.kubernetes.pod import read_pod
+    from flyq.cli.kubernetes.broker_pod import BrokerPod
+    from flyq.host.os_filesystem import OsFileSystem
+    from flyq.telemetry.logs import setup_logging
+
+    fs, pod = OsFileSystem(), read_pod(os.environ)
+    broker_pod = BrokerPod(pod, HttpApi(pod.release, os.environ, fs), fs, os.environ)
+    telemetry = pod.release.config.get("telemetry", {})
+    setup_logging(str(telemetry.get("log_level", "info")), str(telemetry.get("log_format", "text")))
+    run_async(broker_pod.run())
+
+
+@kubernetes.command(epilog=EXIT_CODES, context_settings={"allow_interspersed_args": False})
+@click.option("--tls-dir", required=True, metavar="DIR", help="Trust DIR/ca.crt if it exists, else the system's CAs.")
+@click.option(
+    "--brokers", type=click.IntRange(1), default=1, metavar="N", help="Wait for N live brokers.  [default: 1]"
+)
+@click.option("--wait", type=click.IntRange(1), default=600, metavar="SECONDS", help="Time limit.  [default: 600]")
+@click.argument("arguments", nargs=-1, required=True, metavar="ADMIN_ARGUMENT...")
+@click.pass_context
+def job(context: click.Context, tls_dir: str, brokers: int, wait: int, arguments: tuple[str, ...]) -> None:
+    """Wait for the cluster, then run a flyq admin command.
+
+    The address and credentials come from the environment, as for flyq admin.
+    """
+    from flyq.app.kubernetes.run_files import trusted_authority
+    from flyq.cli.admin.command import admin
+    from flyq.host.os_filesystem import OsFileSystem
+
+    os.environ.update(FLYQ_CLIENT__TLS="true", FLYQ_CLIENT__AUTHORITY=trusted_authority(OsFileSystem(), tls_dir))
+    run_async(_wait_for_brokers(make_target(None, None, None), brokers, wait))
+    with admin.make_context("admin", list(arguments), parent=context.find_root()) as admin_context:
+        admin.invoke(admin_context)
+
+
+async def _wait_for_brokers(target: Target, count: int, seconds: int) -> None:
+    now = asyncio.get_running_loop().time
+    deadline, reported = now() + seconds, ""
+    while True:
+        try:
+            async with target.connect() as client:
+                live = sum(not broker.fenced for broker in (await client.admin.describe_cluster()).brokers)
+            if live >= count:
+                return
+            reason = f"{live} of {count} brokers are live"
+        except FlyqError as error:
+            if not (error.retriable or isinstance(error, BrokerUnreachable)):
+                raise
+            reason = error.message
+        if now() >= deadline:
+            raise RequestTimedOut(f"the cluster was not ready within {seconds} s: {reason}")
+        if reason != reported:
+            note(f"waiting for the cluster: {reason}")
+        reported = reason
+        await asyncio.sleep(_RETRY_SECONDS)

@@ -1,0 +1,50 @@
+"""The administrative requests with which pods add and remove brokers and set up scraping. All can be repeated."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterable, Sequence
+
+from flyq.client.admin.admin import Admin
+from flyq.model.errors import InvalidRequest, MetadataConflict, UserExists
+from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
+
+_log = logging.getLogger("flyq.broker")
+
+METRICS_USER = "flyq-metrics"
+
+
+async def admit(admin: Admin, broker_ids: Iterable[int]) -> int | None:
+    """Let an observer join under the first of these ids that was not removed, and return it, or None if all were."""
+    for broker_id in broker_ids:
+        try:
+            await admin.add_broker(broker_id)
+        except InvalidRequest as error:
+            if "was decommissioned" in error.message:
+                continue
+            if "already exists" not in error.message:
+                raise
+            # The pod is back before a scale-down could remove its broker.
+            await admin.drain_broker(broker_id, cancel=True)
+        return broker_id
+    return None
+
+
+async def shrink(admin: Admin, surplus: Sequence[int]) -> None:
+    """Start moving the replicas off these observers, and remove those that have none left."""
+    for broker_id in surplus:
+        await admin.drain_broker(broker_id)
+    await admin.reassign_partitions(await admin.plan_reassignments(drain=surplus))
+    for broker_id in surplus:
+        with contextlib.suppress(MetadataConflict):  # it still has replicas
+            await admin.remove_broker(broker_id)
+            _log.info("removed broker %d, because the cluster was scaled down", broker_id)
+
+
+async def create_metrics_token(admin: Admin) -> str:
+    """Return a new token that can only describe the cluster."""
+    with contextlib.suppress(UserExists):
+        await admin.create_user(METRICS_USER)
+    await admin.alter_acls(add=[Acl(f"User:{METRICS_USER}", Operation.DESCRIBE, ResourceKind.CLUSTER, CLUSTER)])
+    return await admin.create_token(METRICS_USER, scopes=[Operation.DESCRIBE], note="Prometheus")
