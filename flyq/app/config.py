@@ -450,6 +450,11 @@ def read_toml(path: str) -> list[tuple[str, object]]:
 
 def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
     """Parse a file's content into (section.key, value) pairs. `path` is for error messages. Raises `ConfigError`."""
+    return list(_flatten(path, parse_toml_document(data, path)))
+
+
+def parse_toml_document(data: bytes, path: str) -> dict[str, Any]:
+    """Parse any TOML file that users write. `path` is for error messages. Raises `ConfigError`."""
     try:
         content = decode_text(data, f"configuration file {path}")
         document = tomllib.loads(content)
@@ -462,7 +467,7 @@ def parse_toml(data: bytes, path: str) -> list[tuple[str, object]]:
         raise ConfigError(f"configuration file {path} is not valid TOML: {cause}") from None
     except ValueError:
         raise ConfigError(f"configuration file {path} is not valid TOML: an integer has too many digits") from None
-    return list(_flatten(path, document))
+    return document
 
 
 def _lookalike_hint(content: str, error: str) -> str:

@@ -61,10 +61,10 @@ def resource_options(function: Callable[..., Any]) -> Callable[..., Any]:
         everything: bool,
         **kwargs: Any,
     ) -> Any:
-        resources = [_parse_resource(ResourceKind.TOPIC, text) for text in topics]
-        resources += [_parse_resource(ResourceKind.GROUP, text) for text in groups]
-        resources += [_parse_resource(ResourceKind.USER, text) for text in users]
-        resources += [_parse_resource(ResourceKind.TRANSACTIONAL_ID, text) for text in transactional_ids]
+        resources = [parse_resource(ResourceKind.TOPIC, text) for text in topics]
+        resources += [parse_resource(ResourceKind.GROUP, text) for text in groups]
+        resources += [parse_resource(ResourceKind.USER, text) for text in users]
+        resources += [parse_resource(ResourceKind.TRANSACTIONAL_ID, text) for text in transactional_ids]
         resources += [Resource(ResourceKind.CLUSTER, CLUSTER)] if cluster else []
         resources += [Resource(ResourceKind.ALL, "*")] if everything else []
         if not resources:
@@ -91,7 +91,8 @@ operations_option = click.option(
 )
 
 
-def _parse_resource(kind: ResourceKind, text: str) -> Resource:
+def parse_resource(kind: ResourceKind, text: str) -> Resource:
+    """Parse a name, `PREFIX*` or `*`."""
     if text == "*":
         return Resource(kind, "*")
     prefix = text.endswith("*")

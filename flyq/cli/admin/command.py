@@ -8,6 +8,8 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.lazy import LazyGroup
 
 SUBCOMMANDS = {
+    "apply": ("flyq.cli.admin.apply.command:apply", "Make topics, users, ACLs and quotas match a TOML or JSON file."),
+    "export": ("flyq.cli.admin.apply.command:export", "Write topics, users, ACLs and quotas as a file for `apply`."),
     "topics": ("flyq.cli.admin.topics:topics", "Manage topics."),
     "partitions": ("flyq.cli.admin.partitions:partitions", "Inspect partitions, elect leaders and delete records."),
     "segments": ("flyq.cli.admin.segments:segments", "Inspect log segments."),

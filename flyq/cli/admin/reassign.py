@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from flyq.cli.admin.reassignment_file import parse_reassignments
+from flyq.cli.common.documents import read_file
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     change_options,
@@ -174,6 +176,13 @@ def _parse_brokers(text: str) -> list[int]:
 @partitions_option
 @click.option("--replicas", metavar="BROKER,...", help="The new replicas, with the preferred leader first.")
 @click.option("--drain", metavar="BROKER,...", help="Move all replicas off these brokers.")
+@click.option(
+    "--file",
+    "--reassignment-json-file",
+    "path",
+    metavar="FILE",
+    help="Read partitions and their new replicas from Kafka's reassignment JSON; - is standard input.",
+)
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
 @reassignment_options
 @regex_option
@@ -185,6 +194,7 @@ def reassign(
     partition_numbers: list[int] | None,
     replicas: str | None,
     drain: str | None,
+    path: str | None,
     cancel: bool,
     throttle: int | None,
     wait: bool,
@@ -196,13 +206,16 @@ def reassign(
     """Move replicas to other brokers.
 
     Partitions stay available. An old replica is deleted only after the new ones are in sync. Without --replicas,
-    --drain or --cancel, --throttle and --wait apply to the reassignments that are running.
+    --drain, --file or --cancel, --throttle and --wait apply to the reassignments that are running.
     """
     drained = parse_numbers(drain, "--drain")
     brokers = None if replicas is None else _parse_brokers(replicas)
-    actions = sum(map(bool, (brokers, drained, cancel)))
+    if path is not None and (names or partition_numbers or brokers or drained):
+        raise UsageError("--file cannot be combined with topics, -p, --replicas or --drain")
+    targets = None if path is None else parse_reassignments(read_file(path), path)
+    actions = sum(map(bool, (brokers, drained, cancel or targets)))
     if actions > 1 or not (actions or wait or throttle is not None):
-        raise UsageError("pass one of --replicas, --drain and --cancel, or only --throttle or --wait")
+        raise UsageError("pass one of --replicas, --drain, --file and --cancel, or only --throttle or --wait")
     if (brokers or partition_numbers) and not names:
         raise UsageError("--replicas and -p need a topic")
 
@@ -211,10 +224,12 @@ def reassign(
         partitions = await find_partitions(client, topics, partition_numbers, regex=False) if topics else []
         if brokers:
             plan = await admin.reassign_partitions(dict.fromkeys(partitions, brokers), validate_only=True)
+        elif targets and not cancel:
+            plan = await admin.reassign_partitions(targets, validate_only=True)
         elif drained:
             plan = await admin.plan_reassignments(topics, drain=drained)
         else:
-            plan = await admin.list_reassignments(topics)
+            plan = [m for m in await admin.list_reassignments(topics) if not targets or m.topic_partition in targets]
         plan = [move for move in plan if partition_numbers is None or move.partition in partition_numbers]
         if cancel:
             return await _cancel(admin, plan, dry_run, yes, form)

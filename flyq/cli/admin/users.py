@@ -185,12 +185,24 @@ def new_password(path: str | None) -> str:
 
 def _read_password(path: str | None) -> str:
     if path is not None:
-        return _check_password(_first_line(path), f"the file {path}" if path != "-" else "standard input")
+        return password_from_file(path)
     if NEW_PASSWORD_ENV in os.environ:
-        return _check_password(os.environ[NEW_PASSWORD_ENV].rstrip("\r\n"), NEW_PASSWORD_ENV)
+        return password_from_environment(NEW_PASSWORD_ENV)
     if not sys.stdin.isatty():
         raise UsageError(f"no password: pass --password-file FILE (- for standard input) or set {NEW_PASSWORD_ENV}")
     return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+
+
+def password_from_file(path: str) -> str:
+    """Read a password from the first line of a file. Raises `UsageError`."""
+    return _check_password(_first_line(path), f"the file {path}" if path != "-" else "standard input")
+
+
+def password_from_environment(name: str) -> str:
+    """Read a password from an environment variable. Raises `UsageError`."""
+    if name not in os.environ:
+        raise UsageError(f"the environment variable {name} is not set")
+    return _check_password(os.environ[name].rstrip("\r\n"), name)
 
 
 def _first_line(path: str) -> str:

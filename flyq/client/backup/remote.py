@@ -37,15 +37,16 @@ class Remote:
         self.index = 0
         """The Raft index of the latest result of `metadata`."""
 
-    async def metadata(self) -> b.ClusterMetadata:
+    async def metadata(self, purpose: str = "backup and restore") -> b.ClusterMetadata:
         """Export the cluster metadata and bring the client's cache up to date with it.
 
-        Afterwards, `UnknownTopic` for an exported topic means that the topic was deleted.
+        Afterwards, `UnknownTopic` for an exported topic means that the topic was deleted. `purpose` names the commands
+        in the error for a caller who is not a superuser.
         """
         try:
             first, metadata = await self._on_any_broker(self._pages)
         except NotAuthorized as error:
-            raise NotAuthorized(f"backup and restore require a superuser: {error.message}") from None
+            raise NotAuthorized(f"{purpose} require a superuser: {error.message}") from None
         self.principal, self.index = first.principal, first.index
 
         async def catch_up() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import tomllib
 from collections.abc import Callable
 from typing import Any
 
@@ -9,9 +11,11 @@ from flyq.app.broker import parse_advertised
 from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
 from flyq.app.new_cluster import parse_broker
-from flyq.cli.admin.acls import _parse_resource
+from flyq.cli.admin.acls import parse_resource
+from flyq.cli.admin.apply.file import parse_state
 from flyq.cli.admin.groups.offset_files import csv_text, json_document, parse_offsets
 from flyq.cli.admin.reassign import _parse_brokers, _parse_throttle
+from flyq.cli.admin.reassignment_file import parse_reassignments
 from flyq.cli.common import record_format
 from flyq.cli.common.group_names import group_bytes, id_bytes, id_text, member_bytes
 from flyq.cli.common.options import parse_configs, parse_numbers, parse_topic_configs
@@ -33,6 +37,14 @@ from flyq.model.units import parse_duration_ms, parse_size
 from tests.fuzz.target import JSON, Target, text
 
 _NOW_MS = 1_700_000_000_000
+_STATE_TOML = b"""defaults.retention.ms = "7d"
+topics.orders = {partitions = 3, configs = {"cleanup.policy" = ["compact"]}}
+users.ann = {password_env = "ANN"}
+acls = [{principal = "User:ann", operations = ["read"], groups = ["a*"], cluster = true, deny = false}]
+quotas."User:ann" = {bytes_in_per_second = "1MiB"}
+"""
+_STATE_JSON = json.dumps(tomllib.loads(_STATE_TOML.decode())).encode()
+_REASSIGNMENT = b'{"version":1,"partitions":[{"topic":"a","partition":0,"replicas":[2,1],"log_dirs":["any","any"]}]}'
 
 
 def _all_parsers(*parsers: Callable[[str], Any]) -> Callable[[bytes], None]:
@@ -134,7 +146,7 @@ def _input_lines(data: bytes) -> None:
 
 def _acl_resource(line: str) -> None:
     for kind in (ResourceKind.TOPIC, ResourceKind.GROUP):
-        assert _parse_resource(kind, line).prefix == (line.endswith("*") and line != "*")
+        assert parse_resource(kind, line).prefix == (line.endswith("*") and line != "*")
 
 
 def _offsets_file(data: bytes) -> None:
@@ -212,6 +224,9 @@ TARGETS = (
             b"@1600000000000:now",
         ],
     ),
+    Target("apply-toml", lambda data: parse_state(data, "file"), [_STATE_TOML]),
+    Target("apply-json", lambda data: parse_state(data, "file"), [_STATE_JSON], tree=JSON),
+    Target("reassignment-file", lambda data: parse_reassignments(data, "file"), [_REASSIGNMENT], tree=JSON),
     Target("offsets-file", _offsets_file, _OFFSETS, tree=JSON),
     Target(
         "addresses", _all_parsers(*_ADDRESSES), [b"localhost:7171", b"[::1]:80", b"a:1,b", b"1@a:7172:7173", b"1@a"], ()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from pathlib import Path
 
 import pytest
 
@@ -134,3 +135,18 @@ async def test_a_compacted_partition_moves_with_its_offsets(cluster: ProcessClus
             record = await consumer.getone()
             offsets += [record.offset] if record.value is not None else []
     assert offsets == [16, 17, 18, 19, 21, 22]
+
+
+async def test_replicas_follow_a_reassignment_file_and_an_applied_file(cluster: ProcessCluster, tmp_path: Path) -> None:
+    admin, moves, state = (await cluster.client()).admin, tmp_path / "moves.json", tmp_path / "cluster.toml"
+    await admin.create_topics({"orders": {"num_partitions": 2, "replication_factor": 1}})
+    partitions = [{"topic": "orders", "partition": n, "replicas": [3, 1 + n]} for n in range(2)]
+    moves.write_text(json.dumps({"version": 1, "partitions": partitions}))
+    await cli(cluster, "partitions", "reassign", "--file", moves, "--wait", "-y")
+    assert (await cli(cluster, "partitions", "reassign", "--file", moves))["result"] == "unchanged"
+    assert await admin.reassign_partitions({TopicPartition("orders", 1): [3, 2]}, validate_only=True) == []
+
+    state.write_text("topics.orders = {partitions = 3, replication_factor = 3}")
+    await cli(cluster, "apply", state, "--wait", "-y")
+    assert (await cli(cluster, "apply", state))["result"] == "unchanged"
+    assert await admin.plan_reassignments(["orders"], replication_factor=3) == []

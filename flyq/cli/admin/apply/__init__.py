@@ -1,0 +1,1 @@
+"""`flyq admin apply` and `flyq admin export`: a cluster's topics, users, ACLs and quotas as a file."""

@@ -1,0 +1,206 @@
+"""`flyq admin apply` and `flyq admin export`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from flyq.cli.admin.apply.diff import ALTER, CREATE, DELETE, Plan, make_plan
+from flyq.cli.admin.apply.execute import Execution
+from flyq.cli.admin.apply.file import (
+    SECTIONS,
+    DesiredState,
+    Mistakes,
+    entry_name,
+    managed_configs,
+    parse_state,
+    state_document,
+    toml_text,
+)
+from flyq.cli.admin.previews import preview_topic_deletions
+from flyq.cli.admin.reassign import reassignment_options, wait_with_progress
+from flyq.cli.admin.users import password_from_environment, password_from_file
+from flyq.cli.common.documents import read_file
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.options import change_options, confirm, target_options
+from flyq.cli.common.output import JSON, emit_json, note
+from flyq.cli.common.runtime import Target
+from flyq.client.backup.remote import Remote
+from flyq.model.errors import UsageError
+from flyq.model.messages.backup import ClusterMetadata
+from flyq.model.names import terminal_text
+from flyq.model.nearest import did_you_mean
+from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+_SIGNS = {CREATE: "+", ALTER: "~", DELETE: "-"}
+
+
+@contextlib.contextmanager
+def _one_error_per_line() -> Iterator[None]:
+    try:
+        yield
+    except UsageError as error:
+        *mistakes, summary = error.message.split("\n")
+        for mistake in mistakes:
+            note(f"flyq: error: {mistake}")
+        raise UsageError(summary) from None
+
+
+@click.command(epilog=EXIT_CODES)
+@click.argument("path", metavar="FILE")
+@click.option(
+    "--prune",
+    multiple=True,
+    metavar="SECTION,...",
+    help=f"Also delete what these sections of the file do not list: {', '.join(SECTIONS)}.",
+)
+@reassignment_options
+@change_options
+@target_options
+@_one_error_per_line()
+def apply(
+    target: Target,
+    path: str,
+    prune: tuple[str, ...],
+    throttle: int | None,
+    wait: bool,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> None:
+    """Make topics, users, ACLs and quotas match a TOML or JSON file.
+
+    Shows the difference first. What the file does not name is left alone, unless you pass --prune. Requires a
+    superuser. FILE can be - for standard input; `flyq admin export` writes one.
+
+    \b
+    Examples:
+      flyq admin apply cluster.toml --dry-run
+      flyq admin apply cluster.toml --prune users,acls --yes
+    """
+    desired = parse_state(read_file(path), "standard input" if path == "-" else path)
+    pruned, mistakes = _pruned_sections(prune, desired.sections), Mistakes()
+    passwords = _read_passwords(desired, Path(path).parent, mistakes)
+    mistakes.check()
+
+    async def work(client: Client) -> Plan:
+        cluster, principal = await _read_cluster(client)
+        plan = make_plan(desired, cluster, passwords, principal, pruned, mistakes)
+        await Execution(client, plan, desired, mistakes).run(passwords, principal, throttle)
+        mistakes.check()
+        _show(plan, form)
+        await preview_topic_deletions(client, plan.deleted_topics)
+        if dry_run or not plan.changes:
+            return plan
+        confirm(f"Apply {len(plan.changes)} change(s) to cluster {cluster.cluster_id}?", yes=yes)
+        execution = Execution(client, plan, desired)
+        try:
+            await execution.run(passwords, principal, throttle)
+        except BaseException:
+            note("flyq: warning: the file is partly applied; run the same command again to continue")
+            raise
+        if execution.moving and wait:
+            await wait_with_progress(client.admin, execution.moving)
+        elif execution.moving:
+            note("follow the replicas' progress with: flyq admin partitions list-reassignments")
+        return plan
+
+    _finish(target.run(work), form, dry_run=dry_run)
+
+
+@click.command(epilog=EXIT_CODES)
+@click.argument("path", metavar="[FILE]", default="-")
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(("toml", JSON)),
+    help="File format.  [default: json if FILE ends in .json, else toml]",
+)
+@target_options
+def export(target: Target, path: str, form: str | None) -> None:
+    """Write topics, users, ACLs and quotas as a file for `apply`.
+
+    Passwords and tokens are not included. Requires a superuser. Without FILE, writes to standard output.
+    """
+    cluster, _ = target.run(_read_cluster)
+    document = state_document(cluster)
+    as_json = form == JSON or (form is None and path.lower().endswith(".json"))
+    text = json.dumps(document, indent=2) + "\n" if as_json else toml_text(document)
+    for topic in cluster.topics:
+        if topic.incomplete:
+            note(f"flyq: warning: topic {topic.name} is not included, because its restore is incomplete")
+        elif skipped := sorted(topic.configs.keys() - managed_configs(topic.configs).keys()):
+            note(f"flyq: warning: topic {topic.name}: Kafka-only settings are not included: {', '.join(skipped)}")
+    if path == "-":
+        print(text, end="")
+        return
+    try:
+        Path(path).write_text(text, encoding="utf-8")
+    except OSError as error:
+        raise UsageError(f"{path} cannot be written: {error.strerror}") from None
+    note(f"wrote {path}: {len(document['topics'])} topic(s), and {len(cluster.users)} user(s) without their passwords")
+
+
+async def _read_cluster(client: Client) -> tuple[ClusterMetadata, str]:
+    """Return the state at one moment, including every acknowledged change, and the caller's principal."""
+    remote = Remote(client)
+    return await remote.metadata("apply and export"), remote.principal
+
+
+def _pruned_sections(options: tuple[str, ...], present: Collection[str]) -> list[str]:
+    sections = [section.strip() for option in options for section in option.split(",")]
+    for section in sections:
+        if section not in SECTIONS:
+            raise UsageError(f"--prune: unknown section {section!r}{did_you_mean(section, SECTIONS)}")
+        if section not in present:
+            raise UsageError(f"--prune {section}: the file has no {section} section; to delete all, add an empty one")
+    return sections
+
+
+def _read_passwords(desired: DesiredState, directory: Path, mistakes: Mistakes) -> Mapping[str, str]:
+    passwords = {}
+    for name, user in desired.users.items():
+        with mistakes.within(entry_name("users", name)):
+            if user.password_file:
+                passwords[name] = password_from_file(str(directory / os.path.expanduser(user.password_file)))
+            elif user.password_env:
+                passwords[name] = password_from_environment(user.password_env)
+            if name in passwords and saslprep(passwords[name]) != passwords[name]:
+                note(f"flyq: warning: user {name}: {SASLPREP_WARNING}")
+    return passwords
+
+
+def _show(plan: Plan, form: str) -> None:
+    for change in plan.changes:
+        lines = [f"{_SIGNS[change.action]} {change.kind} {change.name}".rstrip(), *change.details]
+        if form == JSON:  # standard output is for the document, but the prompt still needs the difference
+            note("\n    ".join(lines))
+        else:
+            print(terminal_text("\n    ".join(lines)), flush=True)
+    if plan.unlisted:
+        counts = ", ".join(f"{section} {count}" for section, count in plan.unlisted.items())
+        note(f"not in the file, and kept without --prune: {counts}")
+    for warning in plan.warnings:
+        note(f"flyq: warning: {warning}")
+
+
+def _finish(plan: Plan, form: str, *, dry_run: bool) -> None:
+    result = "unchanged" if not plan.changes else "would apply" if dry_run else "applied"
+    if form == JSON:
+        changes = [change._asdict() for change in plan.changes]
+        emit_json({"result": result, "changes": changes, "warnings": plan.warnings})
+    elif plan.changes:
+        counts = Counter(change.action for change in plan.changes)
+        print(f"{result}: {counts[CREATE]} created, {counts[ALTER]} changed, {counts[DELETE]} deleted")
+    else:
+        print("nothing to change")

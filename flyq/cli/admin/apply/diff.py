@@ -1,0 +1,301 @@
+"""Computes the changes that make a cluster match a file. No I/O.
+
+An entry in the file is made to match exactly. What the file does not name is left alone, unless its section is pruned.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from msgspec.structs import astuple
+
+from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
+from flyq.cli.common.output import short_seconds
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+from flyq.model.messages.security import UserChange
+from flyq.model.quota_subjects import split_subject
+from flyq.model.security import (
+    CLUSTER,
+    EVERY_USER,
+    USER_PREFIX,
+    Acl,
+    Operation,
+    ResourceKind,
+    ScramHash,
+    SecurityView,
+    user_principal,
+)
+from flyq.model.topic_config import FOREVER, TopicConfig, broker_defaults, describe_config, parse_topic_config
+from flyq.model.units import format_size
+from flyq.security.authn.scram import make_credential
+from flyq.security.authz.authorizer import decide
+
+CREATE, ALTER, DELETE = "create", "alter", "delete"
+
+
+class Change(NamedTuple):
+    """One line of the difference. `details` never contain a password."""
+
+    action: str
+    kind: str
+    name: str
+    details: tuple[str, ...] = ()
+
+
+class Update(NamedTuple):
+    """The keys to set and to remove."""
+
+    set: dict[str, Any]
+    remove: list[str]
+
+    def __bool__(self) -> bool:
+        return bool(self.set or self.remove)
+
+
+class TopicUpdate(NamedTuple):
+    """The changes to an existing topic. A count of 0 stays as it is.
+
+    `temporary` are the new defaults, which the topic holds as its own settings until the cluster has them. It thus
+    never has a mixture of old and new values, which could delete records that neither would.
+    """
+
+    configs: Update
+    temporary: dict[str, str]
+    partitions: int
+    replication_factor: int
+
+
+@dataclass
+class Plan:
+    """The difference, as `changes` to show and as the work to do. `unlisted` counts what is left alone, by section."""
+
+    changes: list[Change] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    unlisted: dict[str, int] = field(default_factory=dict)
+    defaults: Update = field(default_factory=lambda: Update({}, []))
+    new_topics: dict[str, TopicEntry] = field(default_factory=dict)
+    altered_topics: dict[str, TopicUpdate] = field(default_factory=dict)
+    deleted_topics: list[str] = field(default_factory=list)
+    new_users: list[str] = field(default_factory=list)
+    new_passwords: list[str] = field(default_factory=list)
+    deleted_users: list[str] = field(default_factory=list)
+    added_acls: list[Acl] = field(default_factory=list)
+    removed_acls: list[Acl] = field(default_factory=list)
+    quotas: dict[str, Update] = field(default_factory=dict)
+
+
+def make_plan(
+    desired: DesiredState,
+    cluster: ClusterMetadata,
+    passwords: Mapping[str, str],
+    principal: str,
+    prune: Collection[str],
+    mistakes: Mistakes,
+) -> Plan:
+    """Compare a file with a cluster.
+
+    Args:
+        desired: The file.
+        cluster: The current state.
+        passwords: The password of each user that has a source in the file.
+        principal: Who will make the changes.
+        prune: The sections whose unlisted entries are deleted.
+        mistakes: Receives the entries that cannot be applied.
+    """
+    planner = _Planner(desired, cluster, principal, prune, mistakes)
+    planner.topics()
+    planner.users(passwords)
+    planner.acls()
+    planner.quotas()
+    return planner.plan
+
+
+class _Planner:
+    def __init__(
+        self,
+        desired: DesiredState,
+        cluster: ClusterMetadata,
+        principal: str,
+        prune: Collection[str],
+        mistakes: Mistakes,
+    ) -> None:
+        self._desired, self._cluster, self._principal = desired, cluster, principal
+        self._prune, self._mistakes = prune, mistakes
+        self._user_names = {user.name for user in cluster.users} | desired.users.keys()
+        self._deleted_principals: set[str] = set()
+        self.plan = Plan()
+
+    def _pruned(self, section: str, unlisted: Collection[Any]) -> list[Any]:
+        if section in self._prune:
+            return sorted(unlisted)
+        if unlisted and section in self._desired.sections:
+            self.plan.unlisted[section] = len(unlisted)
+        return []
+
+    def topics(self) -> None:
+        plan, desired, current = self.plan, self._desired, managed_configs(self._cluster.configs)
+        reset = self._pruned("defaults", current.keys() - desired.defaults.keys())
+        defaults = {key: value for key, value in current.items() if key not in reset} | desired.defaults
+        plan.defaults = _update(current, defaults)
+        if plan.defaults:
+            plan.changes.append(Change(ALTER, "defaults", "", _details(current, defaults, "default")))
+        inherited = broker_defaults(self._cluster.broker_configs)
+        before, after = inherited | current, inherited | defaults
+        existing = {topic.name: topic for topic in self._cluster.topics}
+        unlisted = [name for name, topic in existing.items() if name not in desired.topics and not topic.incomplete]
+        plan.deleted_topics = self._pruned("topics", unlisted)
+        for name, entry in desired.topics.items():
+            if name in existing:
+                self._alter_topic(existing[name], entry, after)
+            else:
+                plan.new_topics[name] = entry
+                counts = {"partitions": entry.partitions or 1, "replication_factor": entry.replication_factor}
+                given = {key: count for key, count in counts.items() if count} | dict(entry.configs)
+                plan.changes.append(Change(CREATE, "topic", name, tuple(f"{k}: {v}" for k, v in given.items())))
+        for name in sorted(existing.keys() - set(plan.deleted_topics)):
+            old = existing[name].configs
+            new = desired.topics[name].configs if name in desired.topics else old
+            losses = _losses(parse_topic_config(before | old), parse_topic_config({**after, **new}))
+            plan.warnings += [f"topic {name}: {loss}" for loss in losses]
+        plan.changes += [Change(DELETE, "topic", name, ("with all its records",)) for name in plan.deleted_topics]
+
+    def _alter_topic(self, topic: ExportedTopic, entry: TopicEntry, defaults: Mapping[str, str]) -> None:
+        plan, name, current = self.plan, topic.name, managed_configs(topic.configs)
+        partitions = 0 if entry.partitions == topic.partitions else entry.partitions
+        factor = 0 if entry.replication_factor == topic.replication_factor else entry.replication_factor
+        configs = _update(current, entry.configs)
+        if not (partitions or factor or configs):
+            return
+        if topic.incomplete:
+            self._mistakes.add(entry_name("topics", name), "the topic is being restored; finish the restore first")
+            return
+        if 0 < partitions < topic.partitions:
+            problem = f"the topic has {topic.partitions} partitions, which cannot be reduced to {partitions}"
+            self._mistakes.add(entry_name("topics", name), problem)
+            return
+        details = []
+        if partitions:
+            details.append(f"partitions: {topic.partitions} -> {partitions}")
+            plan.warnings.append(f"topic {name}: adding partitions changes key routing, and cannot be undone")
+        if factor:
+            details.append(f"replication_factor: {topic.replication_factor} -> {factor}")
+        if 0 < factor < topic.replication_factor:
+            plan.warnings.append(f"topic {name} will have fewer replicas and tolerate fewer failures")
+        keys = [key for key in (*plan.defaults.set, *plan.defaults.remove) if configs and key not in entry.configs]
+        temporary = {key: describe_config(all=defaults)[key][0] for key in keys}
+        plan.altered_topics[name] = TopicUpdate(configs, temporary, partitions, factor)
+        plan.changes.append(Change(ALTER, "topic", name, (*details, *_details(current, entry.configs, "default"))))
+
+    def users(self, passwords: Mapping[str, str]) -> None:
+        plan, existing = self.plan, {user.name: user for user in self._cluster.users}
+        for name in self._desired.users:
+            if name not in existing:
+                plan.new_users.append(name)
+                plan.changes.append(Change(CREATE, "user", name))
+                if name not in passwords:
+                    plan.warnings.append(f"user {name} gets no password, and needs a certificate or token to log in")
+            elif name in passwords and not _has_password(existing[name], passwords[name]):
+                plan.new_passwords.append(name)
+                plan.changes.append(Change(ALTER, "user", name, ("new password",)))
+                if user_principal(name) == self._principal:
+                    plan.warnings.append(f"this changes your own password; log in as {name} with the new one from now")
+        unlisted = [n for n in existing if n not in self._desired.users and user_principal(n) != self._principal]
+        plan.deleted_users = self._pruned("users", unlisted)
+        self._deleted_principals = set(map(user_principal, plan.deleted_users))
+        plan.changes += [Change(DELETE, "user", n, ("with its tokens, ACLs and quotas",)) for n in plan.deleted_users]
+
+    def _check_user(self, principal: str | None, entry: str) -> None:
+        if principal is None or principal == EVERY_USER or not principal.startswith(USER_PREFIX):
+            return
+        name = principal.removeprefix(USER_PREFIX)
+        if principal in self._deleted_principals:
+            self._mistakes.add(entry, f"--prune would delete user {name}; list the user too, or remove this entry")
+        elif name not in self._user_names:
+            self.plan.warnings.append(f"{entry}: there is no user {name}")
+
+    def acls(self) -> None:
+        plan, desired = self.plan, self._desired
+        if "acls" not in desired.sections:
+            return
+        current = {Acl(*astuple(acl)) for acl in self._cluster.acls}
+        # The caller's ACLs change only if `acls` names the caller.
+        named = {acl.principal for acl in desired.acls} | (set(map(user_principal, desired.users)) - {self._principal})
+        surplus = [acl for acl in current - desired.acls.keys() if acl.principal not in self._deleted_principals]
+        unlisted = [acl for acl in surplus if acl.principal not in named and acl.principal != self._principal]
+        plan.removed_acls = sorted([*(a for a in surplus if a.principal in named), *self._pruned("acls", unlisted)])
+        plan.added_acls = sorted(desired.acls.keys() - current)
+        plan.changes += [Change(CREATE, "acl", str(acl)) for acl in plan.added_acls]
+        plan.changes += [Change(DELETE, "acl", str(acl)) for acl in plan.removed_acls]
+        for entry, principal in {entry: acl.principal for acl, entry in desired.acls.items()}.items():
+            self._check_user(principal, entry)
+        if self._cluster.acls_enforced:
+            self._check_lockout((current - set(plan.removed_acls)) | desired.acls.keys())
+        elif plan.added_acls:
+            plan.warnings.append("this cluster does not enforce ACLs; see `flyq admin acls enforce`")
+
+    def _check_lockout(self, acls: Collection[Acl]) -> None:
+        view = SecurityView(enabled=True, acls=tuple(sorted(acls)))
+        for need in (Operation.ALTER, ResourceKind.CLUSTER, CLUSTER), (Operation.ALL, ResourceKind.ALL, "*"):
+            decision = decide(view, self._principal, *need)
+            if not decision.allowed:
+                entry = self._desired.acls.get(decision.rule, "acls") if decision.rule else "acls"
+                fix = f"remove `{decision.rule}`" if decision.rule else "allow it all operations on everything"
+                self._mistakes.add(entry, f"this would lock you out: {self._principal} must stay a superuser; {fix}")
+                return
+
+    def quotas(self) -> None:
+        plan, desired = self.plan, self._desired.quotas
+        existing = {quota.subject: quota.limits for quota in self._cluster.quotas}
+        unlisted = [s for s in existing if s not in desired and split_subject(s)[0] not in self._deleted_principals]
+        for subject in *desired, *self._pruned("quotas", unlisted):
+            if subject in desired:
+                self._check_user(split_subject(subject)[0], entry_name("quotas", subject))
+            current, limits = existing.get(subject, {}), desired.get(subject, {})
+            if update := _update(current, limits):
+                plan.quotas[subject] = update
+                action = ALTER if current and limits else CREATE if limits else DELETE
+                plan.changes.append(Change(action, "quota", subject, _details(current, limits, "unlimited")))
+
+
+def _update(current: Mapping[str, Any], desired: Mapping[str, Any]) -> Update:
+    changed = {key: value for key, value in desired.items() if current.get(key) != value}
+    return Update(changed, sorted(current.keys() - desired.keys()))
+
+
+def _details(current: Mapping[str, Any], desired: Mapping[str, Any], absent: str) -> tuple[str, ...]:
+    keys = sorted(key for key in {*current, *desired} if current.get(key) != desired.get(key))
+    return tuple(f"{key}: {current.get(key, f'({absent})')} -> {desired.get(key, f'({absent})')}" for key in keys)
+
+
+def _losses(old: TopicConfig, new: TopicConfig) -> Iterator[str]:
+    """Describe the records that the new configuration deletes and the old one kept."""
+    if new.expiry_ms is not None and (old.expiry_ms is None or new.expiry_ms < old.expiry_ms):
+        yield f"shorter retention can delete records older than {short_seconds(new.expiry_ms / 1000)}"
+    old_size, new_size = _size_limit(old), _size_limit(new)
+    if new_size is not None and (old_size is None or new_size < old_size):
+        yield f"a lower retention size can delete records beyond {format_size(new_size)} per partition"
+    if new.deletes and new.retention_strategy not in (old.retention_strategy, "none"):
+        yield f"retention.strategy {new.retention_strategy} can delete records that {old.retention_strategy} kept"
+    if new.compacts and not old.compacts:
+        yield "compaction will delete all records but the latest of each key"
+    elif new.compacts and new.min_compaction_lag_ms < old.min_compaction_lag_ms:
+        yield "a shorter min.compaction.lag.ms lets compaction delete newer records"
+    if new.compacts and old.compacts and new.delete_retention_ms < old.delete_retention_ms:
+        yield "a shorter delete.retention.ms can delete tombstones that consumers have not read"
+
+
+def _size_limit(config: TopicConfig) -> int | None:
+    limited = config.deletes and config.retention_bytes != FOREVER and config.retention_strategy != "none"
+    return config.retention_bytes if limited else None
+
+
+def _has_password(user: UserChange, password: str) -> bool:
+    """Whether the stored verifiers are those of `password`. Setting it again would end the user's sessions."""
+    stored = (user.scram, ScramHash.SHA_256), (user.scram_sha512, ScramHash.SHA_512)
+    return user.scram is not None and all(
+        make_credential(password, scram.salt, scram.iterations, algorithm).stored_key == scram.stored_key
+        for scram, algorithm in stored
+        if scram is not None
+    )

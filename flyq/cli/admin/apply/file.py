@@ -1,0 +1,337 @@
+"""The file that `apply` reads and `export` writes. No I/O."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from msgspec.structs import astuple
+
+from flyq.app.config import parse_toml_document
+from flyq.cli.admin.acls import OPERATIONS, Resource, build_acls, parse_resource
+from flyq.cli.common.documents import integer, parse_json, table, wrong_type
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import ConfigError, FlyqError, UsageError
+from flyq.model.limits import MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.messages.backup import ClusterMetadata
+from flyq.model.names import check_changeable, check_topic_name
+from flyq.model.nearest import did_you_mean
+from flyq.model.quota_subjects import canonical_subject
+from flyq.model.security import (
+    CLUSTER,
+    QUOTA_LIMITS,
+    Acl,
+    ResourceKind,
+    check_pattern,
+    check_principal,
+    check_user_name,
+)
+from flyq.model.text import decode_text
+from flyq.model.topic_config import TOPIC_CONFIG_KEYS
+from flyq.model.units import parse_size
+
+SECTIONS = ("defaults", "topics", "users", "acls", "quotas")
+_TOPIC_KEYS = ("partitions", "replication_factor", "configs")
+_PASSWORD_KEYS = ("password_file", "password_env")
+_NAMED_RESOURCES = {
+    "topics": ResourceKind.TOPIC,
+    "groups": ResourceKind.GROUP,
+    "users": ResourceKind.USER,
+    "transactional_ids": ResourceKind.TRANSACTIONAL_ID,
+}
+_ACL_KEYS = ("principal", "operations", *_NAMED_RESOURCES, "cluster", "everything", "deny")
+_MAX_NUMBER = 2**62
+_MAX_KEY_PARTS = 8
+_MAX_SHOWN_MISTAKES = 50
+
+
+class TopicEntry(NamedTuple):
+    """A topic in the file. A count of 0 is not given. `configs` are canonical."""
+
+    partitions: int = 0
+    replication_factor: int = 0
+    configs: Mapping[str, str] = {}
+
+
+class UserEntry(NamedTuple):
+    """Where a user's password comes from. With neither source, the password is not managed."""
+
+    password_file: str = ""
+    password_env: str = ""
+
+
+@dataclass
+class DesiredState:
+    """A file's content. `sections` names the sections that it has, and `acls` maps each ACL to its entry's name."""
+
+    sections: set[str] = field(default_factory=set)
+    defaults: dict[str, str] = field(default_factory=dict)
+    topics: dict[str, TopicEntry] = field(default_factory=dict)
+    users: dict[str, UserEntry] = field(default_factory=dict)
+    acls: dict[Acl, str] = field(default_factory=dict)
+    quotas: dict[str, dict[str, int]] = field(default_factory=dict)
+
+
+class Mistakes:
+    """Collects the mistakes in a file, so that one run reports all of them."""
+
+    def __init__(self) -> None:
+        self._found: list[str] = []
+
+    def add(self, entry: str, message: str) -> None:
+        self._found.append(f"{entry}: {message}")
+
+    @contextlib.contextmanager
+    def within(self, entry: str) -> Iterator[None]:
+        """Record an error as a mistake in `entry`, unless trying again may help."""
+        try:
+            yield
+        except FlyqError as error:
+            if error.retriable:
+                raise
+            self.add(entry, error.message)
+
+    def check(self) -> None:
+        """Raise `UsageError` if there is a mistake. Its message has a line for each, and then a summary."""
+        if found := list(dict.fromkeys(self._found)):
+            summary = f"the file has {len(found)} mistake(s); nothing was changed"
+            raise UsageError("\n".join([*found[:_MAX_SHOWN_MISTAKES], summary]))
+
+
+def entry_name(section: str, name: str) -> str:
+    """Name an entry as its TOML header does, such as `topics."shop.orders"`."""
+    return f"{section}.{_key(name[:600])}"
+
+
+def parse_state(data: bytes, path: str) -> DesiredState:
+    """Parse TOML, or JSON if the text starts with `{`. Raises `UsageError` or `ConfigError`."""
+    is_json = decode_text(data, path).lstrip().startswith("{")
+    if not is_json and path.lower().endswith((".yaml", ".yml")):
+        raise UsageError(f"{path} must be TOML or JSON; convert YAML first, for example with `yq -o json`")
+    document = table(parse_json(data, path) if is_json else parse_toml_document(data, path), path)
+    state, mistakes = DesiredState(), Mistakes()
+    for section, content in document.items():
+        with mistakes.within(section[:100]):
+            if section not in SECTIONS:
+                raise UsageError(f"unknown section{did_you_mean(section, SECTIONS)}")
+            if content is not None:
+                state.sections.add(section)
+                _read_section(state, section, content, mistakes)
+    mistakes.check()
+    return state
+
+
+def _read_section(state: DesiredState, section: str, content: object, mistakes: Mistakes) -> None:
+    if section == "defaults":
+        state.defaults = _configs(content)
+    elif section == "acls":
+        if not isinstance(content, list):
+            raise wrong_type("the section", "a list, written [[acls]] in TOML", content)
+        for number, value in enumerate(content, 1):
+            principal = value.get("principal") if isinstance(value, dict) else None
+            name = f"acls entry {number}" + (f" ({principal[:80]})" if isinstance(principal, str) else "")
+            with mistakes.within(name):
+                state.acls |= dict.fromkeys(_acls(value), name)
+    else:
+        for name, value in table(content, "the section").items():
+            with mistakes.within(entry_name(section, name)):
+                _READERS[section](state, name, value)
+
+
+def _entry(name: str, value: object, keys: tuple[str, ...]) -> dict[str, Any]:
+    for key, item in table(value, "the entry").items():
+        if key not in keys and isinstance(item, dict) and not key.startswith("config"):
+            raise UsageError(f'unknown key {key[:100]!r}; quote a name that has dots, as in "{name[:80]}.{key[:80]}"')
+    return {key: item for key, item in table(value, "the entry", keys).items() if item is not None}
+
+
+def _read_topic(state: DesiredState, name: str, value: object) -> None:
+    check_changeable(check_topic_name(name))
+    for key, _ in _flatten(table(value, "the entry"), ()):
+        if key in TOPIC_CONFIG_KEYS:
+            raise UsageError(f"the setting {key} belongs in the topic's configs table")
+    entry = _entry(name, value, _TOPIC_KEYS)
+    partitions, factor = (
+        integer(entry[key], key, 1, high) if key in entry else 0
+        for key, high in (("partitions", MAX_PARTITIONS_PER_TOPIC), ("replication_factor", MAX_BROKERS))
+    )
+    state.topics[name] = TopicEntry(partitions, factor, _configs(entry.get("configs")))
+
+
+def _read_user(state: DesiredState, name: str, value: object) -> None:
+    if "password" in table(value, "the entry"):
+        raise UsageError("a password cannot be written in this file; use password_file or password_env")
+    entry = _entry(check_user_name(name), value, _PASSWORD_KEYS)
+    if len(entry) > 1:
+        raise UsageError("password_file and password_env are mutually exclusive")
+    for key, source in entry.items():
+        if not isinstance(source, str) or not source.isprintable() or source in ("", "-"):
+            raise UsageError(f"{key} must be the name of a file or variable")
+        if key == "password_env" and not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]*", source):
+            raise UsageError("password_env must be the name of an environment variable, without $")
+    state.users[name] = UserEntry(**entry)
+
+
+def _read_quota(state: DesiredState, name: str, value: object) -> None:
+    entry, subject, limits = _entry(name, value, tuple(QUOTA_LIMITS)), canonical_subject(name), {}
+    if subject in state.quotas:
+        raise UsageError(f"{subject} is listed twice")
+    for key, amount in entry.items():
+        try:
+            limits[key] = integer(parse_size(_text(amount, key)), key, 0, _MAX_NUMBER)
+        except ConfigError as error:
+            raise UsageError(f"{key}: {error.message}") from None
+    state.quotas[subject] = limits
+
+
+_READERS: Mapping[str, Callable[[DesiredState, str, object], None]] = {
+    "topics": _read_topic,
+    "users": _read_user,
+    "quotas": _read_quota,
+}
+
+
+def _configs(value: object) -> dict[str, str]:
+    configs: dict[str, str] = {}
+    for key, item in _flatten(table(value, "configs"), ()):
+        if key in configs:
+            raise UsageError(f"{key[:100]} is set twice")
+        configs[key] = ",".join(_text(part, key) for part in item) if isinstance(item, list) else _text(item, key)
+    return normalize_config(configs)
+
+
+def _flatten(values: Mapping[str, object], parents: tuple[str, ...]) -> Iterator[tuple[str, object]]:
+    """Join nested keys, because TOML reads an unquoted `retention.ms` as the key `ms` in a table `retention`."""
+    for key, value in values.items():
+        if isinstance(value, dict) and value and len(parents) < _MAX_KEY_PARTS:
+            yield from _flatten(value, (*parents, key))
+        elif value is not None:
+            yield ".".join((*parents, key)), value
+
+
+def _text(value: object, key: str) -> str:
+    if not isinstance(value, str | int | float):
+        raise wrong_type(key[:100], "text or a number", value)
+    if isinstance(value, float) and value.is_integer():
+        # Helm holds every number as a float, which rounds Java's Long.MAX_VALUE ("no limit") up by one.
+        return str(2**63 - 1 if value == 2**63 else int(value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _acls(value: object) -> list[Acl]:
+    entry = {key: item for key, item in table(value, "the entry", _ACL_KEYS).items() if item is not None}
+    if not isinstance(principal := entry.get("principal"), str):
+        raise UsageError('principal is required, such as "User:alice"')
+    operations = [operation.lower() for operation in _names(entry, "operations")]
+    if not operations:
+        raise UsageError('operations is required, such as ["read"]')
+    for operation in operations:
+        if operation not in OPERATIONS:
+            raise UsageError(f"unknown operation {operation[:80]!r}{did_you_mean(operation, OPERATIONS)}")
+    resources = [parse_resource(kind, name) for key, kind in _NAMED_RESOURCES.items() for name in _names(entry, key)]
+    if entry.get("cluster") == "*":  # equivalent to `true`, but stored as another ACL
+        resources.append(Resource(ResourceKind.CLUSTER, "*"))
+    elif _flag(entry, "cluster"):
+        resources.append(Resource(ResourceKind.CLUSTER, CLUSTER))
+    if _flag(entry, "everything"):
+        resources.append(Resource(ResourceKind.ALL, "*"))
+    if not resources:
+        raise UsageError(f"name a resource: {', '.join(_NAMED_RESOURCES)}, cluster or everything")
+    for resource in resources:
+        check_pattern(*resource)
+    check_principal(principal, allow_wildcard=True)
+    return build_acls(principal, operations, resources, allow=not _flag(entry, "deny"))
+
+
+def _names(entry: Mapping[str, Any], key: str) -> list[str]:
+    value = entry.get(key, [])
+    names = value if isinstance(value, list) else [value]
+    for name in names:
+        if not isinstance(name, str) or not name.isprintable():
+            raise UsageError(f"{key} must be a list of names in quotes")
+    return names
+
+
+def _flag(entry: Mapping[str, Any], key: str) -> bool:
+    if not isinstance(value := entry.get(key, False), bool):
+        raise wrong_type(key, "true or false", value)
+    return value
+
+
+# -- writing ----------------------------------------------------------------------------------------------
+
+
+def managed_configs(configs: Mapping[str, str]) -> dict[str, str]:
+    """Drop the settings that only Kafka's API can change. They are neither exported nor reset."""
+    return {key: value for key, value in sorted(configs.items()) if key in TOPIC_CONFIG_KEYS}
+
+
+def state_document(cluster: ClusterMetadata) -> dict[str, Any]:
+    """Describe a cluster in the file's format. Topics whose restore is incomplete are left out."""
+    return {
+        "defaults": managed_configs(cluster.configs),
+        "topics": {
+            topic.name: {
+                "partitions": topic.partitions,
+                "replication_factor": topic.replication_factor,
+                "configs": managed_configs(topic.configs),
+            }
+            for topic in sorted(cluster.topics, key=lambda topic: topic.name)
+            if not topic.incomplete
+        },
+        "users": {name: {} for name in sorted(user.name for user in cluster.users)},
+        "acls": _acl_entries(sorted(Acl(*astuple(acl)) for acl in cluster.acls)),
+        "quotas": {quota.subject: quota.limits for quota in sorted(cluster.quotas, key=lambda quota: quota.subject)},
+    }
+
+
+def _acl_entries(acls: list[Acl]) -> list[dict[str, Any]]:
+    """Write one entry for all the resources of a kind on which a principal has the same operations."""
+    operations: dict[tuple[str, bool, ResourceKind, str], list[str]] = {}
+    for acl in acls:
+        name = f"{acl.pattern}*" if acl.prefix else acl.pattern
+        operations.setdefault((acl.principal, acl.allow, acl.resource_kind, name), []).append(str(acl.operation))
+    keys = {kind: key for key, kind in _NAMED_RESOURCES.items()}
+    entries: dict[object, dict[str, Any]] = {}
+    for (principal, allow, kind, name), names in operations.items():
+        group = principal, allow, kind, tuple(names), None if kind in keys else name
+        entry = entries.setdefault(group, {"principal": principal, "operations": names})
+        if kind in keys:
+            entry.setdefault(keys[kind], []).append(name)
+        elif kind is ResourceKind.CLUSTER:
+            entry["cluster"] = True if name == CLUSTER else name
+        else:
+            entry["everything"] = True
+        if not allow:
+            entry["deny"] = True
+    return list(entries.values())
+
+
+def toml_text(document: Mapping[str, Any]) -> str:
+    """Format the result of `state_document`. Its text is ASCII, for which JSON's values are valid TOML."""
+    blocks = [] if document["acls"] else ["acls = []"]
+
+    def add(header: str, values: Mapping[str, Any]) -> None:
+        lines = (f"{_key(key)} = {json.dumps(value)}" for key, value in values.items() if not isinstance(value, dict))
+        blocks.append("\n".join((header, *lines)))
+
+    for section, content in document.items():
+        if section == "acls":
+            for entry in content:
+                add("[[acls]]", entry)
+        elif section == "defaults" or not content:
+            add(f"[{section}]", content)
+        else:
+            for name, entry in content.items():
+                add(f"[{entry_name(section, name)}]", entry)
+                if entry.get("configs"):
+                    add(f"[{entry_name(section, name)}.configs]", entry["configs"])
+    return "\n\n".join(blocks) + "\n"
+
+
+def _key(name: str) -> str:
+    return name if re.fullmatch(r"[A-Za-z0-9_-]+", name) else json.dumps(name)

@@ -1,0 +1,81 @@
+"""Reads the TOML and JSON files that users write, and checks the shape of their values.
+
+Errors are `UsageError`s. They name a value's type but never quote it, because it may be a misplaced secret.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection
+from typing import Any
+
+from flyq.cli.common.input import CHUNK, open_input
+from flyq.model.errors import UsageError
+from flyq.model.limits import MIB
+from flyq.model.nearest import did_you_mean
+from flyq.model.text import decode_text
+
+_MAX_BYTES = 64 * MIB
+_TYPE_NAMES = {dict: "a table", list: "a list", str: "text", bool: "true or false", type(None): "null"}
+
+
+def read_file(path: str) -> bytes:
+    """Read a whole file; `-` is standard input."""
+    source, data = open_input(path), bytearray()
+    try:
+        while len(data) <= _MAX_BYTES and (chunk := source.read(CHUNK)):
+            data += chunk
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+    finally:
+        if path != "-":
+            source.close()
+    if len(data) > _MAX_BYTES:
+        raise UsageError(f"{path} is larger than {_MAX_BYTES // MIB} MiB")
+    return bytes(data)
+
+
+def parse_json(data: bytes, path: str) -> object:
+    """Parse JSON, refusing a repeated key instead of silently using its last value."""
+
+    def unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
+        found: dict[str, object] = {}
+        for key, value in pairs:
+            if key in found:
+                raise UsageError(f"{path} has the key {key[:100]!r} twice in one object")
+            found[key] = value
+        return found
+
+    try:
+        return json.loads(decode_text(data, path), object_pairs_hook=unique)
+    except (ValueError, RecursionError) as error:
+        raise UsageError(f"{path} is not valid JSON: {error}") from None
+
+
+def wrong_type(what: str, expected: str, value: object) -> UsageError:
+    found = "a number" if type(value) in (int, float) else _TYPE_NAMES.get(type(value), "a date or time")
+    return UsageError(f"{what} must be {expected}, not {found}")
+
+
+def table(value: object, what: str, keys: Collection[str] | None = None) -> dict[str, Any]:
+    """Return a table, which may have only `keys`. Null counts as empty, as templates render it."""
+    if value is None:
+        return {}
+    if not isinstance(value, dict):
+        raise wrong_type(what, "a table (an object in JSON)", value)
+    for key in value:
+        if keys is not None and key not in keys:
+            raise UsageError(f"unknown key {key[:100]!r}{did_you_mean(key, keys)}")
+    return value
+
+
+def integer(value: object, what: str, low: int, high: int) -> int:
+    """Return a whole number, which templates may have written as `3.0` or `"3"`."""
+    if isinstance(value, str) and re.fullmatch(r"\s*-?[0-9]{1,19}\s*", value):
+        value = int(value)
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    if type(value) is not int or not low <= value <= high:
+        raise UsageError(f"{what} must be a whole number from {low} to {high}")
+    return value

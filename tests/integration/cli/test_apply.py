@@ -1,0 +1,97 @@
+"""`flyq admin apply` and `export`, against a broker that enforces ACLs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.integration.cli.test_json_documents import check
+from tests.support.commands import Flyq, read_line, start, stop
+
+FILE = """
+defaults = {"retention.ms" = "14d"}
+topics."shop.orders" = {partitions = 2, configs = {"retention.ms" = "30d"}}
+users = {admin = {password_env = "ADMIN"}, shop = {password_file = "shop"}}
+acls = [
+    {principal = "User:admin", operations = ["all"], everything = true},
+    {principal = "User:shop", operations = ["read", "write"], topics = ["shop.*"]},
+]
+quotas."User:shop" = {bytes_in_per_second = "1MiB"}
+"""
+
+
+@pytest.fixture
+def address() -> Iterator[str]:
+    """An empty broker for each test."""
+    process = start("dev", "--port", "0")
+    try:
+        yield read_line(process.stdout).split()[-1].decode()
+    finally:
+        stop(process)
+
+
+@pytest.fixture
+def file(flyq: Flyq, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (tmp_path / "shop").write_text("secret of shop\n")
+    monkeypatch.setenv("ADMIN", "secret of admin")
+    (tmp_path / "cluster.toml").write_text(FILE)
+    return tmp_path / "cluster.toml"
+
+
+def log_in(monkeypatch: pytest.MonkeyPatch, user: str, password: str) -> None:
+    monkeypatch.setenv("FLYQ_CLIENT__USER", user)
+    monkeypatch.setenv("FLYQ_CLIENT__PASSWORD", password)
+
+
+def test_apply_repeat_and_change(flyq: Flyq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    empty = flyq("admin", "export").out
+    assert b"+ topic shop.orders" in flyq("admin", "apply", file, "--dry-run").out
+    assert flyq("admin", "apply", file).code == 2  # no terminal to prompt on
+    assert flyq("admin", "export").out == empty
+    done = flyq("admin", "apply", file, "--yes", "--format", "json")
+    assert done.code == 0, done.err
+    check("admin apply", json.loads(done.out))
+    assert "secret" not in done.out.decode() + done.err
+    log_in(monkeypatch, "admin", "secret of admin")
+    assert flyq("admin", "acls", "enforce", "on", "-y").code == 0
+    assert flyq("admin", "apply", file) == (0, b"nothing to change\n", "")
+
+    changed = FILE.replace("14d", "60d").replace('2, configs = {"retention.ms" = "30d"}', "3").replace('"read", ', "")
+    file.write_text(changed)
+    monkeypatch.setenv("ADMIN", "new secret")
+    done = flyq("admin", "apply", file, "--yes")
+    assert done.out.endswith(b"applied: 0 created, 3 changed, 1 deleted\n"), done.err
+    log_in(monkeypatch, "admin", "new secret")
+    assert flyq("admin", "apply", file).out == b"nothing to change\n"
+    log_in(monkeypatch, "shop", "secret of shop")
+    assert flyq("produce", "shop.orders", "x").code == 0
+    assert "apply and export require a superuser" in flyq("admin", "apply", file).err
+
+
+def test_export_recreates_a_pruned_cluster(flyq: Flyq, file: Path, tmp_path: Path) -> None:
+    empty, full = tmp_path / "empty.toml", tmp_path / "full.json"
+    assert flyq("admin", "export", empty).code == flyq("admin", "apply", file, "-y").code == 0
+    assert flyq("admin", "export", full).code == 0
+    assert flyq("admin", "apply", full).out == flyq("admin", "apply", empty).out == b"nothing to change\n"
+    assert "no topics section" in flyq("admin", "apply", "-", "--prune", "topics", "-y", stdin=b"").err
+    done = flyq("admin", "apply", empty, "--prune", "topics,users,acls", "--prune", "quotas,defaults", "-y")
+    assert "shop.orders: 0 of 0 offsets to delete" in done.err
+    assert flyq("admin", "export").out == empty.read_bytes()
+    assert flyq("admin", "apply", "-", "-y", stdin=full.read_bytes()).code == 0
+    assert flyq("admin", "export", "--format", "json").out == full.read_bytes()
+
+
+def test_what_only_the_broker_can_check_is_checked_first(flyq: Flyq, file: Path) -> None:
+    empty = flyq("admin", "export").out
+    extra = 'topics.a.replication_factor = 3\ntopics.b.configs.partitioner = "x"\nquotas.default.groups = 1'
+    file.write_text(FILE.replace('"read"', '"cluster_action"') + extra)
+    done = flyq("admin", "apply", file, "-y")
+    assert done.code == 2
+    entries = [line.split(": ")[2] for line in done.err.splitlines()[:-1]]
+    assert entries == ["topics.a", "topics.b", "acls entry 2 (User:shop)", "quotas.default"]
+    file.write_text(FILE.replace("ADMIN", "UNSET_VARIABLE"))
+    assert "users.admin: the environment variable UNSET_VARIABLE is not set" in flyq("admin", "apply", file, "-y").err
+    assert flyq("admin", "export").out == empty

@@ -1,0 +1,109 @@
+"""The difference between a file and a cluster."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.cli.admin.apply.diff import Plan, make_plan
+from flyq.cli.admin.apply.file import Mistakes, parse_state
+from flyq.model.errors import UsageError
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange
+from flyq.model.security import Operation, ResourceKind
+
+CLUSTER = ClusterMetadata(
+    "c",
+    3,
+    configs={"retention.ms": "-1"},
+    topics=[
+        ExportedTopic("orders", 1, 0, 3, 3, {"retention.ms": "60000", "preallocate": "true"}),
+        ExportedTopic("events", 2, 0, 1, 3, {}),
+        ExportedTopic("restoring", 3, 0, 1, 3, {"retention.ms": "1"}, incomplete=True),
+    ],
+    acls_enforced=True,
+    users=[UserChange(Change.CREATE, "admin"), UserChange(Change.CREATE, "ann")],
+    acls=[
+        AclInfo("User:admin", Operation.ALL, ResourceKind.ALL, "*"),
+        AclInfo("User:ann", Operation.READ, ResourceKind.TOPIC, "orders"),
+    ],
+    quotas=[QuotaInfo("User:ann", {"groups": 1, "connections": 2})],
+)
+
+
+def plan(text: str, *prune: str) -> Plan:
+    mistakes = Mistakes()
+    result = make_plan(parse_state(text.encode(), "f"), CLUSTER, {}, "User:admin", prune, mistakes)
+    mistakes.check()
+    return result
+
+
+def acl(principal: str, operation: str, rest: str) -> str:
+    return f'[[acls]]\nprincipal = "{principal}"\noperations = ["{operation}"]\n{rest}\n'
+
+
+EMPTY = "acls = []\n[defaults]\n[topics]\n[users]\n[quotas]"
+ANN_READS = "delete acl allow User:ann read on topic orders"
+
+
+@pytest.mark.parametrize(
+    ("text", "prune", "expected"),
+    [
+        ("", "", []),
+        (EMPTY, "", []),
+        (EMPTY, "topics", ["delete topic events", "delete topic orders"]),
+        (EMPTY, "users acls quotas", ["delete user ann"]),
+        (EMPTY, "acls quotas defaults", ["alter defaults ", ANN_READS, "delete quota User:ann"]),
+        ("[users.ann]", "", []),
+        ("acls = []\n[users.ann]\n[users.admin]", "", [ANN_READS]),
+        (acl("User:ann", "write", 'topics = "a"'), "", ["create acl allow User:ann write on topic a", ANN_READS]),
+        ('[topics.orders]\nconfigs = {"retention.ms" = "1min"}', "", []),
+    ],
+)
+def test_what_is_kept_and_deleted(text: str, prune: str, expected: list[str]) -> None:
+    assert [" ".join(change[:3]) for change in plan(text, *prune.split()).changes] == expected
+
+
+def test_a_listed_entry_matches_exactly() -> None:
+    result = plan('[topics.orders]\npartitions = 4\nreplication_factor = 2\n[quotas."User:ann"]\ngroups = 5')
+    assert result.altered_topics == {"orders": (({}, ["retention.ms"]), {}, 4, 2)}
+    assert result.quotas == {"User:ann": ({"groups": 5}, ["connections"])}
+
+
+def test_a_changed_topic_holds_the_new_defaults_until_the_cluster_has_them() -> None:
+    assert plan('[defaults]\n"retention.ms" = 90000\n[topics.orders]').altered_topics["orders"].temporary == {
+        "retention.ms": "90000"
+    }
+
+
+@pytest.mark.parametrize(
+    ("text", "prune", "warning"),
+    [
+        ('[topics.orders.configs]\n"retention.ms" = "30s"', "", "topic orders: shorter retention"),
+        ('[defaults]\n"retention.ms" = "1d"', "", "topic events: shorter retention"),
+        ("[defaults]", "defaults", "topic events: shorter retention can delete records older than 7 d"),
+        ('[topics.events.configs]\n"retention.bytes" = "1GiB"', "", "topic events: a lower retention size"),
+        ('[topics.events.configs]\n"cleanup.policy" = "compact"', "", "topic events: compaction will delete"),
+        ("[topics.events]\nreplication_factor = 1", "", "topic events will have fewer replicas"),
+        (acl("User:anne", "read", 'topics = "a"'), "", "acls entry 1 (User:anne): there is no user anne"),
+        ('[topics.orders.configs]\n"retention.ms" = "2min"', "", None),
+        ("[topics.orders]", "", None),
+    ],
+)
+def test_warnings(text: str, prune: str, warning: str | None) -> None:
+    warnings = plan(text, *prune.split()).warnings
+    assert [found[: len(warning or "")] for found in warnings] == ([warning] if warning else [])
+
+
+@pytest.mark.parametrize(
+    ("text", "prune", "message"),
+    [
+        ("[topics.orders]\npartitions = 2", "", "topics.orders: the topic has 3 partitions, which cannot be reduced"),
+        ("[topics.restoring]", "", "being restored"),
+        (acl("User:admin", "read", 'topics = "a"'), "", "would lock you out"),
+        (acl("User:*", "alter", "cluster = true\ndeny = true"), "", r"entry 1 \(User:\*\): this would lock you out"),
+        ('[users]\n[quotas."User:ann/client:x"]', "users", "would delete user ann"),
+    ],
+)
+def test_refusals(text: str, prune: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        plan(text, *prune.split())
