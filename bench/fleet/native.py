@@ -31,7 +31,7 @@ class Process:
         self._outcome = Outcome()
         self._value = os.urandom(job.value_bytes)
         self._headers = [("trace-id", self._value[-16:])]
-        self._preparing = asyncio.Semaphore(100)  # a burst of thousands of connections would overflow the backlog
+        self._preparing = asyncio.Semaphore(10)  # clients that start together delay each other, up to their timeouts
         self._ready, self._started, self._done, self._stopped, self._checked = (
             asyncio.Barrier(job.clients + 1) for _ in range(5)
         )

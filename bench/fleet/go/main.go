@@ -99,7 +99,7 @@ func main() {
 	var ready, done, checked sync.WaitGroup
 	var start time.Time
 	started, stopped := make(chan struct{}), make(chan struct{})
-	preparing := make(chan struct{}, 100) // a burst of thousands of connections would overflow the listen backlog
+	preparing := make(chan struct{}, 50) // clients that start together delay each other, up to their timeouts
 	results := make([]outcome, job.Clients)
 	ready.Add(job.Clients)
 	done.Add(job.Clients)
