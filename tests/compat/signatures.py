@@ -11,6 +11,7 @@ import json
 import pkgutil
 import re
 import sys
+import typing
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -19,7 +20,6 @@ import click
 
 import flyq
 from flyq.app.config import BrokerConfig
-from flyq.app.config_listeners import ListenerSection
 from flyq.cli.root import root
 from flyq.telemetry.catalogue import METRICS
 
@@ -103,7 +103,9 @@ def command_entries(name: str, command: click.Command) -> Iterator[Entry]:
 
 def broker_entries() -> Iterator[Entry]:
     for section in BrokerConfig.__struct_fields__:
-        fields = ListenerSection if section == "listeners" else getattr(BrokerConfig(), section)
+        fields = getattr(BrokerConfig(), section)
+        if isinstance(fields, dict):  # named sections; their type is not imported, because older releases lack it
+            fields = typing.get_args(typing.get_type_hints(BrokerConfig)[section])[1]
         yield f"[{section}]", [f"-{key}?" for key in fields.__struct_fields__]
     source = "".join(path.read_text() for path in Path(flyq.__file__).with_name("gateway").rglob("*.py"))
     for method, route in sorted(re.findall(r'web\.(get|post)\(\s*"(.+?)"', source)):
