@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from flyq.client.admin.admin import Admin as Admin
     from flyq.client.api import Client as Client
     from flyq.client.api import connect as connect
+    from flyq.client.backup.info import BackupInfo as BackupInfo
     from flyq.client.consumer.consumer import Consumer as Consumer
     from flyq.client.events import EventKind as EventKind
     from flyq.client.events import StateEvent as StateEvent
@@ -81,6 +82,7 @@ _EXPORTS = {
 # These names are left out of `__all__`, so that `from flyq import *` does not replace an application's own `NewTopic`
 # or `Compression`.
 _TYPE_EXPORTS = {
+    "BackupInfo": "flyq.client.backup.info",
     "GroupConsumer": "flyq.client.group.consumer",
     "Transaction": "flyq.client.producer.transaction",
     "ConsumerBatch": "flyq.client.records",

@@ -13,7 +13,7 @@ import pytest
 
 from flyq import errors
 from flyq.client.api import connect
-from flyq.client.backup import partition_copy
+from flyq.client.backup import partition_copy, storage
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
 from flyq.client.backup.remote import Remote
@@ -129,7 +129,7 @@ async def test_incremental_backup_follows_the_log_start(source, target, path, st
     first, _ = await back_up(source, path)
     assert await back_up(source, path) == (0, "")
     await produce(source, "ghijkl")
-    copied, _ = await back_up(source, path, lambda: source.admin.delete_records({ORDERS: start}))
+    copied, _ = await back_up(source, path, lambda: source.admin.delete_records({ORDERS: start}), keep=1)
     assert copied <= first
     assert len(list(path.glob("*.batches"))) == (13 - start) // 2
     await restore(target, path)
@@ -195,7 +195,7 @@ async def test_backup_continues_inside_a_hole_and_shrinks_with_the_log(source, t
     await restore(target, path)
     assert (await contents(target))[2][2:] == (await contents(source))[2]
     await compact(source, *range(30))
-    await back_up(source, path)
+    await back_up(source, path, keep=1)
     assert sum(map(len, files(path).values())) < 15_000
 
 
@@ -257,11 +257,12 @@ async def test_failed_runs_leave_the_backup_unchanged(source, target, path, monk
     for second in back_up, restore:
         with pytest.raises(errors.DataFolderLocked):
             await back_up(source, path, lambda second=second: second(source, path))
-    for module in private_directory, partition_copy:
+    for module in private_directory, storage:
         monkeypatch.setattr(module, "append_all", full_disk)
         with pytest.raises(errors.StorageFull, match=str(path)):
             await back_up(source, path)
-        (path / "manifest.tmp").unlink(missing_ok=True)
+        for temporary in path.glob("manifest*.tmp"):
+            temporary.unlink()
         assert files(path) == before
 
 
@@ -355,7 +356,7 @@ async def test_groups_are_exported_in_pages(source, monkeypatch):
 async def test_a_failed_copy_closes_its_file(source, path, monkeypatch, failing):
     await produce(source, "ab", b"first")
     await produce(source, "cd", b"second")
-    opened, open_new, call_leader = [], BackupDirectory.open_new, Remote.call_leader
+    opened, open_new, call_leader = [], storage.LocalStorage.open_new, Remote.call_leader
 
     def fail(*_):
         raise OSError(errno.EIO, "injected")
@@ -364,14 +365,14 @@ async def test_a_failed_copy_closes_its_file(source, path, monkeypatch, failing)
         opened.append(open_new(self, name))
         return opened[-1]
 
-    monkeypatch.setattr(BackupDirectory, "open_new", open_and_record)
+    monkeypatch.setattr(storage.LocalStorage, "open_new", open_and_record)
     if failing == "request":
         monkeypatch.setattr(Remote, "call_leader", lambda *args: (fail if opened else call_leader)(*args))
     elif failing == "write":
-        monkeypatch.setattr(partition_copy, "append_all", fail)
+        monkeypatch.setattr(storage, "append_all", fail)
     else:
-        sync = partition_copy.OsFile.sync
-        monkeypatch.setattr(partition_copy.OsFile, "sync", lambda file: (fail if file in opened else sync)(file))
+        sync = storage.OsFile.sync
+        monkeypatch.setattr(storage.OsFile, "sync", lambda file: (fail if file in opened else sync)(file))
     with pytest.raises(errors.StorageFailed, match="injected"):
         await back_up(source, path)
     assert [file._fd for file in opened] == [-1]

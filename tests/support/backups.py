@@ -15,6 +15,7 @@ from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.retention import Retention
 from flyq.client.cluster.leaders import raise_first_error, request_leaders
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse
@@ -47,11 +48,13 @@ class RemoteWithHook(Remote):
         return await super().call_leader(*arguments)
 
 
-async def back_up(client: Client, path: Path, event: Event | None = None, full: bool = False) -> tuple[int, str]:
+async def back_up(
+    client: Client, path: Path | str, event: Event | None = None, full: bool = False, keep: int | None = None
+) -> tuple[int, str]:
     """Return the bytes copied and the warnings."""
     directory, sizes, remote = BackupDirectory(str(path)), [], RemoteWithHook(client, event)
     with directory.opened(write=True):
-        job = BackupRun(remote, directory, sizes.append, full=full)
+        job = BackupRun(remote, directory, sizes.append, full=full, retention=Retention(keep))
         manifest = await job.run(0)
     assert remote.event is None
     assert not directory.problems(manifest.files(), lambda _: None)

@@ -1,10 +1,11 @@
-"""`flyq admin backup`: create, verify and restore backups."""
+"""`flyq admin backup`: create, list, verify and restore backups."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -25,24 +26,36 @@ from flyq.cli.common.options import (
 )
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note
 from flyq.cli.common.runtime import Target
+from flyq.client.backup.catalog import list_backups, missing_topic
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.retention import Retention
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
 from flyq.model.config_input import normalize_config
-from flyq.model.errors import CorruptState, UnknownTopic
+from flyq.model.errors import CorruptState, FlyqError, UsageError
 from flyq.model.limits import MAX_BROKERS
-from flyq.model.nearest import did_you_mean
-from flyq.model.units import format_size
+from flyq.model.units import format_size, parse_duration_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
 
 
+def _format_time(ms: int) -> str:
+    return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+_LIST_COLUMNS = (
+    Column("BACKUP", "backup_id"),
+    Column("CREATED", "created_ms", _format_time),
+    Column("TOPICS", "topics", lambda topics: str(len(topics)), number=True),
+    Column("SIZE", "size_bytes", format_size, number=True),
+    Column("HELD", "held", lambda held: "yes" if held else "no"),
+)
 _COLUMNS = (
     Column("TOPIC", "name"),
     Column("PARTITIONS", "partitions", number=True),
@@ -55,37 +68,58 @@ _RESTORE_COLUMNS = (
     Column("ACTION", "already_restored", lambda done: "none (already restored)" if done else "restore"),
 )
 
-_directory_argument = click.argument("path", metavar="DIR")
+_directory_argument = click.argument("path", metavar="LOCATION")
 _manifest_option = click.option(
     "--manifest",
     "name",
     default=MANIFEST,
     metavar="NAME",
-    help="Use the earlier backup in DIR that has this manifest file. `backup verify` lists the names.",
+    help="Use the backup that has this manifest file. `--manifest manifest-ID` is the same as `--backup ID`.",
+)
+_backup_option = click.option(
+    "--backup", "backup_id", metavar="ID", help="Use this backup, as shown by `backup list`.  [default: the latest]"
 )
 
 
 @click.group(epilog=EXIT_CODES)
 def backup() -> None:
-    """Create, verify and restore backups."""
+    """Create, list, verify and restore backups.
+
+    LOCATION is a directory, or a URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. URLs require
+    flyq[cloud], and take their credentials from the provider's environment variables.
+    """
 
 
 @backup.command(epilog=EXIT_CODES)
 @_directory_argument
 @click.option("--full", is_flag=True, help="Copy all records again, for example to repair a damaged backup.")
+@click.option("--keep", type=click.IntRange(1), metavar="N", help="Keep the newest N backups, including this one.")
+@click.option("--keep-for", metavar="DURATION", help="Keep each backup for this long after the next one replaced it.")
 @dry_run_option
 @progress_option
 @format_option
 @target_options
-def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, target: Target) -> None:
-    """Back up a running cluster, or update the backup in DIR.
+def create(
+    path: str,
+    full: bool,
+    keep: int | None,
+    keep_for: str | None,
+    dry_run: bool,
+    no_progress: bool,
+    form: str,
+    target: Target,
+) -> None:
+    """Add a backup of a running cluster to LOCATION, and remove expired backups.
 
-    Requires a superuser. If the command fails, the previous backup remains valid.
+    Requires a superuser. If the command fails, the earlier backups remain valid. A backup is kept if --keep or
+    --keep-for keeps it. If neither is given, they are 3 and 7d, and the last backup of a deleted topic is kept too.
 
     \b
     Examples:
       flyq admin backup create /backups/flyq
+      flyq admin backup create s3://backups/flyq --keep-for 30d
     """
+    retention = Retention(keep, None if keep_for is None else _parse_age(keep_for))
     directory = BackupDirectory(path)
     if dry_run:
         target.run(_preview_backup, directory, form)
@@ -93,7 +127,7 @@ def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, t
 
     async def run(client: Client) -> dict[str, Any]:
         with directory.opened(write=True), _progress("copying", None, no_progress) as advance:
-            job = BackupRun(Remote(client), directory, advance, full=full)
+            job = BackupRun(Remote(client), directory, advance, full=full, retention=retention)
             manifest = await job.run(SystemClock().wall_ms())
             reused = {file.name for file in job.previous.files()} if job.previous else set()
             copied = sum(file.size for file in manifest.files() if file.name not in reused)
@@ -108,12 +142,39 @@ def create(path: str, full: bool, dry_run: bool, no_progress: bool, form: str, t
     _print_backup(form, document, f"{format_size(document['copied_bytes'])} copied")
 
 
+@backup.command("list", epilog=EXIT_CODES)
+@_directory_argument
+@format_option
+def list_command(path: str, form: str) -> int:
+    """List the backups in LOCATION, newest first, without a cluster.
+
+    SIZE includes the data that a backup shares with others. A held backup may have the only copy of a deleted topic
+    or a truncated partition.
+
+    \b
+    Examples:
+      flyq admin backup list /backups/flyq
+    """
+    directory = BackupDirectory(path)
+    errors: list[FlyqError] = []
+    with directory.opened():
+        backups = list(list_backups(directory, errors.append))
+    if errors and not backups:
+        raise errors[0]
+    rows = [{key: value for key, value in asdict(info).items() if key != "warnings"} for info in backups]
+    emit(form, {"backups": rows}, rows, _LIST_COLUMNS)
+    for error in errors:
+        note(f"flyq: error: {error.message}")
+    return FAILED if errors else OK
+
+
 @backup.command(epilog=EXIT_CODES)
 @_directory_argument
+@_backup_option
 @_manifest_option
 @progress_option
 @format_option
-def verify(path: str, name: str, no_progress: bool, form: str) -> int:
+def verify(path: str, backup_id: str | None, name: str, no_progress: bool, form: str) -> int:
     """Check every file of a backup, without a cluster.
 
     \b
@@ -122,7 +183,7 @@ def verify(path: str, name: str, no_progress: bool, form: str) -> int:
     """
     directory = BackupDirectory(path)
     with directory.opened():
-        manifest = directory.read_manifest(name)
+        manifest = _read_manifest(directory, backup_id, name)
         problems = _verify(directory, manifest, None, no_progress)
         document = _describe(directory, manifest)
     document["problems"] = [{"file": file, "message": message} for file, message in problems.items()]
@@ -146,6 +207,7 @@ def verify(path: str, name: str, no_progress: bool, form: str) -> int:
     default=None,
     help="Restore users, tokens, ACLs and quotas.  [default: on, unless topics are named]",
 )
+@_backup_option
 @_manifest_option
 @dry_run_option
 @yes_option
@@ -159,6 +221,7 @@ def restore(
     replication_factor: int | None,
     configs: tuple[str, ...],
     access: bool | None,
+    backup_id: str | None,
     name: str,
     dry_run: bool,
     yes: bool,
@@ -189,8 +252,8 @@ def restore(
         return document
 
     with directory.opened():
-        manifest = directory.read_manifest(name)
-        topics = _select_topics(manifest, names, regex) if names else None
+        manifest = _read_manifest(directory, backup_id, name)
+        topics = _select_topics(directory, manifest, names, regex) if names else None
         if _verify(directory, manifest, topics, no_progress):
             raise CorruptState("the backup is damaged; nothing was restored")
         options = RestoreOptions(topics, replication_factor, overrides, not names if access is None else access)
@@ -220,10 +283,25 @@ async def _restore(job: RestoreRun, plan: RestorePlan, no_progress: bool) -> Non
         raise
 
 
-def _select_topics(manifest: Manifest, names: tuple[str, ...], regex: bool) -> list[str]:
+def _parse_age(text: str) -> int:
+    """Require a unit: as milliseconds, `--keep-for 30` would remove the whole history."""
+    if not any(map(str.isalpha, text)):
+        raise UsageError(f"--keep-for {text!r} needs a unit, as in 30d or 12h")
+    return parse_duration_ms(text, could_mean_months=True)
+
+
+def _read_manifest(directory: BackupDirectory, backup_id: str | None, name: str) -> Manifest:
+    if name == MANIFEST:
+        return directory.read_backup(backup_id)
+    if backup_id is not None:
+        raise UsageError("--backup and --manifest cannot be combined")
+    return directory.read_manifest(name)
+
+
+def _select_topics(directory: BackupDirectory, manifest: Manifest, names: tuple[str, ...], regex: bool) -> list[str]:
     for name in names:
         if not manifest.partitions.keys() & matching([name], manifest.partitions, regex=regex):
-            raise UnknownTopic(f"the backup has no topic {name!r}{did_you_mean(name, manifest.partitions)}")
+            raise missing_topic(directory, manifest, name)
     return matching(names, manifest.partitions, regex=regex)
 
 
@@ -259,10 +337,9 @@ def _print_backup(form: str, document: dict[str, Any], outcome: str) -> None:
         emit_json(document)
         return
     emit_table(document["topics"], _COLUMNS)
-    created = datetime.fromtimestamp(document["created_ms"] / 1000, UTC)
-    print(f"backup of {created:%Y-%m-%d %H:%M:%S} UTC: {format_size(document['size_bytes'])}, {outcome}")
+    print(f"backup of {_format_time(document['created_ms'])}: {format_size(document['size_bytes'])}, {outcome}")
     if document["kept_manifests"]:
-        print(f"earlier backups: {', '.join(document['kept_manifests'])}")
+        print(f"earlier backups: {len(document['kept_manifests'])}; `flyq admin backup list` shows them")
 
 
 def _preview(plan: RestorePlan, form: str) -> dict[str, Any]:

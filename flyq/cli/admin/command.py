@@ -20,7 +20,7 @@ SUBCOMMANDS = {
     "transactions": ("flyq.cli.admin.transactions:transactions", "Inspect and abort transactions."),
     "configs": ("flyq.cli.admin.configs:configs", "Manage topic configuration and cluster-wide defaults."),
     "cluster": ("flyq.cli.admin.cluster:cluster", "Create, describe and check a cluster."),
-    "backup": ("flyq.cli.admin.backup:backup", "Create, verify and restore backups."),
+    "backup": ("flyq.cli.admin.backup:backup", "Create, list, verify and restore backups."),
     "audit": ("flyq.cli.admin.audit:audit", "List and verify the audit log."),
     "users": ("flyq.cli.admin.users:users", "Manage users."),
     "certificates": ("flyq.cli.admin.certificates:certificates", "Issue and renew TLS certificates."),

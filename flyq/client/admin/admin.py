@@ -5,6 +5,7 @@ Operations that need paging, batching or several requests are implemented in the
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
@@ -18,7 +19,8 @@ from flyq.client.admin.reassignments import Reassignment, ReassignmentAdmin
 from flyq.client.admin.security import TIMEOUT_MS, SecurityAdmin
 from flyq.client.admin.topics import BrokerLog, TopicAdmin, TopicOutcome, config_strings
 from flyq.client.admin.transactions import TransactionAdmin, TransactionalIdName
-from flyq.client.arguments import checked_methods, to_ms, to_seconds, to_timestamp
+from flyq.client.arguments import checked_methods, to_ms, to_seconds, to_timestamp, topic_names
+from flyq.client.backup.info import BackupInfo
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.consumer.lag import Lag
@@ -62,6 +64,7 @@ class Admin:
     """
 
     def __init__(self, cluster: Cluster) -> None:
+        self._connections = cluster
         self._executor = RequestExecutor(cluster)
         self._topics = TopicAdmin(self._executor)
         self._groups = GroupAdmin(self._executor)
@@ -1228,3 +1231,108 @@ class Admin:
         request = s.AlterQuotaRequest(subject, limits, list(remove), TIMEOUT_MS, validate_only)
         response = await self._executor.write(apis.ALTER_QUOTA, request, TIMEOUT_MS)
         return response.limits
+
+    # -- backups --------------------------------------------------------------------------------------------
+
+    async def create_backup(
+        self,
+        location: str | os.PathLike[str],
+        *,
+        keep: int | None = None,
+        keep_for_ms: int | timedelta | None = None,
+        full: bool = False,
+    ) -> BackupInfo:
+        """Add a backup of the cluster, and remove the backups that have expired. Requires a superuser.
+
+        A backup is kept if either limit keeps it. If neither is given, the limits are 3 backups and 7 days, and the
+        last backup of a deleted topic or a truncated partition is kept as well.
+
+        Args:
+            location: A directory, or an `s3://`, `gs://` or `az://` URL, which requires `flyq[cloud]`.
+            keep: Keep this many backups, including the new one.
+            keep_for_ms: Keep each backup for this long after the next one replaced it.
+            full: Copy all records again, instead of sharing them with the previous backup.
+
+        Returns:
+            The new backup, with any warnings.
+
+        Raises:
+            UsageError: The location or a limit is invalid.
+            ForeignFolder: The location holds other files, or the backups of another cluster.
+            DataFolderLocked: Another command is using the directory, or a concurrent backup finished first.
+            StorageFailed: The location cannot be read or written.
+        """
+        from flyq.client.backup import operations
+
+        return await operations.create(self._connections, os.fspath(location), keep, to_ms(keep_for_ms), full=full)
+
+    async def list_backups(self, location: str | os.PathLike[str]) -> list[BackupInfo]:
+        """Return the backups at a location, newest first.
+
+        Args:
+            location: A directory or a URL, as for `create_backup`.
+
+        Raises:
+            CorruptState: The location holds no backup, or a manifest is damaged.
+        """
+        from flyq.client.backup import operations
+
+        return await operations.list_backups(os.fspath(location))
+
+    async def verify_backup(self, location: str | os.PathLike[str], *, backup_id: str | None = None) -> BackupInfo:
+        """Read and check every file of a backup.
+
+        Args:
+            location: A directory or a URL, as for `create_backup`.
+            backup_id: The backup to check. The default is the latest.
+
+        Returns:
+            The backup, which is intact.
+
+        Raises:
+            CorruptState: A file is damaged or missing.
+            UsageError: There is no backup with this ID.
+        """
+        from flyq.client.backup import operations
+
+        return await operations.verify(os.fspath(location), backup_id)
+
+    async def restore_backup(
+        self,
+        location: str | os.PathLike[str],
+        topics: Iterable[str] | None = None,
+        *,
+        backup_id: str | None = None,
+        replication_factor: int | None = None,
+        configs: TopicConfigs | None = None,
+        access: bool | None = None,
+    ) -> list[str]:
+        """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
+
+        Args:
+            location: A directory or a URL, as for `create_backup`.
+            topics: The topics to restore, with their group offsets. The default is everything.
+            backup_id: The backup to restore. The default is the latest.
+            replication_factor: The number of replicas of every restored partition.
+            configs: Settings to override on every restored topic.
+            access: Whether to restore users, tokens, ACLs and quotas. The default is true unless `topics` is given.
+
+        Returns:
+            Warnings, such as settings that differ from the original cluster's.
+
+        Raises:
+            CorruptState: The backup is damaged. Nothing was restored.
+            UnknownTopic: The backup lacks one of `topics`.
+            TopicExists: A topic exists in the cluster. A restore never overwrites data.
+            GroupHasMembers: A group whose offsets would be restored has members.
+        """
+        from flyq.client.backup import operations
+        from flyq.client.backup.plan import RestoreOptions
+
+        options = RestoreOptions(
+            topics=None if topics is None else list(topic_names([topics])),
+            replication_factor=replication_factor,
+            configs=config_strings(configs or {}),
+            access=topics is None if access is None else access,
+        )
+        return await operations.restore(self._connections, os.fspath(location), backup_id, options)

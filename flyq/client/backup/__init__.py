@@ -1,1 +1,1 @@
-"""Backup and restore, as used by `flyq admin backup`."""
+"""Backup and restore, as used by `flyq admin backup` and `Admin`."""

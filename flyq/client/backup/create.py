@@ -6,15 +6,19 @@ The Raft index of that metadata is the backup's *cut*: a restore keeps only the 
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import secrets
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
 
-from flyq.client.backup.directory import MANIFEST, BackupDirectory
-from flyq.client.backup.manifest import Manifest, PartitionBackup, encode_manifest
+from flyq.client.backup.directory import BackupDirectory, manifest_name
+from flyq.client.backup.history import History
+from flyq.client.backup.manifest import Manifest, PartitionBackup
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
-from flyq.model.errors import ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic
+from flyq.client.backup.retention import Retention
+from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 
 _MAX_CUTS = 20
@@ -24,17 +28,26 @@ class BackupRun:
     """Writes one backup to a directory that is open for writing.
 
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
-    previous backup is reused.
+    previous backup is reused. `retention` selects the earlier backups to keep. The constructor does blocking I/O.
     """
 
     def __init__(
-        self, remote: Remote, directory: BackupDirectory, on_progress: Callable[[int], None], *, full: bool = False
+        self,
+        remote: Remote,
+        directory: BackupDirectory,
+        on_progress: Callable[[int], None],
+        *,
+        full: bool = False,
+        retention: Retention | None = None,
     ) -> None:
         self._remote = remote
         self._directory = directory
         self._on_progress = on_progress
         self._full = full
-        self.previous = directory.read_manifest() if MANIFEST in directory.names() else None
+        self._retention = retention or Retention()
+        directory.check_destination()
+        self._history = History(directory)
+        self.previous = self._history.latest
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
         )
@@ -47,7 +60,6 @@ class BackupRun:
 
     async def validate(self) -> ClusterMetadata:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
-        self._directory.check_destination()
         metadata = await self._remote.metadata()
         if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
             raise ForeignFolder(
@@ -57,20 +69,24 @@ class BackupRun:
         return metadata
 
     async def run(self, now_ms: int) -> Manifest:
-        """Write the backup. Raises `FlyqError` or `OSError`, in which case the previous backup stays valid."""
+        """Write the backup. Raises `FlyqError` or `OSError`, in which case the earlier backups stay valid."""
         metadata = await self.validate()
-        self._directory.remove_unused()
         try:
-            with ThreadPoolExecutor(CONCURRENCY) as workers:
-                metadata = await self._copy_all(metadata, workers)
-            metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
-            copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
-            transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
-            manifest = Manifest(secrets.token_hex(8), now_ms, metadata, copied, self._cut if transactional else 0)
-            self._commit(manifest)
-        finally:
-            self._directory.remove_unused()
+            async with _worker_threads() as workers:
+                await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
+                manifest = self._manifest(await self._copy_all(metadata, workers), now_ms)
+                await asyncio.wrap_future(workers.submit(self._commit, manifest))
+        except BaseException:
+            async with _worker_threads() as workers:
+                await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
+            raise
         return manifest
+
+    def _manifest(self, metadata: ClusterMetadata, now_ms: int) -> Manifest:
+        metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
+        copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
+        transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
+        return Manifest(secrets.token_hex(8), now_ms, metadata, copied, self._cut if transactional else 0)
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
         """Copy all partitions, and return the metadata at the cut that the copies are consistent with (T12).
@@ -122,7 +138,8 @@ class BackupRun:
         return None
 
     def _has_files(self, partition: PartitionBackup) -> bool:
-        problem = next(filter(None, map(self._directory.size_problem, partition.files)), "")
+        problems = (self._directory.size_problem(file, self._history.sizes) for file in partition.files)
+        problem = next(filter(None, problems), "")
         if problem:
             self.warnings.append(f"{problem}; the partition was copied again")
         return not problem
@@ -131,12 +148,27 @@ class BackupRun:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
         deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
-        # Keep the previous backup if the cluster has lost records, because that backup may hold their only copy.
+        listing = self._history.commit(manifest, self._retention, hold_previous=bool(losses))
         if losses and self.previous is not None:
-            name = self._directory.preserve_backup(self.previous)
-            losses = [f"{loss}; the previous backup is kept as {name}" for loss in losses]
+            fate = f"is kept as {manifest_name(self.previous.backup_id)}"
+            if all(backup.backup_id != self.previous.backup_id for backup in manifest.history or ()):
+                fate = "is not kept, as requested"
+            losses = [f"{loss}; the previous backup {fate}" for loss in losses]
         self.warnings += losses
-        self._directory.replace(MANIFEST, encode_manifest(manifest))
+        try:
+            self._history.prune(manifest, listing)
+        except (FlyqError, OSError) as error:
+            self.warnings.append(f"the backup is complete, but unused files were not removed: {error}")
+
+
+@contextlib.asynccontextmanager
+async def _worker_threads() -> AsyncIterator[Executor]:
+    """Yield an executor, and wait for its work even if cancelled: no write may outlast the directory's lock."""
+    with ThreadPoolExecutor(2 * CONCURRENCY) as workers:  # each copy appends to one file and finishes another
+        try:
+            yield workers
+        finally:
+            await asyncio.to_thread(workers.shutdown)
 
 
 def _identity(topic: ExportedTopic) -> tuple[str, int, int]:

@@ -1,26 +1,36 @@
-"""Reads, verifies and cleans a backup directory. All I/O in this module is blocking."""
+"""Reads and verifies the backups in a directory, local or in object storage. All I/O in this module is blocking."""
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.client.backup.manifest import DATA_FILE, DataFile, Manifest, decode_manifest, encode_manifest
+from flyq.client.backup.location import open_storage
+from flyq.client.backup.manifest import DataFile, Manifest, decode_manifest
+from flyq.client.backup.storage import LOCK, NewFile, Storage
 from flyq.host.filesystem import DISK_FULL_ERRNOS
-from flyq.host.private_directory import PrivateDirectory
-from flyq.model.errors import CorruptState, DataFolderLocked, ForeignFolder, StorageFailed, StorageFull, UsageError
+from flyq.model.errors import (
+    CorruptState,
+    DataFolderLocked,
+    ForeignFolder,
+    StorageFailed,
+    StorageFull,
+    UnsupportedVersion,
+    UsageError,
+)
 from flyq.model.limits import GIB, MAX_BATCH_BYTES, MIB
 from flyq.records.batch_scan import MAX_OFFSET, scan_run
 from flyq.records.header import HEADER_SIZE, claimed_size, parse_header
 
 MANIFEST = "manifest"
 CHUNK_BYTES = 4 * MIB
-_LOCK = "backup.lock"
-_PRESERVED_MANIFEST_NAME = re.compile(r"manifest-[0-9a-f]{16}")
+_VERIFY_THREADS = 4
+_EARLIER_MANIFEST = re.compile(r"manifest-([0-9a-f]{16})")
 _MAX_MANIFEST_BYTES = GIB
 
 
@@ -44,17 +54,38 @@ def leading_batches(data: memoryview, offset: int, *, below: int = MAX_OFFSET, c
     return Chunk(data[:position], offset, last_epoch)
 
 
-class BackupDirectory(PrivateDirectory):
-    """A directory of immutable data files. A backup takes effect when its manifest replaces the previous one."""
+def manifest_name(backup_id: str) -> str:
+    """Return the name under which a backup's manifest is kept once it is no longer the latest."""
+    return f"{MANIFEST}-{backup_id}"
+
+
+def earlier_id(name: str) -> str | None:
+    """Return the backup ID in the name of an earlier manifest, or None for any other name."""
+    match = _EARLIER_MANIFEST.fullmatch(name)
+    return match[1] if match else None
+
+
+class BackupDirectory:
+    """The backups at one location: manifests, and the immutable data files that they share.
+
+    `location` is a local directory or the URL of a prefix in object storage. Raises `UsageError` if it is invalid.
+    """
+
+    def __init__(self, location: str | Storage) -> None:
+        self.storage = open_storage(location) if isinstance(location, str) else location
+        self.path, self.path_of, self.file_bytes = self.storage.path, self.storage.path_of, self.storage.file_bytes
+        self.created: list[str] = []
+        """The names that were passed to `open_new`."""
 
     @contextlib.contextmanager
     def opened(self, *, write: bool = False) -> Iterator[None]:
-        """Lock the directory, and convert any `OSError` in the block to a `FlyqError`."""
+        """Lock the directory if it is local, and convert any `OSError` in the block to a `FlyqError`."""
         try:
             if write:
-                self.create()
+                self.created = []
+                self.storage.create()
                 self.check_destination()
-            with self.lock(_LOCK, exclusive=write):
+            with self.storage.access(write=write):
                 yield
         except BlockingIOError:
             raise DataFolderLocked(f"{self.path} is in use by another backup command") from None
@@ -66,49 +97,81 @@ class BackupDirectory(PrivateDirectory):
 
     def check_destination(self) -> None:
         """Raise `ForeignFolder` if the directory holds something other than a backup."""
-        names = {name for name in self.names() if name != "lost+found" and not name.startswith(".")}
-        if names and not names & {_LOCK, MANIFEST}:
+        names = {name for name in self.storage.listing() if name != "lost+found" and not name.startswith(".")}
+        if names and not names & {LOCK, MANIFEST}:
             raise ForeignFolder(f"{self.path} is not empty and is not a backup; use a new directory")
+
+    def open_new(self, name: str) -> NewFile:
+        self.created.append(name)
+        return self.storage.new_file(name)
+
+    def read_latest(self) -> tuple[Manifest | None, object]:
+        """Return the latest manifest and its version in the storage, or two Nones if there is no backup."""
+        return self._read(MANIFEST)
+
+    def read_earlier(self, backup_id: str) -> Manifest | None:
+        """Return the manifest of an earlier backup, or None if it has been removed."""
+        return self._read(manifest_name(backup_id))[0]
+
+    def _read(self, name: str) -> tuple[Manifest | None, object]:
+        try:
+            data, version = self.storage.read_versioned(name, _MAX_MANIFEST_BYTES + 1)
+        except FileNotFoundError:
+            return None, None
+        if len(data) > _MAX_MANIFEST_BYTES:
+            raise CorruptState(f"{self.path_of(name)} is too large to be a backup manifest")
+        return decode_manifest(data, self.path_of(name)), version
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
-        if name != MANIFEST and not _PRESERVED_MANIFEST_NAME.fullmatch(name):
+        if name != MANIFEST and not earlier_id(name):
             raise UsageError(
                 f"{name!r} is not a manifest name; use one of: {', '.join([MANIFEST, *self.earlier_manifests()])}"
             )
-        path = self.path_of(name)
-        try:
-            size = self.size(name)
-        except FileNotFoundError:
-            raise CorruptState(f"{path} is missing: this is not a backup, or it was never completed") from None
-        if size > _MAX_MANIFEST_BYTES:
-            raise CorruptState(f"{path} is too large to be a backup manifest")
-        return decode_manifest(bytes(self.read(name, size)), path)
+        manifest, _ = self._read(name)
+        if manifest is None:
+            raise CorruptState(f"{self.path_of(name)} is missing: this is not a backup, or it was never completed")
+        return manifest
 
-    def preserve_backup(self, manifest: Manifest) -> str:
-        """Keep a backup that is about to be replaced, by copying its manifest to a new name. Return that name."""
-        name = f"{MANIFEST}-{manifest.backup_id}"
-        self.replace(name, encode_manifest(manifest))
-        return name
+    def read_backup(self, backup_id: str | None) -> Manifest:
+        """Return the manifest of the backup with this ID, or of the latest. Raises the same as `read_manifest`."""
+        if backup_id is None:
+            return self.read_manifest()
+        # Try the earlier ones first, so that they can be restored even if the latest manifest is damaged.
+        earlier = self.read_earlier(backup_id) if earlier_id(manifest_name(backup_id)) else None
+        manifest = earlier or self.read_manifest()
+        if manifest.backup_id != backup_id:
+            raise UsageError(f"{self.path} has no backup {backup_id!r}; `flyq admin backup list` shows the IDs")
+        return manifest
 
     def earlier_manifests(self) -> list[str]:
-        return list(filter(_PRESERVED_MANIFEST_NAME.fullmatch, self.names()))
+        return sorted(filter(earlier_id, self.storage.listing()))
 
-    def remove_unused(self) -> None:
-        """Delete the data files that no manifest lists."""
-        self.sync()  # if the last backup was killed, its manifest may not be durable yet; flush it before deleting
-        names = self.names()
-        manifests = {MANIFEST, *self.earlier_manifests()}.intersection(names)
-        used = {file.name for name in manifests for file in self.read_manifest(name).files()}
-        for name in names:
-            if name not in used and re.match(DATA_FILE, name):
-                self.remove(name)
+    def earlier_ids(self, latest: Manifest | None) -> list[str]:
+        """Return the IDs of the backups that are kept besides `latest`, newest first."""
+        if latest is not None and latest.history is not None:
+            return [backup.backup_id for backup in latest.history]
+        created = {key: self._created_ms(key) for key in filter(None, map(earlier_id, self.earlier_manifests()))}
+        if latest is not None:
+            created.pop(latest.backup_id, None)  # copied by a run that failed before its commit
+        return sorted(created, key=created.__getitem__, reverse=True)
 
-    def size_problem(self, file: DataFile) -> str:
-        """Return a message if the file is missing or has the wrong size, or else an empty string."""
+    def _created_ms(self, backup_id: str) -> int:
+        try:
+            return self.read_manifest(manifest_name(backup_id)).created_ms
+        except (CorruptState, UnsupportedVersion):
+            return 0  # reported when its contents are needed
+
+    def size_problem(self, file: DataFile, listing: Mapping[str, int] | None = None) -> str:
+        """Return a message if the file is missing or has the wrong size, or else an empty string.
+
+        A `listing` of the storage saves one request per file.
+        """
+        if listing is not None and listing.get(file.name) == file.size:
+            return ""
         path = self.path_of(file.name)
         try:
-            size = self.size(file.name)
+            size = self.storage.size(file.name)
         except FileNotFoundError:
             return f"{path} is missing"
         return "" if size == file.size else f"{path} is damaged: it has {size} bytes instead of {file.size}"
@@ -117,9 +180,9 @@ class BackupDirectory(PrivateDirectory):
         """Read a file, checking its offsets but no checksums. Raises `CorruptState`."""
         position, offset = 0, file.base_offset
         while position < file.size or offset != file.next_offset:
-            data = self.read(file.name, min(chunk_bytes, max(file.size - position, 0)), position)
+            data = self.storage.read(file.name, min(chunk_bytes, max(file.size - position, 0)), position)
             if len(data) >= HEADER_SIZE and len(data) < (size := claimed_size(data, 0)) <= MAX_BATCH_BYTES:
-                data = self.read(file.name, size, position)
+                data = self.storage.read(file.name, size, position)
             chunk = leading_batches(memoryview(data), offset)
             if not chunk.data:
                 raise CorruptState(f"{self.path_of(file.name)} is damaged: no valid batch at byte {position}")
@@ -128,18 +191,24 @@ class BackupDirectory(PrivateDirectory):
 
     def problems(self, files: Iterable[DataFile], on_progress: Callable[[int], None]) -> dict[str, str]:
         """Verify the size, offsets and checksum of each file. Return the error messages, keyed by file name."""
-        found = {}
-        for file in files:
-            try:
-                problem = self.size_problem(file) or self._checksum_problem(file)
-            except CorruptState as error:
-                problem = error.message
-            except OSError as error:
-                problem = f"{self.path_of(file.name)}: {error.strerror}"
-            if problem:
-                found[file.name] = problem
-            on_progress(file.size)
+        found, files = {}, list(files)
+        workers = ThreadPoolExecutor(_VERIFY_THREADS)
+        try:
+            for file, problem in zip(files, workers.map(self._problem, files), strict=True):
+                if problem:
+                    found[file.name] = problem
+                on_progress(file.size)
+        finally:
+            workers.shutdown(cancel_futures=True)
         return found
+
+    def _problem(self, file: DataFile) -> str:
+        try:
+            return self.size_problem(file) or self._checksum_problem(file)
+        except CorruptState as error:
+            return error.message
+        except OSError as error:
+            return f"{self.path_of(file.name)}: {error.strerror}"
 
     def _checksum_problem(self, file: DataFile) -> str:
         crc = 0

@@ -58,11 +58,25 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
         return sum(file.size for file in self.files)
 
 
+class KeptBackup(msgspec.Struct, omit_defaults=True):
+    """An earlier backup, which was the latest until `replaced_ms`.
+
+    `held` is set if it may hold the only copy of a deleted topic or a truncated partition.
+    """
+
+    backup_id: BackupId
+    replaced_ms: int
+    held: bool = False
+
+
 class Manifest(msgspec.Struct, omit_defaults=True):
     """The contents of one backup. `partitions` is keyed by topic name. `created_ms` is when the backup began.
 
     `cut` is the Raft index of `metadata`, or 0 if no partition is `transactional`. A restore keeps only the
     transactions that had committed by that index (T12).
+
+    `history` has the earlier backups that are kept, newest first. It is None in their own manifests, and in those that
+    FlyQ 0.2 wrote.
     """
 
     backup_id: BackupId
@@ -70,6 +84,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     metadata: ClusterMetadata
     partitions: dict[str, list[PartitionBackup]]
     cut: Id = 0
+    history: list[KeptBackup] | None = None
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:

@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
 from flyq.client.backup.manifest import DataFile, PartitionBackup
 from flyq.client.backup.remote import Remote
-from flyq.host.os_filesystem import OsFile
-from flyq.host.private_directory import append_all
+from flyq.client.backup.storage import NewFile
 from flyq.model.errors import CorruptBatch, LogTruncated, NotAvailable
 from flyq.model.limits import MIB
 from flyq.model.messages.backup import ExportedTopic, ExportRecordsRequest, ExportRecordsResponse
@@ -29,7 +28,7 @@ _MAX_ATTEMPTS = 5
 
 
 class PartitionCopy:
-    """Copies one partition into the backup. A worker thread writes each chunk while the next one is requested.
+    """Copies one partition into the backup. Worker threads write chunks and finish files while the copy goes on.
 
     `cut` is the Raft index of the backup's metadata. The copy includes the marker of every transaction that had ended
     by that index (T12).
@@ -50,8 +49,9 @@ class PartitionCopy:
         self._topic = topic
         self._partition = partition
         self._cut = cut
-        self._file: OsFile | None = None
+        self._file: NewFile | None = None
         self._pending_write: Future[None] | None = None
+        self._pending_finish: Future[None] | None = None
         self.truncated = False
         """Whether the cluster has lost records that were already copied."""
         self.lowest_cut = 0
@@ -61,7 +61,9 @@ class PartitionCopy:
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
         try:
-            return await self._copy(previous, on_progress)
+            backup = await self._copy(previous, on_progress)
+            await _wait_for(self._pending_finish)
+            return backup
         finally:
             self._abandon_file()
 
@@ -142,7 +144,7 @@ class PartitionCopy:
         chunk = leading_batches(data, offset, check_crc=True)
         if len(chunk.data) != len(data):
             raise CorruptBatch(f"{self._topic.name}-{self._partition}: invalid batch at offset {chunk.next_offset}")
-        if self._file is None or backup.files[-1].size >= FILE_BYTES:
+        if self._file is None or backup.files[-1].size >= min(FILE_BYTES, self._directory.file_bytes):
             await self._close_file()
             name = f"{self._topic.topic_id}-{self._partition}-{offset}-{secrets.token_hex(8)}.batches"
             self._file = self._directory.open_new(name)
@@ -152,18 +154,18 @@ class PartitionCopy:
         entry.size += len(data)
         entry.crc32c = crc32c(data, entry.crc32c)
         await self._wait_for_write()
-        self._pending_write = self._workers.submit(append_all, self._file, data)
+        self._pending_write = self._workers.submit(self._file.append, data)
 
     async def _wait_for_write(self) -> None:
-        if self._pending_write is not None:
-            await asyncio.wrap_future(self._pending_write)
+        await _wait_for(self._pending_write)
 
     async def _close_file(self) -> None:
         if self._file is not None:
             await self._wait_for_write()
-            self._pending_write = self._workers.submit(self._file.sync)
-            await self._wait_for_write()
-            self._file.close()
+            await _wait_for(self._pending_finish)
+            file = self._file
+            self._pending_finish = self._workers.submit(file.finish)
+            self._pending_finish.add_done_callback(lambda _: file.close())  # in case it is cancelled before it starts
             self._file = None
 
     def _abandon_file(self) -> None:
@@ -175,3 +177,8 @@ class PartitionCopy:
             file.close()
         else:
             self._pending_write.add_done_callback(lambda _: file.close())
+
+
+async def _wait_for(work: Future[None] | None) -> None:
+    if work is not None:
+        await asyncio.wrap_future(work)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from flyq.client.api import Client
+from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_leaders
 from flyq.host.filesystem import Buffer
@@ -27,11 +27,17 @@ CONCURRENCY = 4
 """The number of partitions copied concurrently. Each has at most two chunks of records in memory."""
 
 
+class _Client(Protocol):
+    """`flyq.Client`, which imports this package."""
+
+    def _require_open_cluster(self) -> Cluster: ...
+
+
 class Remote:
     """The cluster that is backed up or restored. All methods may raise `FlyqError`."""
 
-    def __init__(self, client: Client) -> None:
-        self._cluster = client._require_open_cluster()
+    def __init__(self, client: _Client | Cluster) -> None:
+        self._cluster = client if isinstance(client, Cluster) else client._require_open_cluster()
         self.principal = ""
         """The authenticated principal of this client. Set by `metadata`."""
         self.index = 0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from flyq.broker.services.admin.export import read_for_cut
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.manifest import PartitionBackup
-from flyq.client.backup.partition_copy import PartitionCopy
+from flyq.client.backup.partition_copy import FILE_BYTES, PartitionCopy
 from flyq.model.errors import CorruptLog, FlyqError, LogTruncated, NotAvailable, UnknownTopic
 from flyq.model.ids import PartitionId
 from flyq.model.messages.backup import ExportedTopic, ExportRecordsRequest
@@ -60,6 +60,8 @@ class _Copy(PartitionCopy):
 
 class Backups:
     """Takes one backup after another. It is also the remote, the directory and the executor of their copies."""
+
+    file_bytes = FILE_BYTES
 
     def __init__(self, world: TransactionWorld) -> None:
         self._world, self._rng = world, world.rng

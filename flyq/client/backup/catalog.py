@@ -1,0 +1,47 @@
+"""Describes the backups in a directory, and finds topics in them. All I/O is blocking."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
+from flyq.client.backup.info import BackupInfo
+from flyq.client.backup.manifest import Manifest
+from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, UnsupportedVersion
+from flyq.model.nearest import did_you_mean
+
+
+def describe(manifest: Manifest, *, held: bool = False, warnings: tuple[str, ...] = ()) -> BackupInfo:
+    size, topics = sum(file.size for file in manifest.files()), tuple(manifest.partitions)
+    cluster_id = manifest.metadata.cluster_id
+    return BackupInfo(manifest.backup_id, cluster_id, manifest.created_ms, size, topics, held, warnings)
+
+
+def list_backups(directory: BackupDirectory, on_error: Callable[[FlyqError], None]) -> Iterator[BackupInfo]:
+    """Yield the backups, newest first. `on_error` receives the error of each manifest that cannot be read."""
+    latest = None
+    try:
+        latest = directory.read_manifest()
+        yield describe(latest)
+    except (CorruptState, UnsupportedVersion) as error:
+        on_error(error)
+    history = latest.history if latest else None
+    not_held = {backup.backup_id for backup in history or () if not backup.held}
+    for backup_id in directory.earlier_ids(latest):
+        try:
+            if (manifest := directory.read_earlier(backup_id)) is not None:
+                yield describe(manifest, held=backup_id not in not_held)
+        except (CorruptState, UnsupportedVersion) as error:
+            on_error(error)
+
+
+def missing_topic(directory: BackupDirectory, manifest: Manifest, name: str) -> UnknownTopic:
+    """Return the error for a topic that `manifest` lacks. It names the newest backup that has the topic."""
+    for rank, backup in enumerate(list_backups(directory, lambda error: None)):
+        if name in backup.topics:
+            where = manifest_name(backup.backup_id) if rank else MANIFEST
+            return UnknownTopic(
+                f"this backup has no topic {name!r}, but backup {backup.backup_id} ({where}) has it; "
+                f"select that one with --backup {backup.backup_id}"
+            )
+    return UnknownTopic(f"the backup has no topic {name!r}{did_you_mean(name, manifest.partitions)}")

@@ -1,0 +1,29 @@
+"""The description of a backup in the public API."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class BackupInfo:
+    """One backup.
+
+    Attributes:
+        backup_id: Selects this backup for verifying or restoring.
+        cluster_id: The cluster that was backed up.
+        created_ms: When the backup began, in milliseconds since the Unix epoch.
+        size_bytes: The size of its data files, including those that it shares with other backups.
+        topics: The names of its topics.
+        held: Whether it may hold the only copy of a deleted topic or a truncated partition. The default retention
+            never removes such a backup.
+        warnings: What `create_backup` reported. Empty in the results of other methods.
+    """
+
+    backup_id: str
+    cluster_id: str
+    created_ms: int
+    size_bytes: int
+    topics: tuple[str, ...]
+    held: bool = False
+    warnings: tuple[str, ...] = ()

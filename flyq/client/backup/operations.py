@@ -1,0 +1,85 @@
+"""The backup methods of `Admin`. Blocking I/O runs in worker threads.
+
+`Admin` imports this module on first use, so that other clients start faster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from flyq.client.backup import catalog
+from flyq.client.backup.create import BackupRun
+from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.info import BackupInfo
+from flyq.client.backup.manifest import Manifest
+from flyq.client.backup.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.remote import Remote
+from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.retention import Retention
+from flyq.client.cluster.cluster import Cluster
+from flyq.host.clock import SystemClock
+from flyq.model.config_input import normalize_config
+from flyq.model.errors import CorruptState, FlyqError
+
+
+async def create(
+    cluster: Cluster, location: str, keep: int | None, keep_for_ms: int | None, *, full: bool
+) -> BackupInfo:
+    remote, retention = Remote(cluster), Retention(keep, keep_for_ms)
+    async with _opened(location, write=True) as directory:
+        job = await asyncio.to_thread(BackupRun, remote, directory, _ignore, full=full, retention=retention)
+        manifest = await job.run(SystemClock().wall_ms())
+    return catalog.describe(manifest, warnings=tuple(job.warnings))
+
+
+async def list_backups(location: str) -> list[BackupInfo]:
+    errors: list[FlyqError] = []
+    async with _opened(location) as directory:
+        backups = await asyncio.to_thread(lambda: list(catalog.list_backups(directory, errors.append)))
+    if errors:
+        raise errors[0]
+    return backups
+
+
+async def verify(location: str, backup_id: str | None) -> BackupInfo:
+    async with _opened(location) as directory:
+        return catalog.describe(await asyncio.to_thread(_verified, directory, backup_id, None))
+
+
+async def restore(cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions) -> list[str]:
+    remote, options = Remote(cluster), options._replace(configs=normalize_config(options.configs))
+    async with _opened(location) as directory:
+        topics = None if options.topics is None else list(options.topics)
+        manifest = await asyncio.to_thread(_verified, directory, backup_id, topics)
+        plan = RestorePlan(manifest, await remote.metadata(), options, remote.principal, SystemClock().wall_ms())
+        job = RestoreRun(remote, directory, plan)
+        await job.validate()
+        await job.run(_ignore)
+    return plan.warnings
+
+
+def _verified(directory: BackupDirectory, backup_id: str | None, topics: list[str] | None) -> Manifest:
+    manifest = directory.read_backup(backup_id)
+    for name in topics or ():
+        if name not in manifest.partitions:
+            raise catalog.missing_topic(directory, manifest, name)
+    if problems := list(directory.problems(manifest.files(topics), _ignore).values()):
+        raise CorruptState(f"the backup has {len(problems)} damaged or missing file(s): {'; '.join(problems[:3])}")
+    return manifest
+
+
+@contextlib.asynccontextmanager
+async def _opened(location: str, *, write: bool = False) -> AsyncIterator[BackupDirectory]:
+    directory = BackupDirectory(location)
+    with contextlib.ExitStack() as stack:
+        if directory.storage.has_lock:  # a thread could take the lock after this task is cancelled
+            stack.enter_context(directory.opened(write=write))
+        else:
+            await asyncio.to_thread(stack.enter_context, directory.opened(write=write))
+        yield directory
+
+
+def _ignore(size: int) -> None:
+    pass
