@@ -15,6 +15,7 @@ import tempfile
 import uuid
 from collections.abc import Callable, Sequence
 
+from flyq.host import accelerator
 from flyq.host.fair_turns import yield_gil
 from flyq.host.filesystem import Buffer, DirectoryLock, DiskUsage, File, FileTimes, MappedFile
 from flyq.model.errors import DataFolderLocked
@@ -27,6 +28,12 @@ _UNSUPPORTED = frozenset((errno.ENOTSUP, errno.EINVAL, errno.ENOTTY))
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _IOV_MAX = 1024
 _READ_BYTES = 1024 * 1024
+
+if accelerator.ENABLED:
+    from flyq.host import _compiled
+
+_new_buffer: Callable[[int], bytearray] = _compiled.uninitialized if accelerator.ENABLED else bytearray
+"""Reads overwrite their buffer and remove the rest, so it need not be cleared first."""
 
 
 class OsFile:
@@ -43,7 +50,7 @@ class OsFile:
 
     def pread(self, length: int, offset: int) -> bytearray:
         yield_gil()
-        buffer = bytearray(length)
+        buffer = _new_buffer(length)
         view = memoryview(buffer)
         done = 0
         while done < length:
@@ -58,7 +65,7 @@ class OsFile:
     def pread_cached(self, length: int, offset: int) -> bytearray | None:
         if not _NOWAIT:
             return None
-        buffer = bytearray(length)
+        buffer = _new_buffer(length)
         try:
             count = os.preadv(self._fd, [buffer], offset, _NOWAIT)
         except OSError as error:

@@ -138,7 +138,7 @@ def when_replied(
     if isinstance(result, Reply):
         return respond(result)
     assert result is not None
-    return PendingReply(result if type(result) is EagerFuture else asyncio.ensure_future(result), respond, refuse)
+    return PendingReply(result if isinstance(result, EagerFuture) else asyncio.ensure_future(result), respond, refuse)
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

@@ -17,6 +17,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
@@ -116,6 +117,19 @@ class Converter:
         self._large_job_lock = asyncio.Lock()
         self._waiting_bytes = 0
         self._inline_cost = 0
+        self._shared_reads: dict[tuple[object, ...], Read] | None = None
+
+    @contextmanager
+    def sharing_reads(self) -> Iterator[None]:
+        """Return a context in which equal reads are read, verified and converted only once.
+
+        Nothing may change a partition within the context, so it must not span an `await`.
+        """
+        self._shared_reads = {}
+        try:
+            yield
+        finally:
+            self._shared_reads = None
 
     def join(self) -> None:
         """Refuse further jobs, and block until the threads have exited."""
@@ -136,6 +150,26 @@ class Converter:
         last_epoch: int,
     ) -> Read | asyncio.Future[Any]:
         """Like `read_visible`, but return only batches of the reader's formats."""
+        shared = self._shared_reads
+        if shared is None:
+            return self._read(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
+        key = partition.id, reader, offset, max_bytes, leader_epoch, last_epoch
+        if (known := shared.get(key)) is not None:
+            return known
+        result = self._read(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
+        if not isinstance(result, asyncio.Future) and len(result.data) <= max_bytes:  # a larger one may be discarded
+            shared[key] = result
+        return result
+
+    def _read(
+        self,
+        partition: ServedPartition,
+        reader: Reader,
+        offset: int,
+        max_bytes: int,
+        leader_epoch: int,
+        last_epoch: int,
+    ) -> Read | asyncio.Future[Any]:
         formats = reader.formats
         result = read_visible(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
         if not isinstance(result, asyncio.Future):

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from itertools import takewhile
 from typing import Protocol, TypeAlias
 
@@ -35,7 +37,9 @@ Deadlines: TypeAlias = dict[Sleeper, float]
 class FetchScheduler:
     """Fetches with the same wait expire in arrival order, so they share one timer. Most end before they expire."""
 
-    def __init__(self) -> None:
+    def __init__(self, sharing_reads: Callable[[], AbstractContextManager[None]]) -> None:
+        """Fetches that wake together read within the context `sharing_reads`."""
+        self._sharing_reads = sharing_reads
         self._woken: deque[Sleeper] = deque()
         self._resuming = False
         self._deadlines: dict[int, Deadlines] = {}
@@ -51,8 +55,9 @@ class FetchScheduler:
     def _resume(self) -> None:
         woken, read_bytes = self._woken, 0
         try:
-            while woken and read_bytes < _BYTES_PER_ITERATION:
-                read_bytes += woken.popleft().read_again() + _WAKEUP_COST_BYTES
+            with self._sharing_reads() if len(woken) > 1 else nullcontext():
+                while woken and read_bytes < _BYTES_PER_ITERATION:
+                    read_bytes += woken.popleft().read_again() + _WAKEUP_COST_BYTES
         finally:
             self._resuming = bool(woken)
             if woken:

@@ -59,6 +59,17 @@ async def test_a_parked_fetch_reads_once_per_wakeup(partition: Any, fetch: Any) 
     assert not partition.watchers
 
 
+async def test_fetches_that_wake_together_share_equal_reads(partition: Any, fetch: Any) -> None:
+    equal = [fetch(wanted(), max_wait_ms=10_000) for _ in range(5)]
+    limited = fetch(wanted(max_bytes=3), max_wait_ms=10_000)
+    partition.reads.clear()
+    partition.append(b"abc", b"def")
+    assert [b"".join((await future).payload) for future in (*equal, limited)] == [b"abcdef"] * 5 + [b"abc"]
+    assert len(partition.reads) == 2
+    partition.append(b"ghi")
+    assert b"".join(fetch(wanted()).payload) == b"abcdefghi"
+
+
 async def test_a_cold_read_is_waited_for_and_not_repeated(partition: Any, fetch: Any) -> None:
     partition.append(b"abc")
     partition.cold = asyncio.get_running_loop().create_future()
