@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from functools import partial
+from typing import Any
 
 from kafka.record.util import calc_crc32c
 from msgspec.structs import replace
@@ -144,6 +145,48 @@ async def fetch(p: Probe) -> None:
         await p.step(f"fetch {name}", f.FetchRequest(topics=[f.FetchTopic("", wanted, [f.FetchPartition()])]))
 
 
+async def fetch_sessions(p: Probe) -> None:
+    for version in (12, 16):
+        await fetch_session(p, version)
+
+
+async def fetch_session(p: Probe, version: int) -> None:
+    topic, uuid = await p.topic(f"session{version}", 3)
+    session_id = epoch = 0
+
+    def wanted(*offsets: tuple[int, int]) -> list[f.FetchTopic]:
+        return [f.FetchTopic(topic, uuid, [f.FetchPartition(number, fetch_offset=at) for number, at in offsets])]
+
+    async def step(name: str, as_version: int = version, **fields: Any) -> None:
+        nonlocal session_id, epoch
+        request = f.FetchRequest(**{"session_id": session_id, "session_epoch": epoch} | fields)
+        response = await p.call(request, as_version)
+        if not response.error_code:
+            session_id, epoch = response.session_id or session_id, epoch + 1
+        p.show(f"session v{version} {name}", replace(response, session_id=int(bool(response.session_id))))
+
+    await step("without partitions")
+    await step("add", topics=wanted((0, 0), (1, 0), (2, 0)))
+    await step("idle")
+    records = [w.ProducePartition(number, batch(b"a")) for number in range(3)]
+    await p.call(w.ProduceRequest(topic_data=[w.ProduceTopic(topic, records)]))
+    for turn in range(4):
+        await step(f"full response {turn}", max_bytes=1)
+    await step("advance", topics=wanted((0, 1), (1, 1)))
+    await step("out of range", topics=wanted((2, 9)))
+    await step("error repeated")
+    await step("error gone", topics=wanted((2, 1)))
+    await step("wrong epoch", session_epoch=epoch + 1)
+    await step("negative epoch", session_epoch=-2)
+    await step("other topic keys", 16 if version == 12 else 12)
+    await step("unknown topic", topics=[f.FetchTopic(topic + "x", UNKNOWN_UUID, [f.FetchPartition()])])
+    await step("unknown topic repeated")
+    await step("forget unknown", forgotten_topics_data=[f.ForgottenTopic(topic + "x", UNKNOWN_UUID, [0, 1])])
+    await step("update and forget", topics=wanted((0, 0)), forgotten_topics_data=[f.ForgottenTopic(topic, uuid, [0])])
+    await step("forget all", forgotten_topics_data=[f.ForgottenTopic(topic, uuid, [1, 2])])
+    await step("closed")
+
+
 async def offsets(p: Probe) -> None:
     topic, _ = await p.topic("offsets")
 
@@ -169,4 +212,4 @@ async def offsets(p: Probe) -> None:
 
 
 if __name__ == "__main__":
-    main(metadata, produce, idempotence, fetch, offsets)
+    main(metadata, produce, idempotence, fetch, fetch_sessions, offsets)
