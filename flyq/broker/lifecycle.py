@@ -14,8 +14,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager
+from functools import partial
 
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, StandaloneControlPlane
@@ -286,8 +288,6 @@ class BrokerCore:
         assert control_plane is not None and partitions is not None
         settings = self._settings
         cluster, logs = self._contexts(control_plane, partitions, groups)
-        if partitions.driver is not None:
-            self.registry.scheduler.combining = partitions.driver.combining
         self._process_monitor, lag = start_monitoring(
             logs,
             groups.driver,
@@ -317,6 +317,10 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
             transactions=manager.transactions,
         )  # fmt: skip
+        if partitions.driver is not None:
+            self.registry.scheduler.combining = partial(
+                _combining, partitions.driver.combining, self._services.sharing_reads
+            )
         self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
         serving_wait = ServingWait(settings.broker_id, partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
@@ -461,3 +465,12 @@ class BrokerCore:
     def image(self) -> MetadataImage:
         """The newest applied metadata."""
         return self._control_plane.machine.image if self._control_plane is not None else MetadataImage(self.cluster_id)
+
+
+@contextlib.contextmanager
+def _combining(
+    appends: Callable[[], AbstractContextManager[None]], reads: Callable[[], AbstractContextManager[None]]
+) -> Iterator[None]:
+    """Return the context in which requests that are served together share their appends and reads."""
+    with appends(), reads():
+        yield

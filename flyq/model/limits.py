@@ -91,9 +91,7 @@ MAX_FETCH_BYTES = 16 * MIB
 MAX_FETCH_SESSIONS = 10_000
 """Fetch sessions of one broker. Further clients send full fetches."""
 MAX_FETCH_SESSION_PARTITIONS = 200_000
-"""Partitions in all fetch sessions of one broker, at about 600 bytes each."""
-MAX_KAFKA_SESSION_PARTITIONS = 12_000
-"""Partitions in one Kafka fetch session: as many as a request can name, which bounds the work of one response."""
+"""Partitions in all fetch sessions of one broker, at about 600 bytes each. One holds as many as a request may name."""
 FETCH_SESSION_EVICTION_MS = 120_000
 """A fetch session may be evicted if unused for this long, or at this age for a larger one. Twice the longest wait."""
 MAX_LOOKUP_HITS = 1_000

@@ -38,6 +38,8 @@ from flyq.secondary.search import Query, SearchResult
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
 """Conversion for one response stops after about this many uncompressed bytes."""
 CACHE_BYTES = 16 * MIB
+_MAX_SHARED_BYTES = 4 * MIB
+"""The limit on the reads that `sharing_reads` keeps, unless it keeps only one."""
 _CACHED_PART_OVERHEAD = 600
 _THREADS = 2
 _MAX_JOBS = 4
@@ -118,14 +120,15 @@ class Converter:
         self._waiting_bytes = 0
         self._inline_cost = 0
         self._shared_reads: dict[tuple[object, ...], Read] | None = None
+        self._shared_bytes = 0
 
     @contextmanager
     def sharing_reads(self) -> Iterator[None]:
         """Return a context in which equal reads are read, verified and converted only once.
 
-        Nothing may change a partition within the context, so it must not span an `await`.
+        It must not span an `await`. If a partition grows within the context, a read may lack the newest records.
         """
-        self._shared_reads = {}
+        self._shared_reads, self._shared_bytes = {}, 0
         try:
             yield
         finally:
@@ -157,8 +160,11 @@ class Converter:
         if (known := shared.get(key)) is not None:
             return known
         result = self._read(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
-        if not isinstance(result, asyncio.Future) and len(result.data) <= max_bytes:  # a larger one may be discarded
-            shared[key] = result
+        # A stale empty read would make a fetch sleep although there are records. An oversized one may be discarded.
+        if not isinstance(result, asyncio.Future) and 0 < len(result.data) <= max_bytes:
+            self._shared_bytes += len(result.data)
+            if self._shared_bytes <= _MAX_SHARED_BYTES or not shared:
+                shared[key] = result
         return result
 
     def _read(

@@ -51,6 +51,7 @@ class BrokerServices:
         self._now = asyncio.get_running_loop().time
         authorizer = self._authorizer = RequestAuthorizer(cluster.image, cluster.metrics, auditor.denied)
         self._fetch = FetchHandler(logs, authorizer.require)
+        self.sharing_reads = self._fetch.converter.sharing_reads
         directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
         producer_ids = ProducerIds(cluster)
         dependencies = Dependencies(

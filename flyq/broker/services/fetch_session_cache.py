@@ -72,7 +72,7 @@ class FetchSessionCache:
         size = len(session.slots)
         if size != before:
             self._count(size - before)
-            most = limits.MAX_KAFKA_SESSION_PARTITIONS if reader.kafka else limits.MAX_PARTITIONS_PER_REQUEST
+            most = limits.MAX_KAFKA_PARTITIONS if reader.kafka else limits.MAX_PARTITIONS_PER_REQUEST
             if size > most or not self._has_room(0, 0):
                 self._remove(session, evicted=True)
                 raise FetchSessionNotFound(f"there is no room for a fetch session of {size} partitions")

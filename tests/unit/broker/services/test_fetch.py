@@ -259,3 +259,13 @@ async def test_min_bytes_includes_partitions_that_changed_earlier(make_partition
         partitions[number].append(b"%d" % number)
         await turns()
     assert b"".join((await future).payload) == b"012"
+
+
+async def test_a_shared_read_hides_no_later_records(partition: Any, handler: Any, fetch: Any) -> None:
+    with handler.converter.sharing_reads():
+        assert not fetch(wanted(), max_wait_ms=0).payload
+        partition.append(b"a")
+        assert [list(fetch(wanted()).payload) for _ in range(3)] == [[b"a"]] * 3 and len(partition.reads) == 2
+        partition.append(b"b")
+        future = fetch(wanted(), min_bytes=2, max_wait_ms=60_000)
+    assert (await future).payload == [b"ab"]
