@@ -36,6 +36,18 @@ class Deadlines:
         self.failed_at: float | None = None
         """When the connection failed. It closes once its writes in flight have finished."""
 
+    @property
+    def none_running(self) -> bool:
+        """Whether the connection is in no state that can time out."""
+        return (
+            self.has_first_frame
+            and self.frame_started_at is None
+            and self.memory_wait_since is None
+            and self.paused_at is None
+            and self.closing_since is None
+            and self.failed_at is None
+        )
+
     def end_memory_wait(self, now: float) -> float:
         """End a frame's wait for memory, and return how long it waited."""
         since, self.memory_wait_since = self.memory_wait_since, None

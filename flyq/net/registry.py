@@ -48,6 +48,11 @@ class TrackedConnection(ResponseBuffer, Protocol):
     closed: asyncio.Future[None]
     """Done when the connection has closed."""
 
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether `check_deadlines` has nothing to do, provided that the session is valid and memory is not scarce."""
+        ...
+
     def shut_down(self) -> None:
         """Close the connection after responding to the requests in flight."""
         ...
@@ -262,8 +267,17 @@ class ConnectionRegistry:
             self._contended_since = None
         elif self._contended_since is None:
             self._contended_since = now
-        for connection in (*self.connections, *self.slow_readers):
+        connections = self.connections if self.budget.waiting else self._connections_to_check()
+        for connection in (*connections, *self.slow_readers):
             connection.check_deadlines(now)
+
+    def _connections_to_check(self) -> Iterator[TrackedConnection]:
+        """Skip the idle connections, of which there may be thousands."""
+        requires_login, end_reason = self._session_policy.requires_login(), self._session_policy.end_reason
+        for connection in self.connections:
+            session = connection.peer.session
+            if not connection.is_at_rest or (requires_login if session is None else end_reason(session)):
+                yield connection
 
     def _begin_sweeping(self) -> None:
         if self._sweeper is None:

@@ -362,6 +362,10 @@ class BaseServerConnection(FrameConnection):
             self._deadlines.paused_at = self._loop.time()  # the client is reading, although slowly
         self._unsent = unsent
 
+    @property
+    def is_at_rest(self) -> bool:
+        return self._deadlines.none_running and self._failure is None and not (self._waiting or self._has_acks0_writes)
+
     def check_deadlines(self, now: float) -> None:
         deadlines = self._deadlines
         if deadlines.paused_at is not None:

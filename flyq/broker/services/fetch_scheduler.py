@@ -19,6 +19,9 @@ _BYTES_PER_ITERATION = MIB
 _WAKEUP_COST_BYTES = 8 * KIB
 """Each woken fetch adds this towards `_BYTES_PER_ITERATION`, so one event loop iteration serves at most 128 fetches."""
 _TIMER_RESOLUTION_SECONDS = 0.001
+_LATENESS, _MAX_LATENESS_SECONDS = 0.04, 0.1
+"""A fetch may expire late by this fraction of its wait, up to this limit. Idle consumers then expire in groups, which
+takes less CPU time than waking the process for each."""
 
 
 class Sleeper(Protocol):
@@ -81,7 +84,8 @@ class FetchScheduler:
                     fetch.time_out()
         finally:
             if deadlines:
-                delay = max(next(iter(deadlines.values())) - loop.time(), _TIMER_RESOLUTION_SECONDS)
+                pause = min(wait_ms / 1000 * _LATENESS, _MAX_LATENESS_SECONDS)
+                delay = max(next(iter(deadlines.values())) - loop.time(), pause, _TIMER_RESOLUTION_SECONDS)
                 loop.call_later(delay, self._expire, loop, wait_ms)
             else:
                 del self._deadlines[wait_ms]

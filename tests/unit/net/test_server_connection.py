@@ -220,15 +220,15 @@ async def test_a_peer_that_does_not_read_stops_being_served() -> None:
 
 
 async def test_slow_peers_are_closed_by_the_sweep() -> None:
-    async with served() as (broker, _, port):
+    async with served() as (broker, idle, port):
         silent, silent_writer = await raw(port, b"")
         partial, partial_writer = await raw(port, pack_frame(Kind.HEARTBEAT, 0, 0, 5, b"") + b"FQ")
         assert (await partial.readexactly(FRAME_SIZE))[:2] == b"FQ"
         now = asyncio.get_running_loop().time()
-        for connection in list(broker.registry.connections):
-            connection.check_deadlines(now + limits.HELLO_TIMEOUT_MS / 1000 + 1)
+        broker.registry.sweep(now + limits.HELLO_TIMEOUT_MS / 1000 + 1)
         assert isinstance(await read_error(silent), RequestTimedOut)
         assert isinstance(await read_error(partial), RequestTimedOut)
+        await idle.start_call(apis.METADATA, MetadataRequest())
         silent_writer.close()
         partial_writer.close()
 
