@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -45,7 +46,7 @@ class Fetch:
 @pytest.mark.parametrize(("wait_ms", "lateness"), [(500, 0.02), (60_000, 0.1)])
 def test_fetches_expire_in_groups_and_only_slightly_late(wait_ms: int, lateness: float) -> None:
     loop: Any = Loop()
-    scheduler, fetches = FetchScheduler(), {number / 1000: Fetch(loop) for number in range(1000)}
+    scheduler, fetches = FetchScheduler(nullcontext), {number / 1000: Fetch(loop) for number in range(1000)}
     for start, fetch in fetches.items():
         loop.call_later(start, scheduler.set_timeout, fetch, loop, wait_ms)
     loop.run()
