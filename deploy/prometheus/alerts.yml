@@ -13,6 +13,16 @@ groups:
           description: "Prometheus has not been able to read the metrics of {{ $labels.instance }} ({{ $labels.job }}) for a minute."
           runbook: docs/runbook.md#broker-unreachable
 
+      - alert: FlyqBackupTooOld
+        # Suits daily backups. The metric is absent until the first backup.
+        expr: time() - max by (cluster) (flyq_last_backup_timestamp_seconds) > 36 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.cluster }} is too old"
+          description: "No backup has been completed for {{ $value | humanizeDuration }}."
+          runbook: docs/runbook.md#backup-too-old
+
       - alert: FlyqClusterUnreachable
         expr: flyq_up == 0
         for: 1m

@@ -35,6 +35,8 @@ BROKER_CONFIG_LEVEL = 6
 """Replication throttles that are set per broker."""
 TRANSACTIONS_LEVEL = 7
 """Transactional ids in the metadata, and transactional batches and markers in logs."""
+BACKUP_LEVEL = 8
+"""The time of the last backup, and replacing a topic with a restored one."""
 
-HIGHEST_LEVEL = 7
+HIGHEST_LEVEL = 8
 """The highest level that this version supports."""

@@ -273,6 +273,17 @@ class Partition:
             return result
         return asyncio.ensure_future(self._read_from_disk(offset, max_bytes, watermark))
 
+    async def read_frozen(self, offset: int, max_bytes: int, leader_epoch: int) -> ReadResult:
+        """Read a frozen topic (M13). Raises `NotReady` while its log can still gain committed records."""
+        self._check_epoch(leader_epoch, restore=True)
+        leader = self.replica.leader
+        stable = leader.latest_offset(-1, self._driver.now())
+        if not self.config.restoring or leader.produce_queue.waiting or stable < self.log.log_end_offset:
+            raise NotReady(f"topic {self.topic} still has pending writes or an open transaction")
+        if offset >= stable:
+            return ReadResult(b"", offset, offset)
+        return await self._read_from_disk(offset, max_bytes, stable)
+
     async def _read_from_disk(self, offset: int, max_bytes: int, watermark: int) -> ReadResult:
         result = await self._from_disk(self.log.read, offset, max_bytes, watermark)
         assert result is not None

@@ -26,9 +26,12 @@ from flyq.metadata.commands.commands import (
     DropReplica,
     ElectPreferred,
     FenceBroker,
+    FreezeTopic,
     IsrProposal,
     PartitionAtEpoch,
+    RecordBackup,
     RegisterBroker,
+    ReplaceTopic,
     Resign,
     SetDiskState,
     SetFeatureLevel,
@@ -301,6 +304,22 @@ def transactions_machine() -> MetadataMachine:
     return made
 
 
+LEVEL_8_COMMANDS: dict[str, Command] = {
+    "record_backup": RecordBackup(5_000),
+    "freeze_topic": FreezeTopic(3),
+    "replace_topic": ReplaceTopic(3, 2, CreateTopic("orders", 3, 1, time_ms=6_000)),
+}
+
+
+def backup_machine() -> MetadataMachine:
+    """A recorded backup and a replaced topic, at feature level 8."""
+    made = MetadataMachine(CLUSTER)
+    setup = [RegisterBroker(1, 7, bytes(range(16)), {}, level=8), SetFeatureLevel(8), CreateTopic("orders", 2, 1)]
+    for index, command in enumerate([*setup, *LEVEL_8_COMMANDS.values()], 1):
+        made.apply(index, encode_command(command)).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
@@ -309,6 +328,8 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in SECURITY_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_6_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
+    found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_8_COMMANDS.items()}
+    found["metadata_snapshot_v8"] = backup_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()
     found["metadata_snapshot_v6_throttled"] = throttled_machine().snapshot()

@@ -64,6 +64,10 @@ RESTORE = AuditPolicy(
         f"{message.topic.name} from backup {message.backup_id} ({'begin' if message.complete is None else 'complete'})"
     ]
 )
+RECORD_BACKUP = AuditPolicy(lambda message, image: [f"backup {message.backup_id}"])
+FREEZE = AuditPolicy(
+    lambda message, image: [topic.name if (topic := image.topic_by_id(message.topic_id)) else f"#{message.topic_id}"]
+)
 ACKNOWLEDGE_DATA_LOSS = AuditPolicy(
     lambda message, image: [f"{_partition(message, image)} at recovery epoch {message.recovery_epoch}"]
 )

@@ -347,6 +347,16 @@ _DECLARED = (
         lambda d: restore.RestoreHandlers(d.cluster, d.logs).records,
         acl.SUPERUSER, quotas.RATES, audit.DENIALS_ONLY,
     ),
+    ServiceOperation(
+        "record_backup", bk.RecordBackupRequest, bk.RecordBackupResponse,
+        lambda d: _bind(export.record_backup, d.cluster),
+        acl.SUPERUSER, quotas.RATES, audit.RECORD_BACKUP,
+    ),
+    ServiceOperation(
+        "freeze_topic", bk.FreezeTopicRequest, bk.FreezeTopicResponse,
+        lambda d: restore.RestoreHandlers(d.cluster, d.logs).freeze,
+        acl.SUPERUSER, quotas.RATES, audit.FREEZE,
+    ),
     # Consumer groups
     ServiceOperation(
         "find_coordinator", o.FindCoordinatorRequest, o.FindCoordinatorResponse,

@@ -17,6 +17,7 @@ from flyq.cli.common.options import (
     dry_run_option,
     format_option,
     matching,
+    parse_configs,
     parse_topic_configs,
     progress_option,
     regex_option,
@@ -207,6 +208,8 @@ def verify(path: str, backup_id: str | None, name: str, no_progress: bool, form:
     default=None,
     help="Restore users, tokens, ACLs and quotas.  [default: on, unless topics are named]",
 )
+@click.option("--rename", "renames", multiple=True, metavar="OLD=NEW", help="Restore a topic under another name.")
+@click.option("--replace", is_flag=True, help="Replace existing topics, and keep their records in NAME.replaced-ID.")
 @_backup_option
 @_manifest_option
 @dry_run_option
@@ -221,6 +224,8 @@ def restore(
     replication_factor: int | None,
     configs: tuple[str, ...],
     access: bool | None,
+    renames: tuple[str, ...],
+    replace: bool,
     backup_id: str | None,
     name: str,
     dry_run: bool,
@@ -237,8 +242,10 @@ def restore(
     Examples:
       flyq admin backup restore /backups/flyq
       flyq admin backup restore /backups/flyq orders -c retention.ms=-1
+      flyq admin backup restore /backups/flyq orders --rename orders=orders-old
     """
     directory, overrides = BackupDirectory(path), normalize_config(parse_topic_configs(configs))
+    rename, access = parse_configs(renames, "--rename"), not names if access is None else access
 
     async def run(client: Client, manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
         remote = Remote(client)
@@ -249,6 +256,7 @@ def restore(
         if not dry_run:
             confirm(f"Restore {len(plan.pending)} topic(s) into cluster {plan.additions.cluster_id}?", yes=yes)
             await _restore(job, plan, no_progress)
+            document["warnings"] = plan.warnings + job.warnings
         return document
 
     with directory.opened():
@@ -256,7 +264,7 @@ def restore(
         topics = _select_topics(directory, manifest, names, regex) if names else None
         if _verify(directory, manifest, topics, no_progress):
             raise CorruptState("the backup is damaged; nothing was restored")
-        options = RestoreOptions(topics, replication_factor, overrides, not names if access is None else access)
+        options = RestoreOptions(topics, replication_factor, overrides, access, rename, replace)
         document = target.run(run, manifest, options)
     result = "would restore" if dry_run else "restored"
     if form == JSON:
@@ -281,6 +289,8 @@ async def _restore(job: RestoreRun, plan: RestorePlan, no_progress: bool) -> Non
     except BaseException:
         _warn(["the restore is incomplete; run the same command again to continue"])
         raise
+    finally:
+        _warn(job.warnings)
 
 
 def _parse_age(text: str) -> int:

@@ -1306,6 +1306,8 @@ class Admin:
         replication_factor: int | None = None,
         configs: TopicConfigs | None = None,
         access: bool | None = None,
+        rename: Mapping[str, str] | None = None,
+        replace: bool = False,
     ) -> list[str]:
         """Verify a backup and restore it. Requires a superuser. If it is interrupted, call it again.
 
@@ -1316,14 +1318,16 @@ class Admin:
             replication_factor: The number of replicas of every restored partition.
             configs: Settings to override on every restored topic.
             access: Whether to restore users, tokens, ACLs and quotas. The default is true unless `topics` is given.
+            rename: New names for some of the topics, by their names in the backup.
+            replace: Replace topics that exist. Their records are first copied to `NAME.replaced-ID`.
 
         Returns:
             Warnings, such as settings that differ from the original cluster's.
 
         Raises:
             CorruptState: The backup is damaged. Nothing was restored.
-            UnknownTopic: The backup lacks one of `topics`.
-            TopicExists: A topic exists in the cluster. A restore never overwrites data.
+            UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
+            TopicExists: A topic exists in the cluster, and `replace` is not set.
             GroupHasMembers: A group whose offsets would be restored has members.
         """
         from flyq.client.backup import operations
@@ -1334,5 +1338,7 @@ class Admin:
             replication_factor=replication_factor,
             configs=config_strings(configs or {}),
             access=topics is None if access is None else access,
+            rename=dict(rename or {}),
+            replace=replace,
         )
         return await operations.restore(self._connections, os.fspath(location), backup_id, options)

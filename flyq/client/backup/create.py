@@ -18,8 +18,9 @@ from flyq.client.backup.manifest import Manifest, PartitionBackup
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import Retention
-from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic
-from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic, UnsupportedVersion
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, RecordBackupRequest
+from flyq.protocol import apis
 
 _MAX_CUTS = 20
 
@@ -80,7 +81,16 @@ class BackupRun:
             async with _worker_threads() as workers:
                 await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
             raise
+        await self._record(manifest)
         return manifest
+
+    async def _record(self, manifest: Manifest) -> None:
+        """Update the cluster's last-backup metric. The backup is complete even if this fails."""
+        try:
+            with contextlib.suppress(UnsupportedVersion):  # older brokers have no such metric
+                await self._remote.call(apis.RECORD_BACKUP, RecordBackupRequest(manifest.backup_id))
+        except FlyqError as error:
+            self.warnings.append(f"the backup is complete, but the cluster did not record its time: {error.message}")
 
     def _manifest(self, metadata: ClusterMetadata, now_ms: int) -> Manifest:
         metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]

@@ -57,7 +57,7 @@ async def restore(cluster: Cluster, location: str, backup_id: str | None, option
         job = RestoreRun(remote, directory, plan)
         await job.validate()
         await job.run(_ignore)
-    return plan.warnings
+    return plan.warnings + job.warnings
 
 
 def _verified(directory: BackupDirectory, backup_id: str | None, topics: list[str] | None) -> Manifest:

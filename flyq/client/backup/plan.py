@@ -1,20 +1,23 @@
-"""Decides what a restore adds to a cluster. It never replaces anything that the cluster has. No I/O."""
+"""Decides what a restore adds to a cluster. It never discards anything that the cluster has. No I/O."""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
 
 from flyq.client.backup.manifest import Manifest, PartitionBackup
-from flyq.model.errors import GroupHasMembers, TopicExists
+from flyq.client.backup.set_aside import kept_name
+from flyq.model.errors import GroupHasMembers, TopicExists, UnknownTopic, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
-from flyq.model.names import group_text
+from flyq.model.names import check_changeable, check_topic_name, group_text
+from flyq.model.nearest import did_you_mean
 from flyq.model.security import EVERY_USER, Acl, Operation, ResourceKind
-from flyq.model.topic_config import FOREVER, broker_defaults, describe_config, parse_topic_config
+from flyq.model.topic_config import FOREVER, FROZEN, broker_defaults, describe_config, parse_topic_config
 
 _DEFAULT_REPLICATION_FACTOR = 3
 
@@ -23,20 +26,24 @@ class RestoreOptions(NamedTuple):
     """Options of a restore.
 
     `topics` is None to restore all topics. `configs` holds topic configuration overrides, already normalized. If
-    `access` is true, users, tokens, ACLs and quotas are restored too.
+    `access` is true, users, tokens, ACLs and quotas are restored too. `rename` maps names in the backup to new names.
+    With `replace`, an existing topic is replaced, and its records are kept in another topic.
     """
 
     topics: Sequence[str] | None = None
     replication_factor: int | None = None
     configs: Mapping[str, str] = {}
     access: bool = True
+    rename: Mapping[str, str] = {}
+    replace: bool = False
 
 
 class TopicPlan(NamedTuple):
     """The plan for one topic.
 
     `source_id` is the topic's ID in the backup, and `new` is the topic to create. `complete` means that an earlier run
-    of this restore has already restored the whole topic.
+    of this restore has already restored the whole topic. `marker` is stored with the new topic, and identifies its
+    source to a later run.
     """
 
     source_id: int
@@ -44,10 +51,14 @@ class TopicPlan(NamedTuple):
     min_insync_replicas: int
     partitions: list[PartitionBackup]
     complete: bool
+    marker: str
 
 
 class RestorePlan:
-    """The changes that a restore by the user `principal` will make. Raises `TopicExists` or `GroupHasMembers`."""
+    """The changes that a restore by the user `principal` will make.
+
+    Raises `TopicExists`, `GroupHasMembers`, or for a wrong new name `UnknownTopic`, `InvalidName` or `UsageError`.
+    """
 
     def __init__(
         self, manifest: Manifest, target: ClusterMetadata, options: RestoreOptions, principal: str, now_ms: int
@@ -56,15 +67,18 @@ class RestorePlan:
         self._options, self._now_ms = options, now_ms
         self._existing = {topic.name: topic for topic in target.topics}
         self.backup_id, self.cut = manifest.backup_id, manifest.cut
+        self.replace = options.replace
         self.warnings: list[str] = []
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
         selected = set(manifest.partitions if options.topics is None else options.topics)
+        self._check_renames(selected)
         self.topics = [self._topic(topic) for topic in self._source.topics if topic.name in selected]
         self.pending = [topic for topic in self.topics if not topic.complete]
         self.additions.groups = self._groups()
         if options.access:
             self._add_access(principal)
+        self._warn_of_renamed_access()
         if self._source.acls_enforced and not target.acls_enforced:
             self.warnings.append(
                 "the original cluster enforced ACLs, but this one does not: anyone can access the restored topics"
@@ -84,14 +98,35 @@ class RestorePlan:
                 )
         return missing
 
+    def _check_renames(self, selected: set[str]) -> None:
+        rename = self._options.rename
+        sources: dict[str, str] = {}
+        for old, new in rename.items():
+            if old not in selected:
+                raise UnknownTopic(f"cannot rename {old!r}, which is not being restored{did_you_mean(old, selected)}")
+            check_changeable(check_topic_name(new))
+        for old in sorted(selected):
+            if (other := sources.setdefault(rename.get(old, old), old)) != old:
+                raise UsageError(f"topics {other} and {old} would both be restored as {rename.get(old, old)}")
+
+    def _resumed(self, name: str, marker: str) -> ExportedTopic | None:
+        """Return the topic that an earlier run created, if any. Raises `TopicExists` for one that is in the way."""
+        existing = self._existing.get(name)
+        if existing is None or existing.restored_from == marker:
+            return existing
+        if not self.replace:
+            raise topic_in_the_way(existing)
+        self.warnings.append(
+            f"topic {name} exists and will be replaced; its records, if any, are kept in {kept_name(existing)}, "
+            "without their group offsets"
+        )
+        return None
+
     def _topic(self, topic: ExportedTopic) -> TopicPlan:
-        source, target, existing = self._source, self._target, self._existing.get(topic.name)
-        if existing is not None and existing.restored_from != self.backup_id:
-            state = "is partly restored from another backup" if existing.incomplete else "already exists"
-            raise TopicExists(
-                f"topic {topic.name!r} {state}, and a restore never overwrites data; "
-                "select other topics, or delete the existing topic if its records are no longer needed"
-            )
+        name, marker = self._options.rename.get(topic.name, topic.name), self.backup_id
+        if name != topic.name:  # so that a later run cannot continue this topic with the records of another
+            marker = hashlib.sha256(f"{marker} {topic.name}".encode()).hexdigest()[: len(marker)]
+        source, target, existing = self._source, self._target, self._resumed(name, marker)
         # `broker_configs` are the topic defaults in a broker's config file. Older brokers also report
         # min.insync.replicas, which has no effect in that file, so `broker_defaults` removes the setting.
         defaults = broker_defaults(target.broker_configs) | target.configs | self.additions.configs
@@ -108,27 +143,29 @@ class RestorePlan:
         factor = self._options.replication_factor or min(factor, target.brokers)
         if existing is not None:
             if (existing.configs, existing.replication_factor) != (configs, factor):
-                self.warnings.append(f"topic {topic.name} was created by an earlier run and keeps its settings")
+                self.warnings.append(f"topic {name} was created by an earlier run and keeps its settings")
             configs, factor = existing.configs, existing.replication_factor
         config, partitions = parse_topic_config(defaults | configs), self._manifest.partitions[topic.name]
         min_insync = min(config.min_insync_replicas, factor)
         if factor != topic.replication_factor:
             self.warnings.append(
-                f"topic {topic.name}: the replication factor changes from {topic.replication_factor} to {factor}, "
+                f"topic {name}: the replication factor changes from {topic.replication_factor} to {factor}, "
                 f"with an effective min.insync.replicas of {min_insync}"
             )
         expires = config.deletes and config.retention_ms != FOREVER and config.retention_strategy != "none"
         if expires and any(p.files[0].timestamp < self._now_ms - config.retention_ms for p in partitions if p.files):
             self.warnings.append(
-                f"topic {topic.name} has records older than retention.ms, which can be deleted right after the "
+                f"topic {name} has records older than retention.ms, which can be deleted right after the "
                 "restore; to keep them, restore with -c retention.ms=-1"
             )
-        new = NewTopic(topic.name, topic.partitions, factor, configs)
-        return TopicPlan(topic.topic_id, new, min_insync, partitions, existing is not None and not existing.incomplete)
+        new = NewTopic(name, topic.partitions, factor, configs)
+        complete = existing is not None and not existing.incomplete
+        return TopicPlan(topic.topic_id, new, min_insync, partitions, complete, marker)
 
     def _groups(self) -> list[ExportedGroup]:
         ends = {(t.source_id, number): p.end_offset for t in self.pending for number, p in enumerate(t.partitions)}
         existing = {group.group: group for group in self._target.groups}
+        renamed = {t.topic_id for t in self._source.topics if self._options.rename.get(t.name, t.name) != t.name}
         groups = []
         for group in self._source.groups:
             offsets = [
@@ -137,12 +174,23 @@ class RestorePlan:
                 if (end := ends.get((entry.topic_id, entry.partition))) is not None
             ]
             present = existing.get(group.group) or ExportedGroup(group.group, 0, {}, [])
+            if offsets and present.members and all(entry.topic_id in renamed for entry in offsets):
+                # A copy beside the live topic must not require stopping that topic's consumers.
+                self.warnings.append(f"group {group_text(group.group)} has members, so its offsets are not restored")
+                continue
             if offsets and present.members:
                 raise GroupHasMembers(f"group {group_text(group.group)} has members; stop them to restore its offsets")
             configs = {key: value for key, value in group.configs.items() if key not in present.configs}
             if offsets or (configs and not group.offsets and self._options.topics is None):
                 groups.append(ExportedGroup(group.group, 0, configs, offsets))
         return groups
+
+    def _warn_of_renamed_access(self) -> None:
+        """ACLs name topics, and are never rewritten, because that would grant access that nobody asked for."""
+        acls = [acl for acl in (*self._target.acls, *self.additions.acls) if acl.resource_kind is ResourceKind.TOPIC]
+        for old, new in self._options.rename.items() if self._target.acls_enforced else ():
+            if any(_applies(acl, old) != _applies(acl, new) for acl in acls):
+                self.warnings.append(f"other ACLs apply to {new} than to {old}; check who can access it")
 
     def _add_access(self, principal: str) -> None:
         source, target, additions = self._source, self._target, self.additions
@@ -162,6 +210,21 @@ class RestorePlan:
                 self.warnings.append(f"the ACL `{Acl(*astuple(acl))}` is skipped because it would lock you out")
             elif astuple(acl) not in present:
                 additions.acls.append(acl)
+
+
+def topic_in_the_way(topic: ExportedTopic) -> TopicExists:
+    """Build the error for an existing topic that has the name of one to restore."""
+    if topic.restored_from == FROZEN:
+        return TopicExists(f"topic {topic.name!r} is being replaced; run the restore with --replace to continue")
+    state = "is partly restored from another backup" if topic.incomplete else "already exists"
+    return TopicExists(
+        f"topic {topic.name!r} {state}, and a restore never overwrites data. Name only other topics, use --rename, or "
+        "use --replace, which keeps its records and also works while Kafka producers create the topic automatically"
+    )
+
+
+def _applies(acl: AclInfo, topic: str) -> bool:
+    return topic.startswith(acl.pattern) if acl.prefix else acl.pattern in ("*", topic)
 
 
 def _locks_out(acl: AclInfo, principal: str) -> bool:

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TypeVar
+
+from msgspec.structs import replace
 
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
 from flyq.client.backup.manifest import DataFile, PartitionBackup
-from flyq.client.backup.plan import RestorePlan, TopicPlan
+from flyq.client.backup.plan import RestorePlan, TopicPlan, topic_in_the_way
 from flyq.client.backup.remote import Remote, for_each
+from flyq.client.backup.set_aside import MAX_HOLE_OFFSETS, SetAside, kept_name
 from flyq.model.errors import (
     CorruptState,
     FlyqError,
     GroupHasMembers,
     MetadataConflict,
     OffsetConflict,
+    TopicExists,
     UnknownGroup,
     UserExists,
     error_from_code,
@@ -36,8 +40,7 @@ T = TypeVar("T")
 
 _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
-_MAX_HOLE_OFFSETS = 2**31 - 1
-"""The most offsets that one hole (a batch without records that stands in for missing offsets) can cover."""
+_CREATE_ATTEMPTS = 5
 _END: tuple[Chunk | None, int] = None, 0
 
 
@@ -50,17 +53,33 @@ class RestoreRun:
         self._plan = plan
         self._topic_ids: dict[int, int] = {}
         """Maps each topic ID in the backup to the ID of the restored topic."""
+        self._kept: dict[str, str] = {}
+
+    @property
+    def warnings(self) -> list[str]:
+        """Where this run has kept the records of the topics that it replaced."""
+        return [f"the records that topic {name} had before are in {kept}" for name, kept in sorted(self._kept.items())]
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
-        await for_each(self._plan.pending, lambda topic: self._restore_topic(topic, validate_only=True))
+        cluster = await self._remote.metadata() if self._plan.replace else None
+
+        async def check(topic: TopicPlan) -> None:
+            if cluster is not None and (existing := _in_the_way(topic, cluster)) is not None:
+                await SetAside(self._remote, existing, cluster).validate()
+                if any(other.name == kept_name(existing) for other in cluster.topics):
+                    return  # an earlier run passed this check
+                topic = topic._replace(new=replace(topic.new, name=kept_name(existing)))  # a name that is still free
+            await self._restore_topic(topic, validate_only=True)
+
+        await for_each(self._plan.pending, check)
 
     async def run(self, on_progress: Callable[[int], None]) -> None:
         """Restore everything. `on_progress` receives the size of each restored chunk."""
         remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
         if additions.configs:
             await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs))
-        await for_each(topics, self._restore_topic)
+        await for_each(topics, self._create_topic)
         await remote.metadata()  # so that the client knows the new topics
         partitions = ((topic, number) for topic in topics for number in range(len(topic.partitions)))
         await for_each(partitions, lambda item: self._restore_partition(*item, on_progress))
@@ -70,11 +89,36 @@ class RestoreRun:
         for quota in additions.quotas:  # restore quotas last, because they may throttle this client
             await remote.call(apis.ALTER_QUOTA, s.AlterQuotaRequest(quota.subject, quota.limits))
 
+    async def _create_topic(self, topic: TopicPlan) -> None:
+        """Create the topic, or replace an existing one. A producer may have created it since the plan was made."""
+        with suppress(TopicExists):
+            await self._restore_topic(topic)
+            return
+        for attempts_left in reversed(range(_CREATE_ATTEMPTS)):
+            cluster = await self._remote.metadata()
+            existing, replaces = _in_the_way(topic, cluster), None
+            if existing is not None and not self._plan.replace:
+                raise topic_in_the_way(existing)
+            with suppress(MetadataConflict) if attempts_left else nullcontext():  # a leader changed
+                if existing is not None:
+                    copy = SetAside(self._remote, existing, cluster)
+                    replaces = await copy.run()
+                    self._kept |= {existing.name: copy.kept_as} if copy.kept_as else {}
+                await self._restore_topic(topic, replaces=replaces)
+                return
+
     async def _restore_topic(
-        self, topic: TopicPlan, complete_topic_id: int | None = None, *, validate_only: bool = False
+        self,
+        topic: TopicPlan,
+        complete_topic_id: int | None = None,
+        *,
+        validate_only: bool = False,
+        replaces: b.ReplacedTopic | None = None,
     ) -> None:
         """Create the topic. With `complete_topic_id`, instead end that topic's restore and open it to clients."""
-        request = b.RestoreTopicRequest(topic.new, self._plan.backup_id, complete_topic_id, validate_only=validate_only)
+        request = b.RestoreTopicRequest(
+            topic.new, topic.marker, complete_topic_id, validate_only=validate_only, replaces=replaces
+        )
         try:
             response, _ = await self._remote.call(apis.RESTORE_TOPIC, request)
         except FlyqError as error:
@@ -117,8 +161,8 @@ class RestoreRun:
     def _chunks(self, partition: PartitionBackup, offset: int) -> Iterator[Chunk]:
         """Yield the batches from `offset` on. Empty "hole" batches fill the offsets before the first file."""
         first = partition.files[0].base_offset if partition.files else partition.start_offset
-        for base in range(offset, first, _MAX_HOLE_OFFSETS):
-            end = min(base + _MAX_HOLE_OFFSETS, first)
+        for base in range(offset, first, MAX_HOLE_OFFSETS):
+            end = min(base + MAX_HOLE_OFFSETS, first)
             yield Chunk(memoryview(hole_batch(base, end - 1, 0)), end, 0)
         for file in partition.files:
             for chunk in self._directory.chunks(file) if file.next_offset > offset else ():
@@ -158,6 +202,10 @@ class RestoreRun:
             _raise_first_error(issued.tokens, MetadataConflict)
         for acls in _pages(additions.acls):
             await call(apis.ALTER_ACLS, s.AlterAclsRequest(acls))
+
+
+def _in_the_way(topic: TopicPlan, cluster: b.ClusterMetadata) -> b.ExportedTopic | None:
+    return next((t for t in cluster.topics if t.name == topic.new.name and t.restored_from != topic.marker), None)
 
 
 def _resolved(chunks: Iterable[Chunk], cut: PartitionCut | None) -> Iterator[tuple[Chunk | None, int]]:

@@ -299,6 +299,26 @@ class SetFeatureLevel(msgspec.Struct, frozen=True, tag="set-feature-level", forb
     level: Level
 
 
+class RecordBackup(msgspec.Struct, frozen=True, tag="record-backup", forbid_unknown_fields=True):
+    """Store when the last backup was completed, by the proposer's wall clock. Needs feature level 8."""
+
+    time_ms: TimeMs
+
+
+class FreezeTopic(msgspec.Struct, frozen=True, tag="freeze-topic", forbid_unknown_fields=True):
+    """M13: close a topic to clients. Needs feature level 8."""
+
+    topic_id: TopicId
+
+
+class ReplaceTopic(msgspec.Struct, frozen=True, tag="replace-topic", forbid_unknown_fields=True):
+    """M13: replace a frozen topic, if its leader epochs add up to `leader_epochs`. Needs feature level 8."""
+
+    topic_id: TopicId
+    leader_epochs: Annotated[int, Meta(ge=0, le=MAX_ID)]
+    topic: CreateTopic
+
+
 Command: TypeAlias = (
     CreateTopic
     | DeleteTopic
@@ -323,6 +343,9 @@ Command: TypeAlias = (
     | AllocateProducerIds
     | BumpProducerEpoch
     | SetFeatureLevel
+    | RecordBackup
+    | FreezeTopic
+    | ReplaceTopic
     | GroupCommand
     | SecurityCommand
     | ChangeTransactions

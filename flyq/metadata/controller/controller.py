@@ -15,6 +15,7 @@ from flyq.metadata.commands import commands, group_commands, security_commands, 
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.commands.reply import error_reply
 from flyq.metadata.controller import (
+    backups,
     brokers,
     cluster,
     coordinators,
@@ -58,6 +59,9 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         commands.AlterBrokerConfigs: cluster.alter_broker_configs,
         commands.AllocateProducerIds: cluster.allocate_producer_ids,
         commands.BumpProducerEpoch: cluster.bump_producer_epoch,
+        commands.RecordBackup: backups.record_backup,
+        commands.FreezeTopic: backups.freeze_topic,
+        commands.ReplaceTopic: backups.replace_topic,
         group_commands.CreateOffsetsTopic: coordinators.create_offsets_topic,
         group_commands.JoinGroup: group_membership.join_group,
         group_commands.SetMember: group_membership.set_member,

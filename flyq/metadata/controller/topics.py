@@ -82,14 +82,14 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
-    topic = _require_topic(image, command.topic_id)
+    topic = require_topic(image, command.topic_id)
     offsets = topic_deleted(image, index, topic, command.time_ms)
     return (TopicDeleted(topic.topic_id), *offsets), Reply({"topic_id": topic.topic_id})
 
 
 def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicConfigs) -> Decision:
     """Compare-and-set the configuration. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
-    topic = _require_topic(image, command.topic_id)
+    topic = require_topic(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
@@ -99,7 +99,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
 
 
 def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
-    topic = _require_topic(image, command.topic_id)
+    topic = require_topic(image, command.topic_id)
     count = len(topic.partitions)
     if count != command.expected_count:
         raise MetadataConflict(
@@ -165,7 +165,8 @@ def _new_partitions(
     return tuple(partitions)
 
 
-def _require_topic(image: MetadataImage, topic_id: int) -> TopicState:
+def require_topic(image: MetadataImage, topic_id: int) -> TopicState:
+    """Return a topic that commands may change. Raises `InternalTopic` or `UnknownTopicId`."""
     topic = image.topic_by_id(topic_id)
     if image.groups is not None and image.groups.topic_id == topic_id:
         raise InternalTopic(f"topic {OFFSETS_TOPIC!r} is internal and cannot be changed")

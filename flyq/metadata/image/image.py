@@ -176,6 +176,7 @@ class MetadataImage:
         roster: Roster | None = None,
         broker_configs: Mapping[int, Mapping[str, str]] = MappingProxyType({}),
         transactions: TransactionsImage = NO_TRANSACTIONS,
+        last_backup_ms: int = 0,
     ) -> None:
         self.cluster_id = cluster_id
         self.index = index
@@ -199,6 +200,8 @@ class MetadataImage:
         """Users, tokens, ACLs and quotas. Successive images share this object until it changes."""
         self.transactions = transactions
         """Transactional ids. Successive images share this object until it changes."""
+        self.last_backup_ms = last_backup_ms
+        """When the last backup was completed, or 0 if none was recorded."""
 
     def _replace(self, index: int, **changed: Any) -> MetadataImage:
         """Return a copy of this image at `index`, with the given fields replaced."""
@@ -215,6 +218,7 @@ class MetadataImage:
             "roster": self.roster,
             "broker_configs": self.broker_configs,
             "transactions": self.transactions,
+            "last_backup_ms": self.last_backup_ms,
         }
         return MetadataImage(self.cluster_id, index=index, **(parts | changed))
 
@@ -234,6 +238,7 @@ class MetadataImage:
             and self.roster == other.roster
             and self.broker_configs == other.broker_configs
             and self.transactions == other.transactions
+            and self.last_backup_ms == other.last_backup_ms
         )
 
     __hash__ = None  # type: ignore[assignment]
@@ -333,6 +338,10 @@ class MetadataImage:
     def with_feature_level(self, index: int, level: int) -> MetadataImage:
         """Return a copy at this feature level."""
         return self._replace(index, feature_level=level)
+
+    def with_last_backup(self, index: int, time_ms: int) -> MetadataImage:
+        """Return a copy with this time of the last backup."""
+        return self._replace(index, last_backup_ms=time_ms)
 
     def with_groups(self, index: int, groups: GroupsImage) -> MetadataImage:
         """Return a copy with the consumer groups replaced."""

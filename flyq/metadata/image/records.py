@@ -145,6 +145,12 @@ class ProducerIdsChanged(msgspec.Struct, frozen=True):
     producers: ProducerIds
 
 
+class BackupRecorded(msgspec.Struct, frozen=True):
+    """A backup was completed at `time_ms`."""
+
+    time_ms: int
+
+
 class FeatureLevelSet(msgspec.Struct, frozen=True):
     """Commands and formats of this feature level may be used from now on (M9)."""
 
@@ -177,6 +183,7 @@ Record: TypeAlias = (
     | BrokerConfigsChanged
     | ProducerIdsChanged
     | FeatureLevelSet
+    | BackupRecorded
     | SecurityChanged
     | GroupRecord
     | TransactionsChanged

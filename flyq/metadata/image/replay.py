@@ -16,6 +16,7 @@ import msgspec
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.metadata.image.records import (
+    BackupRecorded,
     BrokerConfigsChanged,
     BrokerFencingChanged,
     BrokerRegistered,
@@ -71,6 +72,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_producers(index, record.producers)
     if isinstance(record, SecurityChanged):
         return image.with_security(index, record.view)
+    if isinstance(record, BackupRecorded):
+        return image.with_last_backup(index, record.time_ms)
     return image.with_feature_level(index, record.level)
 
 

@@ -90,4 +90,5 @@ def _cluster_fields(image: MetadataImage) -> list[object]:
         [sorted(ids) for ids in (image.roster.added, image.roster.draining, image.roster.removed)],
         [(partition.coordinator, partition.leader_epoch, partition.next_offset) for partition in offsets_partitions],
         *broker_config_fields(image),
+        *([image.last_backup_ms] if image.last_backup_ms else []),
     ]

@@ -10,6 +10,7 @@
     settings  = [[broker id or -1, configs] ...]; omitted if empty. Follows `roster`, which is then always written
 
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
+Version 8 adds `last_backup_ms` after that.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -19,7 +20,7 @@ In `settings`, the id -1 holds the defaults for all brokers.
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5, 6 and 7 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
+Versions 5 to 8 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
 written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends after `groups`, and 2 if it
 has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
@@ -28,7 +29,7 @@ Version 1 is still read: it ends after `topics`, its brokers after `fenced` and 
 from __future__ import annotations
 
 from types import MappingProxyType
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -47,16 +48,17 @@ from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_field
 from flyq.metadata.snapshot.transaction_snapshot import TransactionRow, transactions_fields, with_transactions_from
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, MalformedCbor
-from flyq.model.feature_levels import DISK_STATE_LEVEL, REASSIGNMENT_LEVEL, TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import BACKUP_LEVEL, DISK_STATE_LEVEL, REASSIGNMENT_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.security import NO_SECURITY
 
-VERSION = 7
+VERSION = 8
+_VERSION_WITH_TRANSACTIONS = 7
 _VERSION_WITH_DISK_STATE = 6
 _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -106,6 +108,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     roster: tuple[frozenset[int], frozenset[int], frozenset[int]] | None = None
     broker_configs: list[tuple[int, dict[str, str]]] = []
     transactions: list[TransactionRow] | msgspec.UnsetType = msgspec.UNSET
+    last_backup_ms: Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType = msgspec.UNSET
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -121,7 +124,9 @@ def encode_image(image: MetadataImage) -> bytes:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
         if image.feature_level >= TRANSACTIONS_LEVEL:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
-            return cbor.encode([VERSION, *content, groups, security, *rest])
+            if image.feature_level >= BACKUP_LEVEL:
+                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms])
+            return cbor.encode([_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest])
         version = _VERSION_WITH_DISK_STATE if image.feature_level >= DISK_STATE_LEVEL else _VERSION_WITH_ROSTER
         optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
         return cbor.encode([version, *content, groups, security, *optional])
@@ -193,10 +198,12 @@ def decode_image(data: bytes) -> MetadataImage:
         )
     if len(brokers) != len(row.brokers) or len(by_name) != len(topics) or len(by_id) != len(topics):
         raise CorruptState("the metadata snapshot lists a broker or topic twice")
-    if (row.version == VERSION) != (row.transactions is not msgspec.UNSET) or (
+    if (row.version >= _VERSION_WITH_TRANSACTIONS) != (row.transactions is not msgspec.UNSET) or (
         row.transactions and row.feature_level < TRANSACTIONS_LEVEL
     ):
         raise CorruptState(f"the transactions of the metadata snapshot do not match its version {row.version}")
+    if (row.version == VERSION) != (row.last_backup_ms is not msgspec.UNSET):
+        raise CorruptState(f"the last backup of the metadata snapshot does not match its version {row.version}")
     image = MetadataImage(
         row.cluster_id,
         index=row.index,
@@ -211,6 +218,7 @@ def decode_image(data: bytes) -> MetadataImage:
         security=security_from(row.security) if row.security is not None else NO_SECURITY,
         roster=Roster(*row.roster) if row.roster else None,
         broker_configs=dict(row.broker_configs),
+        last_backup_ms=row.last_backup_ms or 0,
     )
     return with_transactions_from(image, row.transactions) if row.transactions else image
 

@@ -108,6 +108,7 @@ class ExportRecordsRequest(PartitionRef):
 
     `last_epoch` is the leader epoch of the last record read, for truncation detection as in a fetch (C3).
     `cut` is the Raft index of the backup's metadata. It is required once transactions are in use (T12).
+    `frozen` reads a topic after `freeze_topic`, once it has no pending write or open transaction (M13).
     """
 
     offset: Id = 0
@@ -115,6 +116,7 @@ class ExportRecordsRequest(PartitionRef):
     leader_epoch: Epoch = NO_EPOCH
     last_epoch: Epoch = NO_EPOCH
     cut: Id | None = None
+    frozen: bool = False
 
 
 class ExportRecordsResponse(PartitionResult):
@@ -138,10 +140,43 @@ class ExportRecordsResponse(PartitionResult):
     transactional: bool = False
 
 
+class RecordBackupRequest(Message):
+    """Report that a backup was just completed, for the metric `flyq_last_backup_timestamp_seconds`."""
+
+    backup_id: BackupId
+    timeout_ms: Millis = 30_000
+
+
+class RecordBackupResponse(Message):
+    """`recorded` is false while a broker does not support feature level 8."""
+
+    recorded: bool = False
+
+
+class FreezeTopicRequest(Message):
+    """Close a topic to clients, so that a restore can copy its records and replace it. This cannot be undone (M13)."""
+
+    topic_id: Id
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+
+
+class FreezeTopicResponse(Message):
+    """The topic is frozen in the metadata. Its leaders may not have applied that yet."""
+
+
+class ReplacedTopic(Message):
+    """A frozen topic whose records were copied. `leader_epochs` is the sum of the epochs in which they were read."""
+
+    topic_id: Id
+    leader_epochs: Id
+
+
 class RestoreTopicRequest(Message):
     """Create a topic for a restore. Until the restore is complete, only `restore_records` can use the topic.
 
     If `complete` is set to the topic's id, the request instead ends the restore and opens the topic to clients.
+    `replaces` is a topic of the same name to delete in the step that creates the new one (M13).
     """
 
     topic: NewTopic
@@ -149,6 +184,7 @@ class RestoreTopicRequest(Message):
     complete: Id | None = None
     timeout_ms: Millis = 30_000
     validate_only: bool = False
+    replaces: ReplacedTopic | None = None
 
 
 class RestoreTopicResponse(Message):

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from flyq.metadata.commands.transaction_commands import ReportMarker
 from flyq.metadata.image.image import PartitionState
 from flyq.metadata.image.transaction_image import EMPTY, TransactionDecision
-from flyq.model.topic_config import RESTORE_INCOMPLETE
+from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.records.header import HEADER_SIZE, BatchHeader, parse_header
 from flyq.records.markers import marker_batch
 from flyq.records.transactions import OpenTransaction
@@ -121,7 +121,8 @@ class Markers:
 
     def _is_restoring(self) -> bool:
         topic = self._shared.image.topic_by_id(self._store.id.topic_id)
-        return topic is not None and RESTORE_INCOMPLETE in topic.configs
+        # A frozen topic is closed in the same way, but may have open transactions, which need their markers (M13).
+        return topic is not None and RESTORE_INCOMPLETE in topic.configs and topic.configs.get(RESTORED_FROM) != FROZEN
 
     # -- appending ----------------------------------------------------------------------------------------------
 

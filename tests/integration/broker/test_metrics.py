@@ -28,6 +28,7 @@ OF_TROUBLE = {
 }  # fmt: skip
 """A broker that is well has none."""
 OF_TLS = {"flyq_certificate_expiry_timestamp_seconds"}
+OF_BACKUPS = {"flyq_last_backup_timestamp_seconds"}
 
 
 async def families(rig: Any) -> dict[str, Any]:
@@ -66,7 +67,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
     found = await families(rig)
     with contextlib.suppress(TimeoutError):  # then the last assertion names what is missing
         async with asyncio.timeout(30):
-            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_TLS:  # lag and indexes are read in the background
+            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_TLS - OF_BACKUPS:  # lag and indexes are read later
                 await asyncio.sleep(0.1)
                 found = await families(rig)
     assert found.keys() == METRICS.keys()
@@ -75,7 +76,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
         assert (family.type, family.documentation) == (known.kind, known.meaning), name
         for sample in family.samples:
             assert sample.labels.keys() - {"le"} == set(known.labels), sample
-    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS
+    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS | OF_BACKUPS
 
 
 async def test_index_metrics_match_the_protocol(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
+from pathlib import Path
 
 import pytest
 
 from flyq.client.backup import partition_copy
-from flyq.model.errors import NotAuthorized
+from flyq.model.errors import FlyqError, NotAuthorized
 from flyq.model.ids import TopicPartition
 from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
@@ -15,6 +18,7 @@ from tests.support.backups import back_up, contents, produce, restore
 from tests.support.cluster import ProcessCluster
 from tests.support.recipes import recipe
 from tests.support.scaling import shell
+from tests.support.timeouts import LONG_SECONDS
 
 PASSWORD = "a long enough password"
 
@@ -90,3 +94,29 @@ async def check_permissions(cluster, path):
     await refused([Acl("User:ann", Operation.ALL, ResourceKind.CLUSTER, "*")], "require a superuser")
     await refused([everything("ann"), denial], "may not read topic orders")
     await admin.alter_acls(remove=[denial])
+
+
+async def test_replacing_a_topic_under_load_loses_nothing(cluster: ProcessCluster, tmp_path: Path) -> None:
+    client, acknowledged = await cluster.client(), set()
+    await client.admin.create_topics(["orders"])
+    await client.admin.create_backup(tmp_path / "backup")
+    async with client.producer(linger_ms=0) as producer:
+
+        async def send(key: bytes) -> None:
+            with contextlib.suppress(FlyqError):  # records that are under way when the topic is replaced may fail
+                await producer.send_and_wait("orders", b"", key=key)
+                acknowledged.add(key)
+
+        await send(b"first")
+        restoring = asyncio.create_task(client.admin.restore_backup(tmp_path / "backup", ["orders"], replace=True))
+        while not restoring.done():
+            await send(b"%d" % len(acknowledged))
+    kept = (await restoring)[-1].split()[-1]
+    assert acknowledged <= {record.key for name in (kept, "orders") for record in (await contents(client, name))[2]}
+    assert b"first" in {record.key for record in (await contents(client, kept))[2]}
+    for node in cluster.nodes.values():
+
+        async def has_metric(node=node) -> bool:
+            return "\nflyq_last_backup_timestamp_seconds " in (await node.get("/metrics", LONG_SECONDS))[1]
+
+        await cluster.until(has_metric, "every broker knows the time of the backup")

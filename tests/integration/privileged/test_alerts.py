@@ -49,8 +49,10 @@ BEHIND, COMMITTED = f"kafka_consumergroup_lag{{{AT}}}", f"kafka_consumergroup_cu
 OK, FAILED = 'flyq_requests_total{api="produce",error="0"}', 'flyq_requests_total{api="produce",error="51"}'
 ITEMS = 'flyq_request_item_errors_total{api="produce",error="91"}'
 EXPIRY = 'flyq_certificate_expiry_timestamp_seconds{use="client"}'
+BACKUP = "flyq_last_backup_timestamp_seconds"
 CASES = [
     Case("FlyqTargetDown", 1, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
+    Case("FlyqBackupTooOld", 15, {BACKUP: (-37 * 3600, 0)}, {BACKUP: (-30 * 3600, 0)}),
     Case("FlyqClusterUnreachable", 1, {"flyq_up": (0, 0)}, {"flyq_up": (1, 0)}),
     Case(
         "FlyqBrokersMissing", 1,

@@ -43,13 +43,20 @@ def golden(name: str) -> bytes:
 
 
 ALL_COMMANDS = WRITER.COMMANDS | WRITER.CLUSTER_COMMANDS | WRITER.GROUP_COMMANDS | WRITER.SECURITY_COMMANDS
-ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS
+ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS | WRITER.LEVEL_8_COMMANDS
 
 
 @pytest.mark.parametrize("name", sorted(ALL_COMMANDS))
 def test_commands(name: str) -> None:
     assert decode_command(golden(f"command_{name}")) == ALL_COMMANDS[name]
     assert encode_command(ALL_COMMANDS[name]) == golden(f"command_{name}")
+
+
+def test_snapshot_version_8() -> None:
+    image = decode_image(golden("metadata_snapshot_v8"))
+    assert image == WRITER.backup_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v8")
+    assert (image.last_backup_ms, list(image.topics_by_id)) == (5_000, [6])
 
 
 def test_snapshot_version_7() -> None:

@@ -9,9 +9,11 @@ import msgspec
 from flyq.broker.services.context import ClusterContext, LogContext, ServedPartition
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.proposer import Proposer
+from flyq.metadata.commands.commands import RecordBackup
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest, LogTruncated, NotReady, OffsetOutOfRange, UnsupportedVersion
+from flyq.model.feature_levels import BACKUP_LEVEL
 from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_OFFSETS_PARTITION_BYTES, MAX_PAYLOAD
 from flyq.model.messages import backup as b
@@ -136,6 +138,18 @@ def _token(token: Token) -> s.TokenChange:
     )
 
 
+async def record_backup(
+    context: ClusterContext, request: ServiceRequest[b.RecordBackupRequest]
+) -> Reply[b.RecordBackupResponse]:
+    """Store the current time as that of the last backup, once every broker is able to."""
+    proposer, deadline = Proposer(context), asyncio.get_running_loop().time() + request.message.timeout_ms / 1000
+    await proposer.raise_feature_level(BACKUP_LEVEL, deadline)
+    if context.image().feature_level < BACKUP_LEVEL:
+        return Reply(b.RecordBackupResponse(recorded=False))
+    await proposer.propose(RecordBackup(context.wall_ms()), deadline=deadline)
+    return Reply(b.RecordBackupResponse(recorded=True))
+
+
 async def export_records(
     context: LogContext, request: ServiceRequest[b.ExportRecordsRequest]
 ) -> Reply[b.ExportRecordsResponse]:
@@ -146,12 +160,29 @@ async def export_records(
         partition = context.partitions.get(partition_id)
         if not isinstance(partition, Partition):
             return await _read(partition, message, context.response_size_limit())
+        if message.frozen:
+            return await _read_frozen(partition, message, context.response_size_limit())
         cuts = partition.replica.leader.backup_cuts
         return await read_for_cut(partition, cuts, message, context.response_size_limit())
     except OffsetOutOfRange:
         raise NotReady("the log start offset advanced during the read; retry") from None
     except FlyqError as error:
         raise client_partition_error(context, partition_id, error) from None
+
+
+async def _read_frozen(
+    partition: Partition, message: b.ExportRecordsRequest, size_limit: int
+) -> Reply[b.ExportRecordsResponse]:
+    log = partition.log
+    response = b.ExportRecordsResponse(
+        log_start_offset=log.log_start_offset,
+        log_end_offset=log.log_end_offset,
+        leader_epoch=partition.leader_epoch,
+        transactional=log.has_transactions,
+    )
+    offset, max_bytes = max(message.offset, log.log_start_offset), min(message.max_bytes, MAX_FETCH_BYTES, size_limit)
+    data = (await partition.read_frozen(offset, max_bytes, message.leader_epoch)).data
+    return Reply(response, (data,) if len(data) else ())
 
 
 async def read_for_cut(

@@ -11,9 +11,9 @@ from flyq.broker.services.admin.topics import TopicController
 from flyq.broker.services.context import Batches, ClusterContext, LogContext
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.proposer import Proposer
-from flyq.metadata.commands.commands import AlterTopicConfigs, SetFeatureLevel
+from flyq.metadata.commands.commands import AlterTopicConfigs, FreezeTopic, SetFeatureLevel
 from flyq.model.errors import FlyqError, InvalidBatch, InvalidRequest, NotReady, RequestTimedOut
-from flyq.model.feature_levels import RESTORE_LEVEL
+from flyq.model.feature_levels import BACKUP_LEVEL, RESTORE_LEVEL
 from flyq.model.ids import PartitionId
 from flyq.model.messages import backup as b
 from flyq.model.messages.kafka_admin import KafkaNewTopic
@@ -62,7 +62,19 @@ class RestoreHandlers:
             return (await self._topics.create(topic, deadline, dry_run=True)).topic_id
         await self._proposer.raise_feature_level(RESTORE_LEVEL, deadline)
         markers = {RESTORED_FROM: message.backup_id, RESTORE_INCOMPLETE: "true"}
-        return (await self._topics.create(topic, deadline, markers=markers)).topic_id
+        return (await self._topics.create(topic, deadline, markers=markers, replaces=message.replaces)).topic_id
+
+    async def freeze(self, request: ServiceRequest[b.FreezeTopicRequest]) -> Reply[b.FreezeTopicResponse]:
+        """Close a topic that a restore will replace (M13). This is idempotent."""
+        message = request.message
+        deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
+        await self._proposer.refresh(deadline)
+        command = FreezeTopic(message.topic_id)
+        self._proposer.validate(command, after=SetFeatureLevel(max(BACKUP_LEVEL, self._cluster.image().feature_level)))
+        if not message.validate_only:
+            await self._proposer.raise_feature_level(BACKUP_LEVEL, deadline)
+            await self._proposer.propose(command, deadline=deadline)
+        return Reply(b.FreezeTopicResponse())
 
     async def records(self, request: ServiceRequest[b.RestoreRecordsRequest]) -> Reply[b.RestoreRecordsResponse]:
         """Append only at the log end, so that a repeated or concurrent request never duplicates records."""

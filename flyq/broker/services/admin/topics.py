@@ -24,6 +24,7 @@ from flyq.metadata.commands.commands import (
     Command,
     CreateTopic,
     DeleteTopic,
+    ReplaceTopic,
     SetFeatureLevel,
 )
 from flyq.metadata.controller.topics import feature_level_for_name
@@ -39,6 +40,7 @@ from flyq.model.errors import (
 from flyq.model.feature_levels import KAFKA_LEVEL
 from flyq.model.kafka_topic_config import is_storable, required_feature_level, split_kafka_only
 from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.messages.backup import ReplacedTopic
 from flyq.model.messages.core import (
     AlterTopicsRequest,
     CreateTopicsRequest,
@@ -175,11 +177,18 @@ class TopicController:
         self._serving = ServingWait(context.broker_id, partitions, context.image, context.peer_calls)
 
     async def create(
-        self, spec: NewTopic, deadline: float, *, dry_run: bool = False, markers: Mapping[str, str] | None = None
+        self,
+        spec: NewTopic,
+        deadline: float,
+        *,
+        dry_run: bool = False,
+        markers: Mapping[str, str] | None = None,
+        replaces: ReplacedTopic | None = None,
     ) -> Change:
         """Create a topic, and wait until all its partitions are writable on their leaders (M7).
 
         `markers` are configuration entries that record the progress of a backup restore (M11). Users cannot set them.
+        `replaces` is a frozen topic to delete in the same command (M13).
         """
         image = self._context.image()
         check_topic_name(spec.name)
@@ -196,13 +205,14 @@ class TopicController:
         )
         with self._placer.placed(command) as placed:
             level = self._feature_level_command(configs, placed.replicas or [], feature_level_for_name(spec.name))
+            final = placed if replaces is None else ReplaceTopic(replaces.topic_id, replaces.leader_epochs, placed)
             if dry_run or level or replicas:
-                self._proposer.validate(placed, after=level)
+                self._proposer.validate(final, after=level)
             if dry_run:
                 return Change(0, spec.partitions)
             if level:
                 await self._proposer.raise_feature_level(level.level, deadline)
-            reply = await self._proposer.propose(placed, deadline=deadline)
+            reply = await self._proposer.propose(final, deadline=deadline)
         change = Change(reply["topic_id"], reply["partitions"])
         await self._serving.wait(change.topic_id, change.partitions, deadline)
         return change

@@ -109,6 +109,8 @@ CASES: dict[Api, Case] = {
     apis.EXPORT_RECORDS: Case(bk.ExportRecordsRequest(ORDERS, 0), (EVERYTHING,)),
     apis.RESTORE_TOPIC: Case(bk.RestoreTopicRequest(m.NewTopic("orders"), "0" * 16), (EVERYTHING,)),
     apis.RESTORE_RECORDS: Case(bk.RestoreRecordsRequest(ORDERS, 0), (EVERYTHING,)),
+    apis.RECORD_BACKUP: Case(bk.RecordBackupRequest("0" * 16), (EVERYTHING,)),
+    apis.FREEZE_TOPIC: Case(bk.FreezeTopicRequest(ORDERS), (EVERYTHING,)),
     apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),

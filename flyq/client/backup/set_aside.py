@@ -1,0 +1,116 @@
+"""Copies the records of an existing topic to another name, so that a restore can replace the topic (M13).
+
+Deleting the topic first would not do: a producer can create it again, and get records acknowledged, at any moment.
+So the topic is frozen, copied, and then replaced in one step. Every step can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from flyq.client.backup.cut import PartitionCut
+from flyq.client.backup.remote import Remote, for_each
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import MetadataConflict, TopicExists
+from flyq.model.limits import MAX_TOPIC_NAME
+from flyq.model.messages import backup as b
+from flyq.model.messages.core import NewTopic
+from flyq.protocol import apis
+from flyq.records.builder import hole_batch
+from flyq.records.header import iter_headers
+from flyq.records.markers import is_marker
+
+_LATEST_CUT = 2**63 - 1
+"""Keeps every committed transaction. A frozen partition is exported only once it has no open one."""
+MAX_HOLE_OFFSETS = 2**31 - 1
+"""The most offsets that one hole (a batch without records that stands in for missing offsets) can cover."""
+
+
+def kept_name(topic: b.ExportedTopic) -> str:
+    """The name of the topic that keeps the records of `topic` when it is replaced."""
+    suffix = f".replaced-{topic.topic_id}"
+    return topic.name[: MAX_TOPIC_NAME - len(suffix)] + suffix
+
+
+class SetAside:
+    """One attempt to copy `topic`, which is in `cluster`. All methods raise `FlyqError`."""
+
+    def __init__(self, remote: Remote, topic: b.ExportedTopic, cluster: b.ClusterMetadata) -> None:
+        self._remote, self._topic = remote, topic
+        factor = min(topic.replication_factor, cluster.brokers)
+        self._kept = NewTopic(kept_name(topic), topic.partitions, factor, topic.configs)
+        self._marker = f"{topic.topic_id:016x}"
+        self._was_complete = False
+        self._logs: dict[int, b.ExportRecordsResponse] = {}
+        self.kept_as = ""
+        """The name of the copy, or empty if the topic had no records."""
+
+    async def validate(self) -> None:
+        """Check that the cluster would accept the steps, without changing it."""
+        await self._remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(self._topic.topic_id, validate_only=True))
+        await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, validate_only=True))
+
+    async def run(self) -> b.ReplacedTopic:
+        """Freeze and copy the topic. Raises `MetadataConflict` if a leader changes; another attempt then continues."""
+        remote, numbers = self._remote, range(self._topic.partitions)
+        await remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(self._topic.topic_id))
+        await for_each(numbers, lambda number: self._read(number, 0, max_bytes=1))
+        if any(log.log_start_offset < log.log_end_offset for log in self._logs.values()):
+            created, _ = await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker))
+            cluster = await remote.metadata()  # so that the client knows the new topic
+            self._was_complete = any(t.topic_id == created.topic_id and not t.incomplete for t in cluster.topics)
+            await for_each(numbers, lambda number: self._copy(number, created.topic_id))
+            await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, created.topic_id))
+            self.kept_as = self._kept.name
+        return b.ReplacedTopic(self._topic.topic_id, sum(log.leader_epoch for log in self._logs.values()))
+
+    async def _read(self, number: int, offset: int, max_bytes: int = 1 << 20) -> memoryview:
+        request = b.ExportRecordsRequest(self._topic.topic_id, number, offset, max_bytes, frozen=True)
+        response, data = await self._remote.call_leader(self._topic.name, apis.EXPORT_RECORDS, request)
+        if self._logs.setdefault(number, response).leader_epoch != response.leader_epoch:
+            raise MetadataConflict(f"the leader of {self._topic.name}-{number} changed while its records were copied")
+        return data
+
+    async def _chunks(self, number: int, offset: int) -> AsyncIterator[memoryview]:
+        while offset < self._logs[number].log_end_offset:
+            data = await self._read(number, offset)
+            offset = max(header.next_offset for _, header in iter_headers(data))
+            yield data
+
+    async def _copy(self, number: int, kept_id: int) -> None:
+        log, cut = self._logs[number], PartitionCut(_LATEST_CUT)
+        request = b.RestoreRecordsRequest(kept_id, number, log.log_start_offset)
+
+        async def send(*data: Buffer) -> int:
+            response, _ = await self._remote.call_leader(self._kept.name, apis.RESTORE_RECORDS, request, data)
+            return response.next_offset
+
+        if self._was_complete:
+            await self._check_copied(number, kept_id)
+            return
+        if log.transactional:
+            async for data in self._chunks(number, log.log_start_offset):
+                cut.scan(data)
+        offset = await send()  # a request without records returns the offset at which to continue
+        while offset < log.log_end_offset:
+            data = await self._read(number, offset) if log.log_start_offset < log.log_end_offset else memoryview(b"")
+            first = next((header.base_offset for _, header in iter_headers(data)), log.log_end_offset)
+            if first < offset:
+                raise self._mismatch()
+            if first > offset:  # the offsets before the log start
+                offset = await send(hole_batch(offset, min(first, offset + MAX_HOLE_OFFSETS) - 1, 0))
+            else:
+                offset = await send(cut.resolve(data) if log.transactional else data)
+
+    async def _check_copied(self, number: int, kept_id: int) -> None:
+        """Check that an earlier attempt's copy lacks nothing. It cannot be extended, because clients can use it."""
+        request = b.ExportRecordsRequest(kept_id, number, max_bytes=1, cut=self._remote.index)
+        copy, _ = await self._remote.call_leader(self._kept.name, apis.EXPORT_RECORDS, request)
+        async for data in self._chunks(number, max(copy.log_end_offset, self._logs[number].log_start_offset)):
+            if not all(is_marker(header) for _, header in iter_headers(data)):
+                raise self._mismatch()
+
+    def _mismatch(self) -> TopicExists:
+        return TopicExists(
+            f"topic {self._kept.name} is an outdated copy of {self._topic.name}; delete the copy and try again"
+        )

@@ -1,0 +1,164 @@
+"""Restoring under another name or over an existing topic, and the time of the last backup."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import aiohttp
+import pytest
+
+from flyq import errors
+from flyq.client.backup.remote import Remote
+from flyq.client.backup.restore import RestoreRun
+from flyq.protocol import apis
+from tests.support.backups import ORDERS, broker, contents, produce
+
+
+class Interrupted(Exception):
+    pass
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "backup"
+
+
+@pytest.fixture
+async def client(tmp_path, path):
+    """A broker with a backup, in which `orders` has the keys a and b."""
+    async with broker(tmp_path / "data") as client:
+        await client.admin.create_topics({"orders": {"num_partitions": 2}, "other": None})
+        await produce(client, "ab")
+        await client.admin.reset_group_offsets("billing", {ORDERS: 1})
+        await client.admin.create_backup(path)
+        yield client
+
+
+async def keys(client, topic: str) -> list[tuple[int, bytes]]:
+    return [(record.offset, record.key) for record in (await contents(client, topic))[2]]
+
+
+async def committed(client) -> dict[str, int]:
+    """The group's offsets in partition 0, by topic."""
+    offsets = (await client.admin.export_group_offsets("billing"))["offsets"]
+    return {entry["topic"]: entry["offset"] for entry in offsets if entry["partition"] == 0}
+
+
+async def kept_topics(client) -> list[str]:
+    return [topic.name for topic in await client.admin.list_topics() if ".replaced-" in topic.name]
+
+
+async def recreate(client, new_keys: str) -> None:
+    await client.admin.delete_topics(["orders"])
+    await client.admin.create_topics(["orders"])
+    await produce(client, new_keys)
+
+
+def interrupt_after(monkeypatch, is_last) -> None:
+    """Fail once, after the cluster has handled the first request that `is_last` selects."""
+    call = Remote.call
+
+    async def failing(self, api, request):
+        result = await call(self, api, request)
+        if not getattr(request, "validate_only", False) and is_last(api, request):
+            monkeypatch.setattr(Remote, "call", call)
+            raise Interrupted
+        return result
+
+    monkeypatch.setattr(Remote, "call", failing)
+
+
+async def test_a_renamed_topic_gets_the_offsets_and_resumes_only_from_its_source(client, path, monkeypatch) -> None:
+    admin = client.admin
+    interrupt_after(monkeypatch, lambda api, _: api is apis.RESTORE_TOPIC)
+    with pytest.raises(Interrupted):
+        await admin.restore_backup(path, ["orders"], rename={"orders": "copy"})
+    for rename, error in (
+        ({"other": "copy"}, errors.TopicExists),
+        ({"other": "a b"}, errors.InvalidName),
+        ({"orders": "x"}, errors.UnknownTopic),
+    ):
+        with pytest.raises(error):
+            await admin.restore_backup(path, ["other"], rename=rename)
+    with pytest.raises(errors.UsageError, match="would both be restored as other"):
+        await admin.restore_backup(path, rename={"orders": "other"})
+    await admin.reset_group_offsets("billing", {ORDERS: 2})
+    await admin.restore_backup(path, ["orders"], rename={"orders": "copy"})
+    assert await keys(client, "copy") == await keys(client, "orders") == [(0, b"a"), (1, b"b")]
+    assert await committed(client) == {"copy": 1, "orders": 2}
+
+
+@pytest.mark.parametrize(
+    "is_last",
+    [
+        lambda api, request: api is apis.FREEZE_TOPIC,
+        lambda api, request: api is apis.RESTORE_TOPIC and request.topic.name != "orders",
+        lambda api, request: api is apis.RESTORE_TOPIC and request.complete is not None,
+        lambda api, request: api is apis.RESTORE_TOPIC and request.replaces is not None,
+    ],
+    ids=["frozen", "copy created", "copy complete", "replaced"],
+)
+async def test_an_interrupted_replacement_keeps_every_record(client, path, monkeypatch, is_last) -> None:
+    await recreate(client, "xyz")
+    await client.admin.delete_records({ORDERS: 1})
+    with pytest.raises(errors.TopicExists, match=r"--replace.*automatically"):
+        await client.admin.restore_backup(path, ["orders"])
+    interrupt_after(monkeypatch, is_last)
+    with pytest.raises(Interrupted):
+        await client.admin.restore_backup(path, ["orders"], replace=True)
+    await client.admin.restore_backup(path, ["orders"], replace=True)
+    [kept] = await kept_topics(client)
+    assert await keys(client, kept) == [(1, b"y"), (2, b"z")]
+    assert await keys(client, "orders") == [(0, b"a"), (1, b"b")]
+    assert await committed(client) == {"orders": 1}
+
+
+async def test_a_topic_that_appears_after_the_preview_is_replaced(client, path, monkeypatch) -> None:
+    await client.admin.delete_topics(["orders"])
+
+    async def validate(self) -> None:
+        await client.admin.create_topics(["orders"])
+
+    monkeypatch.setattr(RestoreRun, "validate", validate)
+    await client.admin.restore_backup(path, ["orders"], replace=True)
+    assert (await kept_topics(client), await keys(client, "orders")) == ([], [(0, b"a"), (1, b"b")])
+
+
+async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path, monkeypatch) -> None:
+    await recreate(client, "")
+    frozen, call_leader = asyncio.Event(), Remote.call_leader
+
+    async def signalling(self, *arguments):
+        frozen.set()
+        return await call_leader(self, *arguments)
+
+    monkeypatch.setattr(Remote, "call_leader", signalling)
+    async with client.producer(transactional_id="t") as producer:
+        with pytest.raises(Interrupted):
+            async with producer.transaction():
+                await (await producer.send("orders", b"", key=b"aborted"))
+                raise Interrupted
+        async with producer.transaction():
+            await (await producer.send("orders", b"", key=b"committed"))
+            restoring = asyncio.create_task(client.admin.restore_backup(path, ["orders"], replace=True))
+            await asyncio.wait_for(frozen.wait(), 60)
+    await restoring
+    [kept] = await kept_topics(client)
+    assert [key for _, key in await keys(client, kept)] == [b"committed"]
+
+
+async def test_the_time_of_the_last_backup_survives_a_restart(tmp_path, path) -> None:
+    async def samples(client) -> list[float]:
+        async with aiohttp.ClientSession() as session, session.get(f"http://{client.address}/metrics") as response:
+            lines = (await response.text()).splitlines()
+        return [float(line.split()[1]) for line in lines if line.startswith("flyq_last_backup_timestamp_seconds")]
+
+    async with broker(tmp_path / "data") as client:
+        assert await samples(client) == []
+        before = int(time.time())
+        await client.admin.create_backup(path)
+        [completed] = await samples(client)
+        assert before <= completed <= time.time()
+    async with broker(tmp_path / "data") as client:
+        assert await samples(client) == [completed]
