@@ -24,7 +24,7 @@ from bench.systems.programs import built, need_program
 FRANZ_GO = "franz-go"
 NATIVE = "native"
 NATIVE_PROCESSES = 2
-_HUNG_SECONDS = 120
+_HUNG_SECONDS = 240
 _process_numbers = itertools.count(1)
 
 

@@ -62,7 +62,9 @@ class Process:
     async def _run_client(self, role: Callable[[Client, int], Awaitable[None]], number: int) -> None:
         job = self._job
         await self._preparing.acquire()
-        async with connect(job.address, ssl=job.authority or None, user=job.user, password=job.password) as client:
+        async with connect(
+            job.address, ssl=job.authority or None, user=job.user, password=job.password, connect_timeout_ms=60_000
+        ) as client:
             await role(client, number)
 
     async def _begin(self) -> None:
