@@ -119,7 +119,9 @@ class PythonReader:
 if TYPE_CHECKING or not accelerator.ENABLED:
     Reader = PythonReader
 else:
-    from flyq.kafka._wire import Reader
+    from flyq.kafka import _wire
+
+    Reader = _wire.Reader
 
 
 def partition_count(reader: Reader) -> int:
