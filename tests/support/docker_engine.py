@@ -119,6 +119,12 @@ class DockerEngine:
             assert time.monotonic() < deadline, f"no Docker engine within {START_SECONDS:g} s\n{log_tail}"
             time.sleep(0.05)
 
+    def weigh_as(self, processes: int) -> None:
+        """Give the containers the CPU share of this many processes. By default, all together have that of one."""
+        for parent, name, unit in (("/sys/fs/cgroup/cpu", "cpu.shares", 1024), ("/sys/fs/cgroup", "cpu.weight", 100)):
+            if (setting := Path(parent, self._group, name)).exists():
+                setting.write_text(str(processes * unit))
+
     def docker(self, *arguments: str, check: bool = True, **options: object) -> subprocess.CompletedProcess[str]:
         """Run `docker`. With `check`, a failure raises `AssertionError` with the output."""
         result = subprocess.run(

@@ -5,6 +5,7 @@ The build uses a directory of wheels and a base image unpacked from Debian's pac
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -63,6 +64,12 @@ class ImageParts:
 
 def fill_wheels(base: Path) -> None:
     """Download the required wheels for the Python version in `base` into `WHEELS`, unless they are cached."""
+    with WHEELS.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # Another test worker may be building the image too.
+        _fill_wheels(base)
+
+
+def _fill_wheels(base: Path) -> None:
     version = Path(base, "usr/bin/python3").readlink().name.removeprefix("python")
     wanted = "".join([f"# Python {version}\n", *(path.read_text() for path in _REQUIREMENTS)])
     stamp = WHEELS / "made-of"
