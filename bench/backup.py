@@ -2,18 +2,25 @@
 
 Runs the real commands against one local broker, and reports their rate against a flushed file copy, their CPU cost and
 peak memory. Rates are given with and without the fixed cost of a run, which is measured on an empty cluster.
+
+With `--s3`, the backup goes to a local SeaweedFS server, and the reference is obstore's upload of the same files. That
+needs four times the size on disk, and FLYQ_TEST_PRIVILEGED=1 to install the server.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 import sys
 import tempfile
 import time
 from pathlib import Path
 from typing import NamedTuple
+
+import obstore
+from obstore.store import from_url
 
 from bench.flyq_cluster import FlyqCluster, running_cluster
 from bench.moves import copy_seconds, fill
@@ -22,6 +29,8 @@ from bench.process import cpu_seconds, memory_mib
 from flyq.client.api import connect
 from flyq.model.limits import MIB
 from flyq.model.units import parse_size
+from tests.support import conda
+from tests.support.object_stores import BUCKET, cloud_environment, seaweedfs
 
 # Runs `flyq`, then prints its CPU time and peak memory. ru_maxrss would include the parent process's memory.
 _COMMAND = """
@@ -72,8 +81,16 @@ def report(name: str, usage: Usage, fixed: Usage, mib: float, copy_time: float) 
     print(f"  peak memory: command {usage.command_mib:.0f} MiB, broker {usage.broker_mib:.0f} MiB")
 
 
+def upload_seconds(segments: list[Path], directory: Path) -> float:
+    """Return the time to upload the same files with obstore's defaults: 12 concurrent parts of 5 MiB."""
+    store, began = from_url(f"s3://{BUCKET}/plain"), time.perf_counter()
+    for number, segment in enumerate(segments):
+        obstore.put(store, str(number), segment)
+    return time.perf_counter() - began
+
+
 async def run(directory: Path, options: argparse.Namespace) -> None:
-    backup = str(directory / "backup")
+    backup = f"s3://{BUCKET}/flyq" if options.s3 else str(directory / "backup")
     async with running_cluster(Options(directory)) as source, running_cluster(Options(directory)) as target:
         await run_backup_command(source, "create", backup)
         fixed = await run_backup_command(source, "create", backup)
@@ -81,8 +98,10 @@ async def run(directory: Path, options: argparse.Namespace) -> None:
             await fill(client, "backup", options.size, options.partitions)
         segments = sorted(source.directory.glob("1/**/backup-*/*.log"))
         mib = sum(segment.stat().st_size for segment in segments) / MIB
-        copy_time = await asyncio.to_thread(copy_seconds, segments, directory)
-        print(f"copy: {mib / copy_time:.0f} MiB/s for {mib:.0f} MiB")
+        reference, measure = ("upload", upload_seconds) if options.s3 else ("copy", copy_seconds)
+        await asyncio.to_thread(os.sync)
+        copy_time = await asyncio.to_thread(measure, segments, directory)
+        print(f"{reference}: {mib / copy_time:.0f} MiB/s for {mib:.0f} MiB")
         report("backup", await run_backup_command(source, "create", backup), fixed, mib, copy_time)
         restore = await run_backup_command(target, "restore", backup, "backup", "--yes")
         report("verify and restore", restore, fixed, mib, copy_time)
@@ -93,9 +112,14 @@ def main() -> None:
     parser.add_argument("--size", type=parse_size, default="1GiB", help="size of the topic")
     parser.add_argument("--partitions", type=int, default=4)
     parser.add_argument("--directory", help="data directory")
+    parser.add_argument("--s3", action="store_true", help="back up to a local S3 server")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory) as directory:
-        asyncio.run(run(Path(directory), options))
+    with contextlib.ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flyq-bench-", dir=options.directory)))
+        if options.s3:
+            port = stack.enter_context(seaweedfs(conda.program("weed"), directory / "seaweedfs"))
+            stack.enter_context(cloud_environment(port, directory))
+        asyncio.run(run(directory, options))
 
 
 if __name__ == "__main__":

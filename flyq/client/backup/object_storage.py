@@ -83,7 +83,8 @@ class ObjectStorage:
             result = obstore.get(self._store, name)
             meta = result.meta
             data = bytes(result.bytes() if meta["size"] <= limit else self.read(name, limit))
-        return data, {"e_tag": meta["e_tag"], "version": meta["version"]}
+        version = {"e_tag": meta["e_tag"], "version": meta["version"]}
+        return data, {key: value for key, value in version.items() if value is not None}  # `put` refuses None
 
     def new_file(self, name: str) -> NewFile:
         return _NewObject(self, name)

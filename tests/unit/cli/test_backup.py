@@ -137,3 +137,24 @@ def test_only_a_manifest_with_a_cut_has_transactions(manifest):
     assert decode_manifest(encode_manifest(manifest), "manifest") == manifest
     with pytest.raises(CorruptState, match="do not match format 1"):
         decode_manifest(encode_manifest(manifest).replace(b"backup 2", b"backup 1"), "manifest")
+
+
+def test_list_shows_readable_backups_and_names_damaged_ones(tmp_path):
+    path = shutil.copytree(GOLDEN, tmp_path / "backup")
+    (path / f"manifest-{'1' * 16}").write_bytes(b"damaged")
+    result = run("list", path)
+    assert "cea864aabc797a66  1970-01-01 00:00:00 UTC" in result.stdout
+    assert result.return_value == 1 and f"manifest-{'1' * 16} is damaged" in result.stderr
+    assert isinstance(run("list", tmp_path / "typo").exception, CorruptState)
+
+
+@pytest.mark.parametrize("age", ["30", "0d", "-1d", "6M", "soon"])
+def test_an_age_that_could_be_a_mistake_is_refused(tmp_path, age):
+    assert isinstance(run("create", tmp_path / "backup", f"--keep-for={age}").exception, FlyqError)
+    assert not (tmp_path / "backup").exists()
+
+
+def test_a_backup_is_chosen_by_id():
+    assert run("verify", GOLDEN, "--backup", "cea864aabc797a66").return_value == 0
+    for backup_id in "1" * 16, "../manifest", "":
+        assert isinstance(run("verify", GOLDEN, "--backup", backup_id).exception, UsageError)

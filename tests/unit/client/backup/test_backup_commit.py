@@ -1,0 +1,258 @@
+"""Commits and pruning in object storage, with runs that are paused, killed or failed at every request."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import secrets
+
+import obstore
+import pytest
+from obstore.store import MemoryStore
+
+from flyq.client.backup.directory import BackupDirectory, manifest_name
+from flyq.client.backup.history import History
+from flyq.client.backup.location import storage_url
+from flyq.client.backup.manifest import DataFile, KeptBackup, Manifest, PartitionBackup
+from flyq.client.backup.object_storage import ObjectStorage
+from flyq.client.backup.retention import Retention
+from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UsageError
+from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
+
+DAY = 24 * 3600 * 1000
+REQUESTS = "listing", "size", "read_versioned", "_put", "remove_all"
+
+
+class Killed(BaseException):
+    pass
+
+
+class Bucket:
+    def __init__(self) -> None:
+        self.store = MemoryStore()
+        self.directory = self.open()
+        self.storage = self.directory.storage
+
+    def open(self) -> BackupDirectory:
+        return BackupDirectory(ObjectStorage("s3://bucket", self.store))
+
+    def back_up(self, keep: int, *, full: bool = False, directory: BackupDirectory | None = None) -> str:
+        """Take the steps of `BackupRun`, adding one file."""
+        directory = directory or self.open()
+        with directory.opened(write=True):
+            history = History(directory)
+            try:
+                files = list(history.latest.files()) if history.latest and not full else []
+                files.append(DataFile(f"1-0-0-{secrets.token_hex(8)}.batches", len(files), len(files) + 1, 0, size=1))
+                file = directory.open_new(files[-1].name)
+                file.append(b"x")
+                file.finish()
+                metadata = ClusterMetadata("cluster", topics=[ExportedTopic("t", 1, 0, 1, 1, {})])
+                manifest = Manifest(secrets.token_hex(8), 0, metadata, {"t": [PartitionBackup(0, files)]})
+                history.prune(manifest, history.commit(manifest, Retention(keep), hold_previous=False))
+            except FlyqError:
+                history.remove_leftovers()
+                raise
+        return manifest.backup_id
+
+    def interrupted(self, step: int, event) -> tuple[BackupDirectory, list[int]]:
+        """Return a directory that runs `event` before (even `step`) or after a request, and a list that records it."""
+        directory, steps, happened = self.open(), itertools.count(), []
+
+        def checkpoint() -> None:
+            if next(steps) == step:
+                happened.append(step)
+                event()
+
+        def wrap(request):
+            def call(*arguments):
+                checkpoint()
+                result = request(*arguments)
+                checkpoint()
+                return result
+
+            return call
+
+        for name in REQUESTS:
+            setattr(directory.storage, name, wrap(getattr(directory.storage, name)))
+        return directory, happened
+
+    def intact_backups(self) -> list[str]:
+        latest, _ = self.directory.read_latest()
+        if latest is None:
+            return []
+        ids = [latest.backup_id, *self.directory.earlier_ids(latest)]
+        for backup_id in ids:
+            assert not any(map(self.directory.size_problem, self.directory.read_backup(backup_id).files()))
+        return ids
+
+    def assert_next_run_cleans_up(self) -> None:
+        self.back_up(1, full=True)
+        assert len(self.storage.listing()) == 3  # the marker, the manifest and one data file
+
+
+@pytest.mark.parametrize("earlier", [0, 2])
+@pytest.mark.parametrize("others", [1, 3])
+@pytest.mark.parametrize(("keep", "full"), [(1, False), (1, True), (2, True), (9, False)])
+@pytest.mark.parametrize("other_keep", [1, 2, 9])
+def test_a_run_that_is_paused_at_any_request_damages_nothing(earlier, others, keep, full, other_keep):
+    outcomes = set()
+    for step in itertools.count():
+        bucket = Bucket()
+        completed = [bucket.back_up(9) for _ in range(earlier)]
+
+        def run_others(bucket=bucket, completed=completed):
+            completed.extend(bucket.back_up(other_keep, full=number == 1) for number in range(others))
+
+        directory, happened = bucket.interrupted(step, run_others)
+        try:
+            completed.append(bucket.back_up(keep, full=full, directory=directory))
+            outcomes.add("committed")
+        except DataFolderLocked:
+            outcomes.add("discarded")
+        if not happened:
+            break
+        intact = bucket.intact_backups()
+        assert intact[0] in completed
+        if keep == other_keep == 9:
+            assert sorted(intact) == sorted(completed)
+        bucket.assert_next_run_cleans_up()
+    assert outcomes == {"committed", "discarded"}
+
+
+@pytest.mark.parametrize("error", [Killed, StorageFailed])
+@pytest.mark.parametrize("earlier", [0, 2])
+def test_a_run_that_ends_at_any_request_damages_nothing(error, earlier):
+    def fail():
+        raise error
+
+    for step in itertools.count():
+        bucket = Bucket()
+        completed = [bucket.back_up(9, full=True) for _ in range(earlier)]
+        directory, happened = bucket.interrupted(step, fail)
+        with contextlib.suppress(error):
+            bucket.back_up(2, full=True, directory=directory)
+        if not happened:
+            break
+        assert set(completed[-1:]) <= set(bucket.intact_backups())
+        bucket.assert_next_run_cleans_up()
+    assert step > 20
+
+
+@pytest.mark.parametrize("ignored", [str, dict], ids=["If-None-Match", "If-Match"])
+def test_a_store_that_ignores_conditions_is_refused(monkeypatch, ignored):
+    def put(*arguments, mode, put=obstore.put, **options):
+        return put(*arguments, mode="overwrite" if isinstance(mode, ignored) else mode, **options)
+
+    bucket = Bucket()
+    first = bucket.back_up(1)
+    monkeypatch.setattr(obstore, "put", put)
+    with pytest.raises(StorageFailed, match="ignores conditional writes"):
+        bucket.back_up(1)
+    assert bucket.intact_backups() == [first]
+
+
+def test_a_listing_that_omits_a_name_loses_nothing():
+    for position in range(7):
+        bucket = Bucket()
+        completed = [bucket.back_up(9, full=True) for _ in range(3)]
+        directory, omitted = bucket.open(), sorted(bucket.storage.listing())[position]
+        directory.storage.listing = lambda b=bucket, o=omitted: {n: s for n, s in b.storage.listing().items() if n != o}
+        completed.append(bucket.back_up(9, directory=directory))
+        assert bucket.intact_backups() == completed[::-1]
+
+
+def test_an_unreadable_manifest_stops_pruning():
+    bucket = Bucket()
+    ids = [bucket.back_up(9, full=True) for _ in range(3)]
+    bucket.storage.replace(manifest_name(ids[1]), b"damaged")
+    before = set(bucket.storage.listing())
+    with pytest.raises(CorruptState, match=ids[1]):
+        bucket.back_up(3, full=True)
+    assert before < set(bucket.storage.listing())
+
+
+@pytest.mark.parametrize("damage", ["damaged", "missing"])
+def test_earlier_backups_survive_the_loss_of_the_latest_manifest(damage):
+    bucket = Bucket()
+    first, _ = bucket.back_up(9), bucket.back_up(9)
+    bucket.storage.replace("manifest", b"") if damage == "damaged" else bucket.storage.remove_all(["manifest"])
+    before = bucket.storage.listing()
+    with pytest.raises(CorruptState, match=f"manifest is {damage}"):
+        bucket.back_up(1)
+    assert bucket.storage.listing() == before
+    assert bucket.directory.read_backup(first).backup_id == first
+
+
+def test_deleting_a_manifest_frees_its_files_and_other_objects_stay():
+    bucket = Bucket()
+    first, second = bucket.back_up(9), bucket.back_up(9, full=True)
+    [file] = bucket.directory.read_backup(first).files()
+    foreign = ["notes.txt", "manifest-old", f"{file.name}.copy", f"other/{file.name}"]
+    for name in foreign:
+        bucket.storage.replace(name, b"x")
+    bucket.storage.remove_all([manifest_name(first)])
+    third = bucket.back_up(9)
+    assert bucket.intact_backups() == [third, second]
+    assert file.name not in bucket.storage.listing()
+    assert all(map(bucket.storage.size, foreign))
+
+
+@pytest.mark.parametrize(
+    ("retention", "today", "expected"),
+    [
+        (Retention(), 10, "abce"),
+        (Retention(), 10_000, "abe"),
+        (Retention(1), 10, ""),
+        (Retention(3), 10, "ab"),
+        (Retention(None, 2 * DAY), 10, "a"),
+        (Retention(None, 2 * DAY + 1), 10, "ab"),
+        (Retention(4, DAY), 10, "abc"),
+        (Retention(2, 9 * DAY), 10, "abcd"),
+    ],
+)
+def test_retention(retention, today, expected):
+    replaced = {"a": 10, "b": 8, "c": 4, "d": 3, "e": 0}
+    earlier = [KeptBackup(name, day * DAY, held=name == "e") for name, day in replaced.items()]
+    assert "".join(backup.backup_id for backup in retention.kept(earlier, today * DAY)) == expected
+
+
+@pytest.mark.parametrize("limits", [(0, None), (-1, None), (None, 0), (None, -1)])
+def test_retention_that_keeps_nothing_is_refused(limits):
+    with pytest.raises(UsageError):
+        Retention(*limits)
+
+
+@pytest.mark.parametrize(
+    ("location", "url"),
+    [
+        ("S3://b/p/q/", "s3://b/p/q"),
+        ("gs://b", "gs://b"),
+        ("az://c/a b", "az://c/a b"),
+        ("at-12:00", None),
+        ("s3", None),
+    ],
+)
+def test_locations(location, url):
+    assert storage_url(location) == url
+
+
+@pytest.mark.parametrize(
+    "location",
+    [
+        "",
+        "ftp://h/p",
+        "file:///p",
+        " s3://b",
+        "s3:/b",
+        "s3:b",
+        "s3://",
+        "s3://k:secret@b",
+        "s3://b/../p",
+        "az://c/p?secret",
+    ],
+)
+def test_invalid_locations(location):
+    with pytest.raises(UsageError) as error:
+        storage_url(location)
+    assert "secret" not in str(error.value)
