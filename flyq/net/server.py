@@ -149,6 +149,9 @@ class BaseServerConnection(FrameConnection):
 
     def eof_received(self) -> bool:
         """Handle a half-close: the client sends no more, but may still read its responses."""
+        # Finish what the scheduler has deferred: the transport may close now, and quotas do not apply while closing.
+        self._serve()
+        self._outbox.send()
         self._eof = True
         if not self._in_flight and not self._waiting:
             return False
