@@ -77,6 +77,11 @@ class FrameReader:
             self.grow_buffer(2 * capacity)
         return self._view[self._end :]
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether every received byte has been returned in a frame."""
+        return self._body is None and self._start == self._end
+
     def received(self, size: int) -> None:
         body = self._body
         if body is not None and self._filled < len(body):

@@ -90,8 +90,8 @@ class Link(asyncio.BufferedProtocol):
             self._deliver()
         else:
             self._receive_ciphertext(self._pipe, self._receive_buffer[:size])
-        if not self._trusted and self._secured.done():
-            # Pause reading until the owner has validated the certificate.
+        if self._on_message is None and self._secured.done() and not self._can_parse():
+            # Pause reading until the owner has validated the certificate or the hello.
             self._set_reading(False)
 
     def _receive_ciphertext(self, pipe: TlsPipe, data: Buffer) -> None:
@@ -147,6 +147,13 @@ class Link(asyncio.BufferedProtocol):
     async def receive_hello(self) -> Hello:
         """Wait for the peer's hello. Raises `OSError`, or a `FlyqError` if the hello is invalid."""
         return await self._within_handshake_time(self._hello)
+
+    async def is_confirmed(self) -> bool:
+        """Return whether a plaintext peer has accepted our hello, which it shows by sending anything after its own."""
+        if not self._reader.is_empty:
+            return True
+        self._set_reading(True)
+        return await self.is_alive(self._settings.handshake_timeout)
 
     async def _within_handshake_time(self, future: asyncio.Future[T]) -> T:
         try:

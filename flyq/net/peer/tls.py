@@ -251,6 +251,10 @@ class TlsTransport:
                 return
             link.send_hello(self._local_hello())
             self._check_voters(hello)  # only after sending the hello, so that the peer also logs a mismatch
+            # Without a certificate, the peer learns only from our hello whether it has reached the node that it wanted.
+            # Until it confirms that, this connection must not replace its link or count as accepted.
+            if self._tls is None and not await link.is_confirmed():
+                return
             self._unauthenticated.pop(link, None)
             self._accepted_peers.add(peer)
             await self._run(link, peer, hello)

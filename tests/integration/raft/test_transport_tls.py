@@ -58,6 +58,7 @@ class Net:
     def __init__(self, authority: TestAuthority) -> None:
         self.authority = authority
         self.settings = RAFT
+        self.plaintext = False
         self.addresses: dict[int, Address] = {}
         self.transports: list[TlsTransport] = []
         self.writers: list[asyncio.StreamWriter] = []
@@ -71,7 +72,7 @@ class Net:
             Identity(CLUSTER, node_id),
             Address("127.0.0.1", 0),
             known,
-            self.authority.tls(node_id),
+            None if self.plaintext else self.authority.tls(node_id),
             settings=self.settings,
         )
         self.transports.append(transport)
@@ -425,3 +426,26 @@ async def test_another_node_at_the_dialed_address_is_refused(net: Net) -> None:
     dialer, events = await net.node(2, [0])
     await eventually(lambda: dialer.refused[Refusal.IDENTITY] > 0)
     assert events.events.empty()
+
+
+@pytest.mark.parametrize("linked", [False, True])
+async def test_without_tls_a_connection_meant_for_another_node_changes_nothing(net: Net, linked: bool) -> None:
+    net.plaintext = True
+    acceptor, accepted = await net.node(1, [2])
+    net.addresses[0] = net.addresses[1]
+    dialer, _ = await net.node(2, [1] if linked else [])
+    if linked:
+        assert (await accepted.next())[0] == "connected"
+    dialer.set_peer(0, net.addresses[0])
+    await eventually(lambda: dialer.refused[Refusal.IDENTITY] > 0 and not acceptor.unauthenticated)
+    assert accepted.events.empty() and acceptor.connected(2) == linked
+
+
+async def test_without_tls_a_new_connection_replaces_a_link_that_only_the_dialer_has_lost(net: Net) -> None:
+    net.plaintext = True
+    acceptor, accepted = await net.node(1, [2])
+    _, writer = await net.dial(acceptor.port, None)
+    writer.write(encode_frame(KIND_HELLO, encode_hello(Recorder(2).hello)) + encode_frame(KIND_MESSAGE, b"early"))
+    assert [(await accepted.next())[0] for _ in range(2)] == ["connected", "message"]
+    await net.node(2, [1])
+    assert [(await accepted.next())[0] for _ in range(2)] == ["lost", "connected"]

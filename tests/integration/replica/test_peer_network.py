@@ -17,7 +17,7 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, BrokerUnreachable, ConfigError, FlyqError, OutcomeUnknown
 from flyq.model.limits import MAX_PAYLOAD, MAX_PEER_UNSENT
 from flyq.net.peer import tls as transport_tls
-from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, encode_frame, frame_head
+from flyq.net.peer.frame import KIND_HELLO, KIND_MESSAGE, KIND_PONG, encode_frame, frame_head
 from flyq.net.peer.tls import Address
 from flyq.net.peer.transport import Hello, Refusal, encode_hello
 from flyq.replica.core.messages import PartitionPush, PeerFrame
@@ -258,7 +258,7 @@ async def test_connection_probes_are_not_counted_as_refusals(net: Net, monkeypat
 
 async def test_a_slow_reader_is_bounded_and_reported(net: Net) -> None:
     one = await net.broker(1, [2])
-    _, writer = await net.dial(one, hello=hello())
+    _, writer = await net.dial(one, hello=hello() + encode_frame(KIND_PONG))
     await one.next("connected")
     writer.transport.pause_reading()
     data = bytes(MIB)
@@ -299,7 +299,7 @@ async def test_queued_frames_arrive_when_a_slow_reader_resumes(net: Net) -> None
 
 async def test_a_peer_that_dies_in_the_middle_of_a_frame(net: Net) -> None:
     one = await net.broker(1, [2])
-    _, writer = await net.dial(one, hello=hello())
+    _, writer = await net.dial(one, hello=hello() + encode_frame(KIND_PONG))
     await one.next("connected")
     whole = b"".join(encode_message(PeerKind.CALL, 1, 1, b"", [bytes(5 * MIB)]))
     writer.write(frame_head(KIND_MESSAGE, len(whole)) + whole[: 3 * MIB])
@@ -405,7 +405,7 @@ CALL = b"".join(encode_message(PeerKind.CALL, 1, 1, b""))
 )
 async def test_a_member_that_violates_the_protocol_is_disconnected(net: Net, data: bytes) -> None:
     one = await net.broker(1, [2])
-    reader, writer = await net.dial(one, hello=hello())
+    reader, writer = await net.dial(one, hello=hello() + encode_frame(KIND_PONG))
     await one.next("connected")
     writer.write(data + encode_frame(KIND_MESSAGE, CALL))
     await ended(reader)
