@@ -123,7 +123,7 @@ class ProduceQueue:
                 break
             elif queued is None:
                 appended |= self._append_markers(now)
-            elif may_combine and len(self._queue) > 1 and len(requests := self._combinable(now)) > 1:
+            elif may_combine and len(self._queue) > 1 and len(requests := self._combinable()) > 1:
                 may_combine = self._append_combined(requests, now)
                 appended |= may_combine
             else:
@@ -132,7 +132,7 @@ class ProduceQueue:
                 appended |= self._append(queued, now)
         return appended
 
-    def _combinable(self, now: Now) -> list[_QueuedRequest]:
+    def _combinable(self) -> list[_QueuedRequest]:
         """Return the leading requests of the queue that may be appended with one write."""
         requests: list[_QueuedRequest] = []
         store, size = self._store, 0
@@ -147,8 +147,7 @@ class ProduceQueue:
                 break
             requests.append(queued)
             size += length
-        # Near the end of a segment or the limit on unflushed bytes, the requests are appended one by one.
-        return requests if store.log.ready_to_append(size, now.wall_ms) and not store.flush.must_wait(size) else []
+        return requests
 
     def _append_combined(self, requests: list[_QueuedRequest], now: Now) -> bool:
         """Append the leading `requests` of the queue with one write (L2), and return whether that succeeded.
@@ -161,6 +160,9 @@ class ProduceQueue:
             for position, header in queued.batches:
                 batches.append((size + position, header))
             size += len(queued.data)
+        # Near the end of a segment or the limit on unflushed bytes, the requests are appended one by one.
+        if not log.ready_to_append(size, now.wall_ms) or self._store.flush.must_wait(size):
+            return False
         if len(log.producers) + len(batches) > log.producers.limit:  # a request might evict a later one's producer
             return False
         try:

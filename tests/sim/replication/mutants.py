@@ -173,6 +173,19 @@ def l1_pending_writes_succeed() -> Patches:
 
 
 @mutant
+def l6_combined_requests_share_their_offsets() -> Patches:
+    """L6: every request of a combined append is acknowledged with the offsets from the start of that append."""
+    combine = ProduceQueue._append_combined
+
+    def share(self: ProduceQueue, requests: Any, now: Any) -> bool:
+        start, wait = self._store.log.log_end_offset, self._await_acks
+        with patch.object(self, "_await_acks", lambda q, end, base, _: wait(q, end, start, start + end - base)):
+            return combine(self, requests, now)
+
+    yield ProduceQueue, "_append_combined", share
+
+
+@mutant
 def l4_acks_of_other_epochs_count() -> Patches:
     """L4: an ack of an older leader epoch counts."""
     acknowledged = Leader.acknowledged

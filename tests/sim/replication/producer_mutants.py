@@ -46,6 +46,19 @@ def p1_epochs_are_reused() -> Patches:
 
 
 @mutant
+def p3_combined_requests_are_checked_separately() -> Patches:
+    """P3: requests that share a write are not checked against each other, so a quick retry is appended twice."""
+
+    def separately(self: Log, batches: Any, may_evict: bool = False) -> Any:
+        if len(batches) == 1:
+            return check(self, batches, may_evict)
+        return next(filter(None, (check(self, [batch], may_evict) for batch in batches)), None)
+
+    check = Log.check_sequences
+    yield Log, "check_sequences", separately
+
+
+@mutant
 def p2_followers_skip_producer_state() -> Patches:
     """P2: followers do not update producer state when they append."""
     append = Log.append_stamped

@@ -106,3 +106,13 @@ async def test_deferred_requests_fail_unwritten_when_the_leader_epoch_ends(bench
         bench.lead(partition, 2)
     assert [await result_of(result) for result in results] == [NotLeader] * 2
     assert partition.log_end_offset == 1
+
+
+async def test_the_queue_is_not_scanned_for_each_request_near_the_end_of_a_segment(bench, monkeypatch):
+    partition = await opened(bench, segment_bytes=65536)
+    queue = partition.replica.leader.produce_queue
+    monkeypatch.setattr(queue, "_combinable", scan := Mock(wraps=queue._combinable))
+    with bench.driver.combining():
+        results = [submit(partition, numbered(0, pid=-1)) for _ in range(1200)]
+    assert [(await outcome(result))[0] for result in results] == list(range(1, 1201))
+    assert 1 < scan.call_count < 20
