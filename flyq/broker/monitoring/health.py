@@ -69,7 +69,7 @@ def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: b
     """
     found = []
     if exposed:
-        found.append("remote clients connect in plain text (listen.insecure)")
+        found.append("remote clients connect in plain text (listen.insecure or listeners.NAME.insecure)")
     if peers_exposed:
         found.append("anyone who can reach the peer ports can impersonate a broker (peer.insecure)")
     if reachable and not enforced:
