@@ -67,8 +67,8 @@ backup:
   schedule: "0 3 * * *"
   # An s3://, gs:// or az:// URL, or a directory under /backup if existingClaim is set.
   location: ""
-  # How many backups to keep, and for how long, such as 30d. 0 and "" omit the option.
-  keep: 7
+  # --keep and --keep-for, such as 14 and 30d. With neither, the command's default applies.
+  keep: 0
   keepFor: ""
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   existingSecret: ""
@@ -79,7 +79,7 @@ backup:
   # Further environment variables, such as AWS_ENDPOINT_URL.
   env: {}
   resources:
-    requests: {cpu: 100m, memory: 256Mi}
+    requests: {cpu: 100m, memory: 512Mi}
 
 # A Job that runs `flyq admin apply` after every install and upgrade, if `content` or `file` is set.
 apply:

@@ -1,0 +1,250 @@
+"""`flyq kubernetes serve` as real processes, with a mock API server. Each pod has its own loopback address."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shutil
+import signal
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+import flyq
+from flyq.app.kubernetes.api import Rollout
+from flyq.app.kubernetes.pod import Ports
+from flyq.host.ports import reserved_ports
+from flyq.security.tls.port_tls import client_tls
+from tests.support.commands import environment
+from tests.support.kubernetes_api import MemoryApi
+
+SECONDS = 120
+
+
+async def until(condition: Callable[[], Awaitable[object]]) -> None:
+    async with asyncio.timeout(SECONDS):
+        while not await condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+
+class Pods:
+    """Starts and stops the pods of the release `q`."""
+
+    def __init__(self, root: Path, api: MemoryApi, env: dict[str, str], ports: list[int]) -> None:
+        self.root, self.api, self.env, self.ports = root, api, env, Ports(*ports)
+        self.settings: dict[str, Any] = {"voters": 3}
+        self.processes: dict[int, asyncio.subprocess.Process] = {}
+
+    async def start(self, *ordinals: int, revision: str = "r1") -> None:
+        for ordinal in ordinals:
+            directory = self.root / str(ordinal)
+            shutil.rmtree(directory / "run", ignore_errors=True)
+            for name in ("run", "volume"):
+                (directory / name).mkdir(parents=True, exist_ok=True)
+            settings = {
+                "name": "q", "namespace": "n", "host": "127.0.0.1{ordinal}", "bind": "127.0.0.1{ordinal}",
+                "ports": {name: getattr(self.ports, name) for name in Ports.__struct_fields__},
+                "volume": str(directory / "volume"), "runDirectory": str(directory / "run"),
+                "accountDirectory": str(self.root / "account"), "config": {"storage": {"reserve_bytes": 0}},
+            }  # fmt: skip
+            variables = {"FLYQ_KUBERNETES": json.dumps(settings | self.settings), "POD_NAME": f"q-{ordinal}"}
+            with (directory / "log").open("wb") as log:
+                self.processes[ordinal] = await asyncio.create_subprocess_exec(
+                    sys.executable, "-m", "flyq", "kubernetes", "serve", stderr=log,
+                    env=environment(**self.env, **variables, POD_REVISION=revision),
+                )  # fmt: skip
+
+    async def stop(self, *ordinals: int, number: int = signal.SIGKILL) -> list[int]:
+        for ordinal in ordinals:
+            self.processes[ordinal].send_signal(number)
+        return [await self.exit_code(ordinal) for ordinal in ordinals]
+
+    async def exit_code(self, ordinal: int) -> int:
+        return await asyncio.wait_for(self.processes[ordinal].wait(), SECONDS)
+
+    def wipe(self, *ordinals: int) -> None:
+        for ordinal in ordinals:
+            shutil.rmtree(self.root / str(ordinal) / "volume")
+
+    def log(self, ordinal: int) -> str:
+        return (self.root / str(ordinal) / "log").read_text()
+
+    async def logged(self, ordinal: int, text: str) -> None:
+        await until(lambda: asyncio.to_thread(lambda: text in self.log(ordinal)))
+
+    async def probe(self, ordinal: int, path: str) -> bool:
+        assert self.processes[ordinal].returncode is None, self.log(ordinal)
+        try:
+            async with aiohttp.request("GET", f"http://127.0.0.1{ordinal}:{self.ports.probes}{path}") as response:
+                return response.status == 200
+        except aiohttp.ClientError:
+            return False
+
+    async def ready(self, *ordinals: int) -> None:
+        for ordinal in ordinals:
+            await until(lambda ordinal=ordinal: self.probe(ordinal, "/readyz"))
+
+    def connect(self, ordinal: int = 0, **credentials: str) -> Any:
+        (self.root / "ca.crt").write_bytes(self.api.secrets["q-authority"].data["ca.crt"])
+        credentials = credentials or {"user": "admin", "password": self.api.secrets["q-admin"].data["password"].decode()}
+        return flyq.connect(f"127.0.0.1{ordinal}:{self.ports.client}", ssl=str(self.root / "ca.crt"), **credentials)
+
+    async def write(self, replication_factor: int) -> None:
+        async with self.connect() as client:
+            await client.admin.create_topics({"t": flyq.NewTopic(partitions=4, replication_factor=replication_factor)})
+            async with client.producer() as producer:
+                for partition in range(4):
+                    await producer.send("t", b"%d" % partition, partition=partition)
+
+    async def read(self) -> list[bytes]:
+        async with asyncio.timeout(SECONDS), self.connect() as client, client.consumer("t", auto_offset_reset="earliest") as consumer:
+            records = aiter(consumer)
+            return sorted([(await anext(records)).value for _ in range(4)])
+
+    async def broker_ids(self) -> list[int]:
+        async with self.connect() as client:
+            return [broker.broker_id for broker in (await client.admin.describe_cluster()).brokers]
+
+
+RECORDS = [b"0", b"1", b"2", b"3"]
+
+
+@pytest.fixture
+async def pods(tmp_path: Path) -> AsyncIterator[Pods]:
+    api = MemoryApi()
+    async with api.serve(tmp_path / "account") as env:
+        with reserved_ports(len(Ports.__struct_fields__)) as ports:
+            pods = Pods(tmp_path, api, env, ports)
+            yield pods
+            for ordinal, process in pods.processes.items():
+                with contextlib.suppress(ProcessLookupError):
+                    process.kill()
+                await process.wait()
+                print(f"-- q-{ordinal}\n{pods.log(ordinal)}")
+
+
+async def test_a_single_broker_restarts_without_the_api_and_refuses_an_empty_volume(pods: Pods) -> None:
+    pods.settings = {"voters": 1, "metricsToken": True}
+    pods.api.status = 403
+    await pods.start(0)
+    await pods.logged(0, "with status 403")
+    assert await pods.probe(0, "/livez") and not await pods.probe(0, "/readyz")
+    pods.api.status = 200
+    await pods.ready(0)
+    await pods.write(1)
+
+    await until(lambda: pods.api.read_secret("q-metrics"))
+    headers = {"Authorization": f"Bearer {pods.api.secrets['q-metrics'].data['token'].decode()}"}
+    url, tls = f"https://127.0.0.10:{pods.ports.client}/metrics", client_tls(str(pods.root / "ca.crt"))
+    async with aiohttp.ClientSession(headers=headers) as session, session.get(url, ssl=tls) as response:
+        assert "flyq_build_info" in await response.text()
+
+    pods.api.status = 500
+    assert await pods.stop(0, number=signal.SIGTERM) == [0]
+    await pods.start(0)
+    await pods.ready(0)
+    assert await pods.read() == RECORDS
+
+    await pods.stop(0)
+    pods.wipe(0)
+    pods.api.status = 200
+    await pods.start(0)
+    assert await pods.exit_code(0) != 0
+    assert "attach the original volume, or start a new, empty cluster" in pods.log(0)
+
+
+async def test_a_waiting_pod_stops_at_sigterm(pods: Pods) -> None:
+    await pods.start(0)
+    await pods.logged(0, "every voter has reported an empty volume")
+    assert await pods.stop(0, number=signal.SIGTERM) == [0]
+    assert not pods.api.secrets
+
+
+async def test_lost_volumes_and_a_lost_secret_never_found_a_second_cluster(pods: Pods) -> None:
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    founded = pods.api.secrets["q-cluster"].data["cluster.json"]
+
+    await pods.stop(0, 1, 2)
+    pods.wipe(0)
+    del pods.api.secrets["q-cluster"]
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    assert pods.api.secrets["q-cluster"].data["cluster.json"] == founded
+    async with pods.connect() as client:
+        assert all(1 in state.isr for state in await client.admin.describe_partitions(["t"]))
+    assert await pods.read() == RECORDS
+
+    await pods.stop(0, 1, 2)
+    pods.wipe(0, 1)
+    await pods.start(0, 1)
+    for ordinal in (0, 1):
+        await pods.logged(ordinal, "this broker has lost its volume")
+        assert await pods.probe(ordinal, "/livez") and not await pods.probe(ordinal, "/readyz")
+        assert not (pods.root / str(ordinal) / "volume/data/raft/marker").exists()
+
+
+async def test_an_update_waits_while_another_broker_is_down(pods: Pods) -> None:
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    assert await pods.stop(0, number=signal.SIGTERM) == [0]
+    await pods.ready(1, 2)
+
+    async def first_is_fenced() -> bool:
+        async with pods.connect(2) as client:
+            return (await client.admin.describe_cluster()).brokers[0].fenced
+
+    await until(first_is_fenced)
+    pods.api.rollout = Rollout(3, "r2")
+    pods.processes[2].terminate()
+    await pods.logged(2, "the update waits for broker 1")
+    await pods.start(0, revision="r2")
+    assert await pods.exit_code(2) == 0
+    await pods.ready(0, 1)
+    assert await pods.read() == RECORDS
+
+
+async def test_scaling_down_moves_the_replicas_and_scaling_up_again_adds_another_broker(pods: Pods) -> None:
+    pods.api.rollout = Rollout(4, "r1")
+    await pods.start(0, 1, 2, 3)
+    await pods.ready(0, 1, 2, 3)
+    await pods.write(1)
+    async with pods.connect() as client:
+        assert [4] in [state.replicas for state in await client.admin.describe_partitions(["t"])]
+
+    # The only replica of a partition is on a pod that is already gone, so the broker must not be removed.
+    await pods.stop(3)
+    pods.api.rollout = Rollout(3, "r1")
+
+    async def last_is_draining() -> bool:
+        async with pods.connect() as client:
+            return (await client.admin.describe_cluster()).brokers[-1].draining
+
+    await until(last_is_draining)
+    pods.api.rollout = Rollout(4, "r1")
+    await pods.start(3)
+    await pods.ready(3)
+    assert await pods.read() == RECORDS
+
+    pods.api.rollout = Rollout(3, "r1")
+    assert await pods.stop(3, number=signal.SIGTERM) == [0]
+
+    async def is_removed() -> bool:
+        return await pods.broker_ids() == [1, 2, 3]
+
+    await until(is_removed)
+    assert await pods.read() == RECORDS
+
+    pods.api.rollout = Rollout(4, "r1")
+    await pods.start(3)
+    await pods.ready(3)
+    async with pods.connect(3) as client:
+        assert (await client.admin.describe_cluster()).brokers[-1].broker_id == 104
+    assert (pods.root / "3/volume/removed-4").is_dir()
