@@ -19,7 +19,7 @@ RUN from=${WHEELS:+--no-index --find-links $WHEELS} \
     && /opt/build/bin/pip install --no-cache-dir --no-compile --require-hashes $from -r deploy/requirements-build.txt \
     && /opt/build/bin/pip wheel --no-cache-dir --no-build-isolation --require-hashes $from -w /wheels -r deploy/requirements.txt \
     && /opt/build/bin/pip wheel --no-deps --no-build-isolation -w /wheels . \
-    && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema]' \
+    && /opt/build/bin/pip --python /opt/flyq install --no-cache-dir --no-index --find-links /wheels 'flyq[fast,schema,cloud]' \
     && /opt/flyq/bin/flyq --version
 
 FROM ${BASE:-python:3.12-slim}

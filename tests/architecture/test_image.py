@@ -31,7 +31,10 @@ def pinned(name: str) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("name", "wanted"),
     [
-        ("requirements.txt", [*PROJECT["project"]["dependencies"], *EXTRAS["fast"], *EXTRAS["schema"]]),
+        (
+            "requirements.txt",
+            [*PROJECT["project"]["dependencies"], *EXTRAS["fast"], *EXTRAS["schema"], *EXTRAS["cloud"]],
+        ),
         ("requirements-build.txt", [*PROJECT["build-system"]["requires"], "setuptools"]),
     ],
 )

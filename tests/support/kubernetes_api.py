@@ -78,7 +78,7 @@ class MemoryApi:
         now = datetime.datetime.now(datetime.UTC)
         authority = create_authority("api", now)
         pair = issue_node(authority, Identity("api", 1), now, ["127.0.0.1"])
-        account.mkdir()
+        account.mkdir()  # noqa: ASYNC240
         (account / "token").write_text(TOKEN)
         (account / "ca.crt").write_bytes(authority.certificate)
         (account / "server.pem").write_bytes(pair.certificate + pair.key)

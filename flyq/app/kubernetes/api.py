@@ -63,6 +63,10 @@ class _Secret(msgspec.Struct):
     data: dict[str, bytes] = {}
 
 
+class _Failure(msgspec.Struct):
+    message: str
+
+
 class _Spec(msgspec.Struct):
     replicas: int
 
@@ -137,6 +141,9 @@ class HttpApi:
         if response.status == tolerated:
             return None
         if response.status not in (200, 201):
-            reason = content[:500].decode(errors="replace")
+            try:
+                reason = msgspec.json.decode(content, type=_Failure).message[:500]
+            except msgspec.DecodeError:
+                reason = content[:500].decode(errors="replace")
             raise NotAvailable(f"the Kubernetes API refused {method} {path} with status {response.status}: {reason}")
         return content

@@ -41,8 +41,10 @@ _REPEAT_SECONDS = 30.0
 """How often an unchanged reason for waiting is logged."""
 _SHUTDOWN_SECONDS = 30
 """The part of the grace period, besides `broker.shutdown_timeout_ms`, that is left for flushing the logs."""
-_API_PATIENCE_SECONDS = 30.0
-"""How long a delayed stop continues to wait while the Kubernetes API fails."""
+_PATIENCE_SECONDS = 60.0
+"""How long a delayed stop continues to wait while the Kubernetes API fails or the broker does not serve."""
+_FIRST_PATIENCE_SECONDS = 5.0
+"""The same, if that is so from the start: an uninstall deletes the service account before the pods stop."""
 
 
 class BrokerPod:
@@ -56,6 +58,7 @@ class BrokerPod:
         self._client: ClientSection | None = None
         self._waiting = "the volume is being prepared"
         self._caught_up = False
+        self._unsaved_token = ""
         self._logged: dict[str, tuple[str, float]] = {}
 
     async def run(self) -> None:
@@ -174,7 +177,7 @@ class BrokerPod:
 
     async def _report_status(self) -> None:
         """Log why the pod has not become ready, because the kubelet does not show a probe's response."""
-        if self._caught_up or not (reason := self._not_ready()):
+        if self._caught_up or self._broker is None or not self._broker.is_open or not (reason := self._not_ready()):
             return
         if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
             reason = (
@@ -199,27 +202,28 @@ class BrokerPod:
                 async with self._admin() as admin:
                     await membership.shrink(admin, surplus)
         if self._release.metrics_token and await self._api.read_secret(self._release.secret("metrics")) is None:
-            async with self._admin() as admin:
-                token = await membership.create_metrics_token(admin)
-            await self._api.create_secret(self._release.secret("metrics"), {"token": token.encode()})
+            if not self._unsaved_token:
+                async with self._admin() as admin:
+                    self._unsaved_token = await membership.create_metrics_token(admin)
+            await self._api.create_secret(self._release.secret("metrics"), {"token": self._unsaved_token.encode()})
+            self._unsaved_token = ""
 
     async def _delay_stop(self, broker: Broker, broker_id: int, seconds: float) -> None:
         """Return when the broker may stop, or after `seconds`."""
         now = asyncio.get_running_loop().time
-        deadline, patience = now() + seconds, now()
-        while now() < deadline and not health.not_ready(broker.core.facts()):
+        deadline, give_up_at = now() + seconds, now() + _FIRST_PATIENCE_SECONDS
+        while now() < min(deadline, give_up_at):
             try:
                 wanted = await self._api.read_rollout()
             except NotAvailable as error:
                 self._report("stop", logging.WARNING, error.message)
-                if now() >= patience:
-                    return
             else:
-                patience = now() + _API_PATIENCE_SECONDS
                 reason = rollout.reason_to_stay(broker.core.image, self._pod, broker_id, wanted)
                 if not reason:
                     return
                 self._report("stop", logging.INFO, f"not stopping yet: {reason}")
+                if not health.not_ready(broker.core.facts()):
+                    give_up_at = now() + _PATIENCE_SECONDS
             await asyncio.sleep(_POLL_SECONDS)
 
     # -- shared -------------------------------------------------------------------------------------------

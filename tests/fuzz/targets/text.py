@@ -10,6 +10,8 @@ from typing import Any
 from flyq.app.broker import parse_advertised
 from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
+from flyq.app.kubernetes.pod import Release
+from flyq.app.kubernetes.state import CLUSTER_KEY, decode_cluster
 from flyq.app.new_cluster import parse_broker
 from flyq.cli.admin.acls import parse_resource
 from flyq.cli.admin.apply.file import parse_state
@@ -195,6 +197,12 @@ TARGETS = (
     Target("config-file", _config_file, [_TOML, _CLIENT]),
     Target(
         "environment", _environment, [b"FLYQ_LISTEN__PORT=7\nFLYQ_LOG__RETENTION_MS=7d\nFLYQ_BOOTSTRAP_SERVERS=a:1"]
+    ),
+    Target(
+        "kubernetes-secret",
+        lambda data: decode_cluster(Release("q", "n", 3, "q-{ordinal}"), {CLUSTER_KEY: data}),
+        [b'{"cluster_id": "c", "voters": 3, "authority_certificate": "a", "authority_key": "k", "first_user": "u"}'],
+        tree=JSON,
     ),
     Target("json-line", _json_line, [_JSON_LINE], tree=JSON),
     Target(

@@ -91,18 +91,27 @@ class Pods:
 
     def connect(self, ordinal: int = 0, **credentials: str) -> Any:
         (self.root / "ca.crt").write_bytes(self.api.secrets["q-authority"].data["ca.crt"])
-        credentials = credentials or {"user": "admin", "password": self.api.secrets["q-admin"].data["password"].decode()}
+        credentials = credentials or {
+            "user": "admin",
+            "password": self.api.secrets["q-admin"].data["password"].decode(),
+        }
         return flyq.connect(f"127.0.0.1{ordinal}:{self.ports.client}", ssl=str(self.root / "ca.crt"), **credentials)
 
     async def write(self, replication_factor: int) -> None:
         async with self.connect() as client:
-            await client.admin.create_topics({"t": flyq.NewTopic(partitions=4, replication_factor=replication_factor)})
+            await client.admin.create_topics(
+                {"t": flyq.NewTopic(num_partitions=4, replication_factor=replication_factor)}
+            )
             async with client.producer() as producer:
                 for partition in range(4):
                     await producer.send("t", b"%d" % partition, partition=partition)
 
     async def read(self) -> list[bytes]:
-        async with asyncio.timeout(SECONDS), self.connect() as client, client.consumer("t", auto_offset_reset="earliest") as consumer:
+        async with (
+            asyncio.timeout(SECONDS),
+            self.connect() as client,
+            client.consumer("t", auto_offset_reset="earliest") as consumer,
+        ):
             records = aiter(consumer)
             return sorted([(await anext(records)).value for _ in range(4)])
 

@@ -1,0 +1,156 @@
+"""What the Helm chart renders, and which values it refuses. No cluster is involved."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import subprocess
+from typing import Any
+
+import click
+import pytest
+
+from flyq.app.kubernetes.pod import Ports, read_pod
+from flyq.app.kubernetes.run_files import user_settings
+from flyq.cli.admin.command import admin
+from flyq.cli.kubernetes.command import job
+from tests.support import conda
+from tests.support.commands import ROOT
+
+pytestmark = pytest.mark.privileged
+
+CHART = str(ROOT / "deploy/helm/flyq")
+EVERYTHING = {
+    "replicas": 4,
+    "config": {"log": {"retention_ms": 604_800_000}, "kafka": {"num_partitions": 6}},
+    "tls": {"existingSecret": "mine"},
+    "external": {"enabled": True, "type": "NodePort", "host": "nodes.example.test", "annotations": {"a": "b{ordinal}"}},
+    "metrics": {"enabled": True, "alerts": True, "labels": {"release": "prometheus"}},
+    "backup": {"enabled": True, "location": "s3://bucket/flyq", "keep": 14, "keepFor": "30d", "existingSecret": "s3"},
+    "apply": {"content": {"users": {"shop": {}}, "acls": []}, "prune": ["users"], "secrets": ["shop"]},
+    "spread": "required",
+    "podSecurityContext": {"runAsUser": None},
+}
+
+
+def run(program: str, *arguments: str, text: str = "") -> subprocess.CompletedProcess[str]:
+    env = {"PATH": os.environ["PATH"], "HOME": "/nonexistent", "KUBECONFIG": os.devnull}
+    command = [conda.program(program), *arguments]
+    return subprocess.run(command, input=text, env=env, capture_output=True, text=True, timeout=300, check=False)
+
+
+def template(values: dict[str, Any], release: str = "flyq") -> subprocess.CompletedProcess[str]:
+    return run("helm", "template", release, CHART, "--namespace=data", "--values=-", text=json.dumps(values))
+
+
+def render(values: dict[str, Any], release: str = "flyq") -> dict[str, Any]:
+    """Return the objects by `Kind/name`."""
+    rendered = template(values, release)
+    assert rendered.returncode == 0, rendered.stderr
+    converted = run("kubectl", "annotate", "--local", "--filename=-", "--output=json", "none-", text=rendered.stdout)
+    assert converted.returncode == 0, converted.stderr
+    objects = json.loads("[" + converted.stdout.replace("}\n{", "},{") + "]")
+    return {f"{found['kind']}/{found['metadata']['name']}": found for found in objects}
+
+
+def pod_of(objects: dict[str, Any]) -> dict[str, Any]:
+    return objects["StatefulSet/flyq"]["spec"]["template"]
+
+
+@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["default", "everything"])
+def test_the_chart_passes_lint_and_renders_nothing_random(values: dict[str, Any]) -> None:
+    lint = run("helm", "lint", "--strict", CHART, "--values=-", text=json.dumps(values))
+    assert lint.returncode == 0, lint.stdout + lint.stderr
+    first = template(values).stdout
+    assert first and first == template(values).stdout and "kind: Secret" not in first
+
+
+def test_the_pod_reads_what_the_chart_renders() -> None:
+    objects = render(EVERYTHING)
+    spec = pod_of(objects)["spec"]
+    (container,) = spec["containers"]
+    env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
+    pod = read_pod(env | {"POD_NAME": "flyq-3"})
+    assert pod.release.host_of(3) == "flyq-3.flyq-headless.data.svc.cluster.local" and not pod.is_voter
+    assert user_settings(pod) == {"log.retention_ms": 604_800_000, "kafka.num_partitions": 6}
+    assert {port["containerPort"] for port in container["ports"]} == {
+        getattr(Ports(), name) for name in Ports.__struct_fields__
+    }
+    mounts = {mount["mountPath"] for mount in container["volumeMounts"]}
+    assert {pod.release.volume, pod.release.run_directory, pod.release.tls_directory} <= mounts
+    assert spec["securityContext"]["runAsNonRoot"] and "runAsUser" not in spec["securityContext"]
+
+    secrets, _ = objects["Role/flyq"]["rules"]
+    assert secrets["resourceNames"] == [
+        pod.release.secret(kind) for kind in ("cluster", "admin", "authority", "metrics")
+    ]
+    service = objects["Service/flyq-external-3"]
+    assert [port["nodePort"] for port in service["spec"]["ports"]] == [31103, 31203]
+    assert service["metadata"]["annotations"] == {"a": "b3"}
+    alerts = [rule["alert"] for group in objects["PrometheusRule/flyq"]["spec"]["groups"] for rule in group["rules"]]
+    assert alerts == re.findall(r"- alert: (\w+)", (ROOT / "deploy/prometheus/alerts.yml").read_text())
+
+
+def test_the_jobs_run_valid_commands() -> None:
+    objects = render(EVERYTHING)
+    for spec in (objects["Job/flyq-apply"]["spec"], objects["CronJob/flyq-backup"]["spec"]["jobTemplate"]["spec"]):
+        arguments = spec["template"]["spec"]["containers"][0]["args"]
+        assert arguments[:2] == ["kubernetes", "job"], shlex.join(arguments)
+        command, rest = admin, list(job.make_context("job", arguments[2:]).params["arguments"])
+        while isinstance(command, click.Group):
+            command = command.get_command(click.Context(command), rest.pop(0))
+        command.make_parser(click.Context(command)).parse_args(rest)
+        # Otherwise the Services would send clients to the Job's pod.
+        assert not objects["Service/flyq"]["spec"]["selector"].items() <= spec["template"]["metadata"]["labels"].items()
+    applied = json.loads(objects["ConfigMap/flyq-apply"]["data"]["cluster"])
+    assert sorted(applied["users"]) == ["flyq-metrics", "shop"] and len(applied["acls"]) == 1
+
+
+def test_scaling_restarts_no_pod_and_another_voter_count_changes_an_immutable_field() -> None:
+    one, three, four = (render({"replicas": replicas}) for replicas in (1, 3, 4))
+    assert pod_of(three) == pod_of(four)
+    assert one["StatefulSet/flyq"]["spec"]["selector"] != three["StatefulSet/flyq"]["spec"]["selector"]
+    assert "PodDisruptionBudget/flyq" in three and "PodDisruptionBudget/flyq" not in one
+
+
+def test_unusual_release_names_give_valid_and_distinct_names() -> None:
+    seen: set[str] = set()
+    for release in ("a" * 52 + "b", "a" * 52 + "c", "1.flyq", "123"):
+        objects = render(EVERYTHING, release)
+        assert not seen & objects.keys()
+        seen |= objects.keys()
+        # The limit for a CronJob, and for a StatefulSet whose pods get a revision label.
+        assert all(re.fullmatch(r"\w+/[a-z][-a-z0-9]{0,51}", name) for name in objects)
+
+
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ({"replica": 3}, "replica"),
+        ({"storage": {"sise": "1Gi"}}, "sise"),
+        ({"storage": {"size": "10GB"}}, "size"),
+        ({"resources": {"limits": {"memroy": "1Gi"}}}, "memroy"),
+        ({"config": {"log": {"retention": "1d"}}}, "retention"),
+        ({"config": {"broker": {"id": 7}}}, "id"),
+        ({"tolerations": [{"efect": "NoSchedule"}]}, "efect"),
+        ({"apply": {"content": {"topics": {"t": {"partition": 1}}}}}, "partition"),
+        ({"replicas": 2}, "replicas=2 does not fit 3 voter(s)"),
+        ({"replicas": 3, "voters": 1}, "replicas=3 does not fit 1 voter(s)"),
+        ({"external": {"enabled": True, "host": "one.example.test"}}, "its own name"),
+        ({"external": {"enabled": True, "type": "NodePort", "host": "h", "kafkaPort": 31102}}, "overlap"),
+        ({"backup": {"enabled": True, "location": "/tmp/backup"}}, "backup.location must be"),  # noqa: S108
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_mistakes_are_refused(values: dict[str, Any], message: str) -> None:
+    result = template(values)
+    assert result.returncode != 0 and message in result.stderr
+
+
+def test_the_notes_tell_how_to_connect() -> None:
+    notes = run("helm", "install", "flyq", CHART, "--dry-run=client", "--values=-", text=json.dumps(EVERYTHING))
+    assert notes.returncode == 0, notes.stderr
+    assert "bootstrap.servers=flyq.default.svc.cluster.local:9092" in notes.stdout
+    assert "flyq-external-3: nodes.example.test:31103, for Kafka clients nodes.example.test:31203" in notes.stdout

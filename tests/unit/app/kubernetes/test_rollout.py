@@ -1,0 +1,74 @@
+"""When a pod is ready, when it may stop, and which brokers a scale-down removes."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.app.kubernetes.api import Rollout
+from flyq.app.kubernetes.pod import Pod, Release
+from flyq.app.kubernetes.rollout import reason_to_stay, replicas_behind, surplus_brokers
+from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, RegisterBroker
+from tests.support.metadata_cluster import MetadataCluster
+
+RELEASE = Release("q", "n", 3, "q-{ordinal}.test")
+UPDATE = Rollout(3, "new")
+
+
+def with_observers(hosts: dict[int, str]) -> MetadataCluster:
+    cluster = MetadataCluster.at_level(5)
+    for broker_id, host in hosts.items():
+        cluster.do(AddBroker(broker_id))
+        endpoints = {"client": BrokerEndpoint(host, 7171), "peer": BrokerEndpoint(host, 7172)}
+        cluster.do(RegisterBroker(broker_id, 1, bytes(8), endpoints, level=5))
+    return cluster
+
+
+def stays(cluster: MetadataCluster, broker_id: int, rollout: Rollout | None) -> str:
+    return reason_to_stay(cluster.image, Pod(RELEASE, broker_id - 1, revision="old"), broker_id, rollout)
+
+
+def test_a_restarted_broker_is_behind_until_it_is_in_sync_whatever_the_others_do() -> None:
+    cluster = MetadataCluster()
+    cluster.create()
+    cluster.register(3)
+    assert [replicas_behind(cluster.image, broker) for broker in (1, 2, 3)] == [0, 0, 1]
+    cluster.set_isr([1, 2, 3])
+    cluster.fence(2)
+    assert replicas_behind(cluster.image, 3) == 0
+
+
+def test_a_partition_without_a_leader_does_not_keep_a_broker_unready() -> None:
+    cluster = MetadataCluster()
+    cluster.create(min_insync_replicas="1")
+    for broker in (3, 2, 1):
+        cluster.fence(broker)
+    cluster.register(3)
+    assert cluster.state().leader is None and replicas_behind(cluster.image, 3) == 0
+
+
+def test_an_update_waits_for_the_other_voters_and_their_replicas() -> None:
+    cluster = MetadataCluster()
+    cluster.create()
+    assert not stays(cluster, 3, UPDATE)
+    cluster.fence(1)
+    assert "broker 1, which is down" in stays(cluster, 3, UPDATE)
+    cluster.register(1)
+    assert "1 partition(s)" in stays(cluster, 3, UPDATE)
+    assert not stays(cluster, 1, UPDATE)
+    cluster.set_isr([1, 2, 3])
+    assert not stays(cluster, 3, UPDATE)
+
+
+@pytest.mark.parametrize("rollout", [Rollout(3, "old"), Rollout(3, ""), Rollout(0, "new"), None])
+def test_deleting_pods_or_stopping_the_cluster_does_not_wait(rollout: Rollout | None) -> None:
+    cluster = MetadataCluster()
+    cluster.fence(1)
+    assert not stays(cluster, 3, rollout)
+
+
+@pytest.mark.parametrize(("replicas", "surplus"), [(5, []), (4, [105]), (3, [4, 105]), (2, []), (0, [])])
+def test_a_scale_down_removes_only_the_observers_of_unwanted_pods(replicas: int, surplus: list[int]) -> None:
+    cluster = with_observers({4: "q-3.test", 105: "q-4.test", 9: "elsewhere.test"})
+    assert surplus_brokers(cluster.image, RELEASE, Rollout(replicas, "old")) == surplus
+    assert bool(stays(cluster, 4, Rollout(replicas, "old"))) == (4 in surplus)
+    assert surplus_brokers(cluster.image, RELEASE, None) == []
