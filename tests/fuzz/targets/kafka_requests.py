@@ -145,7 +145,7 @@ def _target(name: str, apis: Iterable[Api], run: Callable[[Api, int, bytes], Non
         elif api.title == "ListTransactions":
             request.transactional_id_pattern = None  # a pattern would start a process for most mutations
         elif api.title == "Fetch":
-            request.session_epoch = -1
+            request.session_epoch = version % 3 - 1  # without a session, full or incremental
         seeds.append(index.to_bytes(2) + encode(request, version, api.is_flexible(version)))
     return Target(name, lambda data: run(*choices[int.from_bytes(data[:2]) % len(choices)], data[2:]), seeds)
 
