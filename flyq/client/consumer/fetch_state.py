@@ -45,7 +45,10 @@ enough data to fill every response."""
 _MAX_WAIT_DOUBLINGS = 3
 _MAX_IDLE_WAIT_MS = 4_000
 """An idle session doubles its wait after each empty response, within these limits, so that it costs the broker little.
-The price is that a leader that hangs meanwhile is noticed later."""
+"""
+_MAX_IDLE_WAIT_WITH_FAILOVER_MS = 1_000
+"""A leader that is paused or cut off is noticed only after the wait and `SUSPECT_SECONDS`. With this limit, that takes
+about as long as the cluster needs to replace it (B5)."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -490,13 +493,15 @@ class FetchState:
         """Return the sessions that need a request, which `start_incremental` builds."""
         return [s for s in self.sessions if s.is_due] if self.buffered < self._settings.prefetch_bytes else []
 
-    def start_incremental(self, session: FetchSession[FetchEntry]) -> FetchPlan:
+    def start_incremental(self, session: FetchSession[FetchEntry], may_fail_over: bool = False) -> FetchPlan:
+        """Build a session's next request. `may_fail_over` is whether another broker could replace the leader."""
         changes = session.start()
         request = self._request(changes.partitions, self._room(additional=True))
         request.session_id, request.session_epoch, request.forget = session.id, changes.epoch, changes.forget
         if request.min_bytes <= 1:  # the first record ends the wait, so a longer one delays nothing
             longer = request.max_wait_ms << min(session.empty_responses, _MAX_WAIT_DOUBLINGS)
-            request.max_wait_ms = max(request.max_wait_ms, min(longer, _MAX_IDLE_WAIT_MS))
+            limit = _MAX_IDLE_WAIT_WITH_FAILOVER_MS if may_fail_over else _MAX_IDLE_WAIT_MS
+            request.max_wait_ms = max(request.max_wait_ms, min(longer, limit))
         return FetchPlan(request, [], session=session, number=changes.number)
 
     def match(self, plan: FetchPlan, result: FetchResult) -> tuple[FetchEntry, FetchPartition] | None:

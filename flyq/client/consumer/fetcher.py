@@ -208,7 +208,8 @@ class Fetcher:
             elif connection.throttled_until > now:
                 retry_at = min(retry_at, connection.throttled_until)
             else:
-                self._start(session.broker, connection, self.state.start_incremental(session), now)
+                plan = self.state.start_incremental(session, len(self._cluster.cache.brokers) > 1)
+                self._start(session.broker, connection, plan, now)
         return retry_at
 
     def _postpone_leaderless(self, state: PartitionState, now: float) -> None:
