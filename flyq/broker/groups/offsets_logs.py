@@ -105,6 +105,9 @@ class OffsetsLogs:
             raise NotReady(f"the logs of {OFFSETS_TOPIC} are being created; retry shortly")
         return found
 
+    def _committed_end(self, number: int) -> int:
+        return 0 if self._groups is None else self._groups.partitions[number].next_offset
+
     def _update_leader_epoch(self, topic_id: int, number: int) -> None:
         found = self.partitions.get(PartitionId(topic_id, number))
         if found is not None and self._groups is not None:
@@ -131,6 +134,7 @@ class OffsetsLogs:
                 self._context,
                 partial(self._schedule_rebuild, number),
                 self._kafka_reader,
+                partial(self._committed_end, number),
             )
             self._update_leader_epoch(groups.topic_id, number)
             # The log holds only applied changes, so all of it is committed.

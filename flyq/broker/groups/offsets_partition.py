@@ -26,6 +26,7 @@ class OffsetsPartition:
     """Implements `ServedPartition` for a log that is derived from the cluster metadata.
 
     The `rebuild` callback schedules a rebuild of the log from that metadata. Reads fail while `rebuilding` is set.
+    `committed_end` returns the offset that the log will reach once it has all changes in the metadata.
     """
 
     def __init__(
@@ -36,6 +37,7 @@ class OffsetsPartition:
         context: ReplicaContext,
         rebuild: Callable[[], None],
         kafka_reader: KafkaOffsetsReader,
+        committed_end: Callable[[], int],
     ) -> None:
         self.id = partition_id
         self.topic = topic
@@ -45,6 +47,7 @@ class OffsetsPartition:
         """A description of the log's corruption. Always empty, because a corrupt offsets log is rebuilt."""
         self.rebuilding = False
         self._rebuild = rebuild
+        self._committed_end = committed_end
         self._context = context
         self.watchers = Watchers()
         self._kafka_reader = kafka_reader
@@ -127,7 +130,7 @@ class OffsetsPartition:
         """See `ServedPartition`.
 
         The call or its future raises `OffsetOutOfRange`, `FencedLeaderEpoch`, `LogClosed`, or `NotReady` during a
-        rebuild or on finding corruption.
+        rebuild, on finding corruption, or if `offset` is not written yet.
         """
         log, watermark = self.log, self._check_fetch(offset, leader_epoch)
         if offset == watermark:
@@ -177,6 +180,9 @@ class OffsetsPartition:
             raise FencedLeaderEpoch(details={"leader_epoch": self.leader_epoch})
         start, watermark = self.log.log_start_offset, self.log.high_watermark
         if not start <= offset <= watermark:
+            # The previous coordinator may have written its log sooner. Its readers must not reset their positions.
+            if watermark < offset <= self._committed_end():
+                raise NotReady(f"partition {self.id.partition} of {self.topic} is being written; retry shortly")
             raise OffsetOutOfRange(
                 f"partition {self.id.partition} of {self.topic} has offsets {start} to {watermark}",
                 {"start": start, "end": watermark},

@@ -14,7 +14,7 @@ from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, StorageS
 from flyq.broker.groups import offsets_logs
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
-from flyq.model.errors import NotReady
+from flyq.model.errors import NotReady, OffsetOutOfRange
 from flyq.model.messages import core as m
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
@@ -89,6 +89,35 @@ async def test_reading_the_offsets_logs_before_they_exist_raises_not_ready(monke
             await read_log(connection, groups.topic_id, 0)
         may_open.set()
         await wait_for_offset_logs(connection, lambda: broker.core.image)
+
+
+async def test_a_committed_offset_that_is_not_written_yet_is_in_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reader brings such an offset from the previous coordinator. A reset would skip or repeat records."""
+    may_write, write = asyncio.Event(), OffsetsLogs._write
+
+    async def write_later(logs: OffsetsLogs) -> None:
+        await may_write.wait()
+        await write(logs)
+
+    async with serving(SimFileSystem(1)) as (broker, connection):
+        member = await join(connection)
+        (key,) = member.owned
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
+        monkeypatch.setattr(OffsetsLogs, "_write", write_later)
+        assert not (await member.commit((*key, 1)))[0].error
+        groups = broker.core.image.groups
+        assert groups is not None
+        state = groups.partition_of(b"g")
+
+        async def error_at(offset: int) -> int:
+            request = m.FetchRequest([m.FetchPartition(groups.topic_id, state.number, offset)], 0)
+            return (await connection.start_call(apis.FETCH, request))[0].partitions[0].error
+
+        assert await error_at(state.next_offset) == NotReady.code
+        assert await error_at(state.next_offset + 1) == OffsetOutOfRange.code
+        may_write.set()
+        await wait_for_offset_logs(connection, lambda: broker.core.image)
+        assert not await error_at(state.next_offset)
 
 
 async def test_a_broker_starts_without_space_for_the_offsets_logs(
