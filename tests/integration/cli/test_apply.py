@@ -76,7 +76,7 @@ def test_export_recreates_a_pruned_cluster(flyq: Flyq, file: Path, tmp_path: Pat
     assert flyq("admin", "export", empty).code == flyq("admin", "apply", file, "-y").code == 0
     assert flyq("admin", "export", full).code == 0
     assert flyq("admin", "apply", full).out == flyq("admin", "apply", empty).out == b"nothing to change\n"
-    assert "no topics section" in flyq("admin", "apply", "-", "--prune", "topics", "-y", stdin=b"").err
+    assert "no topics section" in flyq("admin", "apply", "-", "--prune", "topics", "-y", stdin=b"{}").err
     done = flyq("admin", "apply", empty, "--prune", "topics,users,acls", "--prune", "quotas,defaults", "-y")
     assert "shop.orders: 0 of 0 offsets to delete" in done.err
     assert flyq("admin", "export").out == empty.read_bytes()

@@ -108,8 +108,11 @@ def entry_name(section: str, name: str) -> str:
 
 
 def parse_state(data: bytes, path: str) -> DesiredState:
-    """Parse TOML, or JSON if the text starts with `{`. Raises `UsageError` or `ConfigError`."""
-    is_json = decode_text(data, path).lstrip().startswith("{")
+    """Parse TOML, or JSON if the text starts with `{` or the name says so. Raises `UsageError` or `ConfigError`."""
+    text = decode_text(data, path).lstrip()
+    if not text:  # as a failed export or template leaves it
+        raise UsageError(f"{path} is empty")
+    is_json = text.startswith("{") or path.lower().endswith(".json")
     if not is_json and path.lower().endswith((".yaml", ".yml")):
         raise UsageError(f"{path} must be TOML or JSON; convert YAML first, for example with `yq -o json`")
     document = table(parse_json(data, path) if is_json else parse_toml_document(data, path), path)

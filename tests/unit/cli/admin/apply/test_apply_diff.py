@@ -48,7 +48,7 @@ ANN_READS = "delete acl allow User:ann read on topic orders"
 @pytest.mark.parametrize(
     ("text", "prune", "expected"),
     [
-        ("", "", []),
+        ("{}", "", []),
         (EMPTY, "", []),
         (EMPTY, "topics", ["delete topic events", "delete topic orders"]),
         (EMPTY, "users acls quotas", ["delete user ann"]),

@@ -44,6 +44,7 @@ def test_unquoted_keys_and_rendered_values(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
+        ("\n", "f is empty"),
         ("[topic.t]", "topic: unknown section; did you mean 'topics'?"),
         ("[topics.t]\npartition = 1", "topics.t: unknown key 'partition'; did you mean 'partitions'?"),
         ("[topics.t]\npartitions = 0", "topics.t: partitions must be a whole number"),
