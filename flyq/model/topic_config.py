@@ -41,7 +41,7 @@ RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
 """Keys that a restore adds to a topic's configuration to record its progress (M11). Users cannot set them."""
 FROZEN = "frozen"
-"""The value of `RESTORED_FROM` for a topic that is closed to clients until a restore replaces it (M13)."""
+"""The value of `RESTORED_FROM` for a topic that is closed to clients until a restore replaces it (M14)."""
 
 
 class TopicConfig(msgspec.Struct, frozen=True, dict=True):

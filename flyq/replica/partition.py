@@ -274,7 +274,7 @@ class Partition:
         return asyncio.ensure_future(self._read_from_disk(offset, max_bytes, watermark))
 
     async def read_frozen(self, offset: int, max_bytes: int, leader_epoch: int) -> ReadResult:
-        """Read a frozen topic (M13). Raises `NotReady` while its log can still gain committed records."""
+        """Read a frozen topic (M14). Raises `NotReady` while its log can still gain committed records."""
         self._check_epoch(leader_epoch, restore=True)
         leader = self.replica.leader
         stable = leader.latest_offset(-1, self._driver.now())

@@ -1,4 +1,4 @@
-"""Copies the records of an existing topic to another name, so that a restore can replace the topic (M13).
+"""Copies the records of an existing topic to another name, so that a restore can replace the topic (M14).
 
 Deleting the topic first would not do: a producer can create it again, and get records acknowledged, at any moment.
 So the topic is frozen, copied, and then replaced in one step. Every step can be repeated.

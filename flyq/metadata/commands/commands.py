@@ -306,13 +306,13 @@ class RecordBackup(msgspec.Struct, frozen=True, tag="record-backup", forbid_unkn
 
 
 class FreezeTopic(msgspec.Struct, frozen=True, tag="freeze-topic", forbid_unknown_fields=True):
-    """M13: close a topic to clients. Needs feature level 8."""
+    """M14: close a topic to clients. Needs feature level 8."""
 
     topic_id: TopicId
 
 
 class ReplaceTopic(msgspec.Struct, frozen=True, tag="replace-topic", forbid_unknown_fields=True):
-    """M13: replace a frozen topic, if its leader epochs add up to `leader_epochs`. Needs feature level 8."""
+    """M14: replace a frozen topic, if its leader epochs add up to `leader_epochs`. Needs feature level 8."""
 
     topic_id: TopicId
     leader_epochs: Annotated[int, Meta(ge=0, le=MAX_ID)]

@@ -1,4 +1,4 @@
-"""The controller's handlers for recording a backup, and for replacing a topic with a restored one (M13)."""
+"""The controller's handlers for recording a backup, and for replacing a topic with a restored one (M14)."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ class ExportRecordsRequest(PartitionRef):
 
     `last_epoch` is the leader epoch of the last record read, for truncation detection as in a fetch (C3).
     `cut` is the Raft index of the backup's metadata. It is required once transactions are in use (T12).
-    `frozen` reads a topic after `freeze_topic`, once it has no pending write or open transaction (M13).
+    `frozen` reads a topic after `freeze_topic`, once it has no pending write or open transaction (M14).
     """
 
     offset: Id = 0
@@ -154,7 +154,7 @@ class RecordBackupResponse(Message):
 
 
 class FreezeTopicRequest(Message):
-    """Close a topic to clients, so that a restore can copy its records and replace it. This cannot be undone (M13)."""
+    """Close a topic to clients, so that a restore can copy its records and replace it. This cannot be undone (M14)."""
 
     topic_id: Id
     timeout_ms: Millis = 30_000
@@ -176,7 +176,7 @@ class RestoreTopicRequest(Message):
     """Create a topic for a restore. Until the restore is complete, only `restore_records` can use the topic.
 
     If `complete` is set to the topic's id, the request instead ends the restore and opens the topic to clients.
-    `replaces` is a topic of the same name to delete in the step that creates the new one (M13).
+    `replaces` is a topic of the same name to delete in the step that creates the new one (M14).
     """
 
     topic: NewTopic

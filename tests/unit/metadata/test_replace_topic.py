@@ -1,4 +1,4 @@
-"""Freezing and replacing a topic (M13), and recording a backup."""
+"""Freezing and replacing a topic (M14), and recording a backup."""
 
 from __future__ import annotations
 

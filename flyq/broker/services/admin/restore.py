@@ -65,7 +65,7 @@ class RestoreHandlers:
         return (await self._topics.create(topic, deadline, markers=markers, replaces=message.replaces)).topic_id
 
     async def freeze(self, request: ServiceRequest[b.FreezeTopicRequest]) -> Reply[b.FreezeTopicResponse]:
-        """Close a topic that a restore will replace (M13). This is idempotent."""
+        """Close a topic that a restore will replace (M14). This is idempotent."""
         message = request.message
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await self._proposer.refresh(deadline)

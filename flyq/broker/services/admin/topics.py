@@ -188,7 +188,7 @@ class TopicController:
         """Create a topic, and wait until all its partitions are writable on their leaders (M7).
 
         `markers` are configuration entries that record the progress of a backup restore (M11). Users cannot set them.
-        `replaces` is a frozen topic to delete in the same command (M13).
+        `replaces` is a frozen topic to delete in the same command (M14).
         """
         image = self._context.image()
         check_topic_name(spec.name)

@@ -7,7 +7,6 @@ import json
 import os
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -33,6 +32,8 @@ from flyq.cli.common.options import change_options, confirm, target_options
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.cli.common.runtime import Target
 from flyq.client.backup.remote import Remote
+from flyq.host.filesystem import write_durably
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import UsageError
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import terminal_text
@@ -90,7 +91,7 @@ def apply(
     """
     desired = parse_state(read_file(path), "standard input" if path == "-" else path)
     pruned, mistakes = _pruned_sections(prune, desired.sections), Mistakes()
-    passwords = _read_passwords(desired, Path(path).parent, mistakes)
+    passwords = _read_passwords(desired, os.path.dirname(path), mistakes)
     mistakes.check()
 
     async def work(client: Client) -> Plan:
@@ -144,8 +145,10 @@ def export(target: Target, path: str, form: str | None) -> None:
     if path == "-":
         print(text, end="")
         return
+    if os.path.exists(path) and not os.path.isfile(path):  # it would be replaced, not written to
+        raise UsageError(f"{path} is not a regular file; omit FILE to write to standard output")
     try:
-        Path(path).write_text(text, encoding="utf-8")
+        write_durably(OsFileSystem(), os.path.realpath(path), text.encode())
     except OSError as error:
         raise UsageError(f"{path} cannot be written: {error.strerror}") from None
     note(f"wrote {path}: {len(document['topics'])} topic(s), and {len(cluster.users)} user(s) without their passwords")
@@ -167,12 +170,12 @@ def _pruned_sections(options: tuple[str, ...], present: Collection[str]) -> list
     return sections
 
 
-def _read_passwords(desired: DesiredState, directory: Path, mistakes: Mistakes) -> Mapping[str, str]:
+def _read_passwords(desired: DesiredState, directory: str, mistakes: Mistakes) -> Mapping[str, str]:
     passwords = {}
     for name, user in desired.users.items():
         with mistakes.within(entry_name("users", name)):
             if user.password_file:
-                passwords[name] = password_from_file(str(directory / os.path.expanduser(user.password_file)))
+                passwords[name] = password_from_file(os.path.join(directory, os.path.expanduser(user.password_file)))
             elif user.password_env:
                 passwords[name] = password_from_environment(user.password_env)
             if name in passwords and saslprep(passwords[name]) != passwords[name]:
