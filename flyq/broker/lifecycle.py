@@ -30,7 +30,7 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
-from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, TRANSACTIONS, RecentEvents
+from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.addresses import readdress
@@ -136,7 +136,8 @@ class BrokerCore:
 
     def _on_request_finished(self, api: NamedApi, seconds: float, error: int, stages: Stages | None) -> None:
         self._broker_metrics.request(api.name, seconds, error, stages)
-        self._events.request(api, seconds, error)
+        if seconds >= SLOW_SECONDS:
+            self._events.request(api, seconds, error)
 
     # -- start --------------------------------------------------------------------------------------------
 

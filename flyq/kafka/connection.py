@@ -57,6 +57,12 @@ _RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
 # Requests that exceed a quota are delayed, never refused.
 _POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses_held_requests=False)
 _PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
+_FLEXIBLE = {
+    (key, version): api.is_flexible(version)
+    for key, api in APIS.items()
+    for version in range(api.versions[0], api.versions[1] + 1)
+}
+"""For each supported API key and version, whether it uses the flexible encoding."""
 _HANDSHAKE_APIS = frozenset(api.key for api in (API_VERSIONS, *sasl.APIS))
 
 
@@ -220,24 +226,25 @@ class KafkaConnection(BaseServerConnection):
         api = exchange.api = APIS.get(exchange.key)
         if api is None:
             raise UnknownApi(f"Kafka API {exchange.key} is not supported")
-        reader = Reader(frame.payload, api.is_flexible(version))
+        flexible = _FLEXIBLE.get((exchange.key, version))
+        reader = Reader(frame.payload, api.is_flexible(version) if flexible is None else flexible)
         exchange.response_header, client_id = reader.request_header()
         if not self._admitted_principal:
             self.peer.client_id = str(client_id[:255], "utf-8", "replace")
             self._admit()
-        if not api.versions[0] <= version <= api.versions[1]:
+        if flexible is None:
             if api is API_VERSIONS:
                 return [encode(supported_versions(Code.UNSUPPORTED_VERSION), 0, False)]
             raise UnsupportedVersion(f"version {version} of Kafka API {api.title} is not supported")
         anonymous = self.peer.session is None and session.broker.logins.requires_login()
         if (anonymous or session.mechanism) and api.key not in _HANDSHAKE_APIS:
             raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
-        if reader.flexible:
+        if flexible:
             reader.tags()
             if api is not API_VERSIONS:  # an ApiVersions response header never has tagged fields
                 exchange.response_header += b"\0"
-        exchange.stages = registry.stage_timer_if_sampled(api, exchange.arrived)
-        call = exchange.call = Call(session, version, reader.flexible, exchange.stages)
+        stages = exchange.stages = registry.stage_timer_if_sampled(api, exchange.arrived)
+        call = exchange.call = Call(session, session.broker, self.peer, version, flexible, stages)
         if registry.meter is not None:
             call.rate_quotas = _RATES.get(api.key, ())
             self._throttle.charge_request(frame.header)

@@ -129,23 +129,23 @@ class Session(msgspec.Struct):
     batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
 
 
-class Call:
-    """One request in flight."""
+class Call(msgspec.Struct):
+    """One request in flight. `broker` and `peer` are those of `session`.
 
-    __slots__ = ("broker", "flexible", "payload_released", "peer", "rate_quotas", "session", "stages", "version")
+    Attributes:
+        stages: Times the stages of the request, if it is sampled for latency metrics.
+        rate_quotas: The rate quotas that determine the throttle time of this API. Empty if no quotas are configured.
+        payload_released: If set, the request's buffer stays in use after the response, until this future completes.
+    """
 
-    def __init__(self, session: Session, version: int, flexible: bool, stages: StageTimer | None = None) -> None:
-        self.session = session
-        self.broker = session.broker
-        self.peer = session.peer
-        self.version = version
-        self.flexible = flexible
-        self.stages = stages
-        """Times the stages of the request, if it is sampled for latency metrics."""
-        self.rate_quotas: Sequence[str] = ()
-        """The rate quotas that determine the throttle time of this API."""
-        self.payload_released: asyncio.Future[object] | None = None
-        """If set, the request's buffer stays in use after the response, until this future completes."""
+    session: Session
+    broker: KafkaBroker
+    peer: Peer
+    version: int
+    flexible: bool
+    stages: StageTimer | None = None
+    rate_quotas: Sequence[str] = ()
+    payload_released: asyncio.Future[object] | None = None
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call the broker service that handles `message`, without checking its fields' sizes and ranges."""

@@ -91,13 +91,10 @@ class ProduceReplies:
         if isinstance(outcome, FlyqError):
             fields = partition_error_fields(self._context, PartitionId(topic_id, partition), outcome)
             return ProduceResult(topic_id=topic_id, partition=partition, **fields)
+        times = outcome.append_times if type(outcome) is AppendedWithTimes else []
+        # Positional arguments, for speed. The first three are the error fields.
         return ProduceResult(
-            topic_id=topic_id,
-            partition=partition,
-            base_offset=outcome.base_offset,
-            next_offset=outcome.next_offset,
-            offsets=[*outcome.offsets],
-            append_times=outcome.append_times if type(outcome) is AppendedWithTimes else [],
+            0, "", None, topic_id, partition, outcome.base_offset, outcome.next_offset, [*outcome.offsets], times
         )
 
     def _outcome_of(self, future: asyncio.Future[Any]) -> Appended | FlyqError:

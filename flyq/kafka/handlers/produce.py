@@ -173,6 +173,10 @@ def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply
             write.append_time = result.append_times[0]
         if write.stream is not None:
             call.session.batch_order.acknowledged(write.stream, write.sequence)
+    is_single = acks and len(topics) == 1 and len(topics[0][1]) == 1
+    if is_single and not (write := topics[0][1][0]).code and not call.rate_quotas:
+        start, end = _ONE_SUCCESS[call.version]
+        return [start + topics[0][0] + _RESULT.pack(write.partition, 0, write.offset, write.append_time) + end]
     flexible = call.flexible
     tags = b"\0" * flexible
     parts = [pack_length(len(topics), flexible)]
@@ -216,6 +220,11 @@ def _result_suffix(version: int, message: str | None, invalid_records: Sequence[
 
 
 _SUCCESS_RESULT_SUFFIX = [_result_suffix(version, None) for version in range(13)]
+_ONE_SUCCESS = [
+    (b"\2", suffix + bytes(6)) if version >= 9 else (INT32.pack(1), suffix + bytes(4))
+    for version, suffix in enumerate(_SUCCESS_RESULT_SUFFIX)
+]
+"""What precedes the topic and follows the result in the usual response: one successful write and no throttle time."""
 
 
 def _error_code(call: Call, write: _Write, result: m.ProduceResult) -> Code:

@@ -62,6 +62,8 @@ def check_sequences(
             return None
         result = _check_batch(table, header, state, None, 0, now_ms, may_evict)
         return None if result == NEW else [result]
+    if _continue_known_producers(table, batches, now_ms):
+        return None
     # Each producer's epoch and last sequence after the preceding batches.
     last_in_request: dict[int, tuple[int, int]] = {}
     new_producers = 0
@@ -78,6 +80,22 @@ def check_sequences(
             new_producers += state is None and previous is None
             last_in_request[producer_id] = header.producer_epoch, _last_sequence(header)
     return None if results.count(NEW) == len(results) else results
+
+
+def _continue_known_producers(table: ProducerTable, batches: Sequence[tuple[int, BatchHeader]], now_ms: int) -> bool:
+    """Return whether every idempotent batch is the next one of a different known producer, which is the usual case."""
+    seen = set()
+    for _, header in batches:
+        producer_id = header.producer_id
+        if producer_id < 0:
+            continue
+        state = table.live(producer_id, now_ms)
+        if state is None or producer_id in seen or state.epoch != header.producer_epoch:
+            return False
+        if (state.last_sequence + 1) & SEQUENCE_MASK != header.base_sequence:
+            return False
+        seen.add(producer_id)
+    return True
 
 
 def _fenced_by_eviction(table: ProducerTable, header: BatchHeader) -> bool:

@@ -74,9 +74,14 @@ _BROKER: Any = SimpleNamespace(
 )
 
 
+def _call(broker: Any, version: int, flexible: bool) -> Call:
+    session = Session(broker, Peer())
+    return Call(session, broker, session.peer, version, flexible)
+
+
 def _handler(api: Api, version: int, body: bytes) -> None:
     flexible = api.is_flexible(version)
-    call = Call(Session(_BROKER, Peer()), version, flexible)
+    call = _call(_BROKER, version, flexible)
     if response := api.serve(call, Reader(memoryview(bytearray(body)), flexible)):
         try:
             decode(api.response, version, flexible, b"".join(response))
@@ -121,7 +126,7 @@ _CORE: Any = SimpleNamespace(
 
 def _admin(api: Api, version: int, body: bytes) -> None:
     flexible = api.is_flexible(version)
-    call = Call(Session(KafkaBroker(_CORE, 1, KafkaSettings()), Peer()), version, flexible)
+    call = _call(KafkaBroker(_CORE, 1, KafkaSettings()), version, flexible)
     pending: Any = api.serve(call, Reader(memoryview(body), flexible))
     try:
         response = asyncio.run(pending)
