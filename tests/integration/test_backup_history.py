@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 from datetime import timedelta
@@ -151,6 +152,12 @@ async def test_each_provider_is_asked_and_its_refusal_reported(client, requests,
         await client.admin.create_backup(f"{scheme}://bucket/flyq")
     [request] = requests
     assert "bucket" in request and "prefix=flyq" in request
+
+
+async def test_an_endpoint_without_a_scheme_is_reported(client):
+    os.environ["AWS_ENDPOINT_URL"] = os.environ["AWS_ENDPOINT_URL"].removeprefix("http://")  # `requests` restores it
+    with pytest.raises(errors.StorageFailed, match="endpoint starts with"):
+        await client.admin.list_backups("s3://bucket/flyq")
 
 
 async def test_missing_obstore_names_the_extra(client, monkeypatch):

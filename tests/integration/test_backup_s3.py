@@ -215,6 +215,14 @@ async def test_refused_upload_leaves_the_backup_valid(source, url, proxy, refuse
     await assert_restores(source, url, expected)
 
 
+async def test_prefix_with_special_characters(source, url):
+    url += "/é +[1]~"
+    for full in False, True:
+        assert not (await source.admin.create_backup(url, keep=1, full=full)).warnings
+    assert len(await names(url)) == 3
+    await assert_restores(source, url)
+
+
 async def test_wrong_secret(source, url, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")

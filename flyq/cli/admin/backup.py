@@ -29,7 +29,7 @@ from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, no
 from flyq.cli.common.runtime import Target
 from flyq.client.backup.catalog import list_backups, missing_topic
 from flyq.client.backup.create import BackupRun
-from flyq.client.backup.directory import MANIFEST, BackupDirectory
+from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
@@ -329,6 +329,8 @@ def _verify(
 
 
 def _describe(directory: BackupDirectory, manifest: Manifest) -> dict[str, Any]:
+    history = manifest.history
+    kept = directory.earlier_manifests() if history is None else [manifest_name(b.backup_id) for b in history]
     return {
         "backup_id": manifest.backup_id,
         "cluster_id": manifest.metadata.cluster_id,
@@ -338,7 +340,7 @@ def _describe(directory: BackupDirectory, manifest: Manifest) -> dict[str, Any]:
             {"name": name, "partitions": len(partitions), "size_bytes": sum(p.size for p in partitions)}
             for name, partitions in manifest.partitions.items()
         ],
-        "kept_manifests": directory.earlier_manifests(),
+        "kept_manifests": kept,
     }
 
 

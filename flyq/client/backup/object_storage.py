@@ -137,6 +137,13 @@ def _translated_errors(path: str) -> Iterator[None]:
         raise FileNotFoundError(errno.ENOENT, _summary(error), path) from None
     except (BaseError, OSError, ValueError, NotImplementedError) as error:
         raise StorageFailed(f"{path}: {_summary(error)}") from None
+    except BaseException as error:
+        if type(error).__name__ != "PanicException":  # a Rust panic, whose class cannot be imported
+            raise
+        raise StorageFailed(
+            f"{path}: cannot build a request ({error}); check that the endpoint starts with https:// or http://, "
+            "and that no credential ends with a line break"
+        ) from None
 
 
 def _summary(error: Exception) -> str:
@@ -145,5 +152,7 @@ def _summary(error: Exception) -> str:
     message = " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", message).split())
     if "BadScheme" in dump:
         return f"{message} (for an http:// endpoint, set AWS_ALLOW_HTTP or AZURE_ALLOW_HTTP to true)"
+    if "TimedOut" in dump:
+        return f"{message} (timed out)"
     causes = re.findall(r'message: "([^"]+)"', dump)  # such as "Connection refused"
     return f"{message} ({causes[-1]})" if causes else message
