@@ -35,7 +35,7 @@ from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
 from flyq.client.backup.retention import Retention
-from flyq.host.allocator import reuse_freed_memory
+from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.clock import SystemClock
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import CorruptState, FlyqError, UsageError
@@ -125,6 +125,7 @@ def create(
     if dry_run:
         target.run(_preview_backup, directory, form)
         return
+    use_one_heap()  # otherwise each upload thread keeps its freed buffers
 
     async def run(client: Client) -> dict[str, Any]:
         with directory.opened(write=True), _progress("copying", None, no_progress) as advance:

@@ -135,7 +135,7 @@ def _translated_errors(path: str) -> Iterator[None]:
         yield
     except FileNotFoundError as error:
         raise FileNotFoundError(errno.ENOENT, _summary(error), path) from None
-    except (BaseError, OSError, ValueError, NotImplementedError) as error:
+    except (BaseError, OSError, ValueError, RuntimeError) as error:
         raise StorageFailed(f"{path}: {_summary(error)}") from None
     except BaseException as error:
         if type(error).__name__ != "PanicException":  # a Rust panic, whose class cannot be imported
