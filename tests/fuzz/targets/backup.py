@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
+from flyq.cli.admin.backup import _parse_age
+from flyq.client.backup.location import storage_url
 from flyq.client.backup.manifest import decode_manifest
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.model.messages.backup import ClusterMetadata
@@ -18,4 +20,8 @@ def _manifest(body: bytes) -> None:
     RestorePlan(manifest, ClusterMetadata("new", 1), RestoreOptions(), "anonymous", 0)
 
 
-TARGETS = (Target("backup-manifest", _manifest, [_GOLDEN.partition(b"\n")[2]]),)
+TARGETS = (
+    Target("backup-manifest", _manifest, [_GOLDEN.partition(b"\n")[2]]),
+    Target("backup-age", lambda data: _parse_age(data.decode(errors="replace")), [b"30d", b"1h30m"]),
+    Target("backup-location", lambda data: storage_url(data.decode(errors="replace")), [b"s3://bucket/a/b", b"/dir"]),
+)
