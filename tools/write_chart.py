@@ -121,7 +121,8 @@ def jobs() -> dict[str, Schema]:
     return {
         "backup": section(
             enabled=BOOLEAN, schedule=TEXT, location=TEXT, keep=integer(0), keepFor=TEXT, existingSecret=OPTIONAL_NAME,
-            existingClaim=OPTIONAL_NAME, serviceAccountName=OPTIONAL_NAME, env=mapping(SCALAR), resources=RESOURCES,
+            existingClaim=OPTIONAL_NAME, serviceAccountName=OPTIONAL_NAME, resources=RESOURCES,
+            env=mapping({"type": ["string", "boolean"]}),
         ),
         "apply": section(
             content=content, file=TEXT, prune=array(choice(*content["properties"])), secrets=array(NAME),

@@ -181,8 +181,9 @@ class BrokerPod:
             return
         if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
             reason = (
-                "this broker has lost its volume, and needs all other voters to run with theirs. If several voters "
-                f"have lost their volumes, see {state.MANUAL}#lost-volumes, or {state.start_over(self._release)}"
+                "this broker has lost its volume, and recovers by itself once all other voters run with theirs. If "
+                f"several have lost theirs, see {state.MANUAL}#lost-volumes. Only if every volume is gone, "
+                f"{state.start_over(self._release)}"
             )
         self._report("ready", logging.INFO, f"not ready: {reason}")
 

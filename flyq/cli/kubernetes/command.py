@@ -49,7 +49,7 @@ def serve() -> None:
 @click.option("--wait", type=click.IntRange(1), default=600, metavar="SECONDS", help="Time limit.  [default: 600]")
 @click.argument("arguments", nargs=-1, required=True, metavar="ADMIN_ARGUMENT...")
 @click.pass_context
-def job(context: click.Context, tls_dir: str, brokers: int, wait: int, arguments: tuple[str, ...]) -> None:
+def job(context: click.Context, tls_dir: str, brokers: int, wait: int, arguments: tuple[str, ...]) -> object:
     """Wait for the cluster, then run a flyq admin command.
 
     The address and credentials come from the environment, as for flyq admin.
@@ -61,7 +61,7 @@ def job(context: click.Context, tls_dir: str, brokers: int, wait: int, arguments
     os.environ.update(FLYQ_CLIENT__TLS="true", FLYQ_CLIENT__AUTHORITY=trusted_authority(OsFileSystem(), tls_dir))
     run_async(_wait_for_brokers(make_target(None, None, None), brokers, wait))
     with admin.make_context("admin", list(arguments), parent=context.find_root()) as admin_context:
-        admin.invoke(admin_context)
+        return admin.invoke(admin_context)  # some commands return their exit code
 
 
 async def _wait_for_brokers(target: Target, count: int, seconds: int) -> None:

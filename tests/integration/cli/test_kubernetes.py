@@ -8,6 +8,7 @@ import json
 import shutil
 import signal
 import sys
+from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -115,9 +116,21 @@ class Pods:
             records = aiter(consumer)
             return sorted([(await anext(records)).value for _ in range(4)])
 
-    async def broker_ids(self) -> list[int]:
+    async def has_brokers(self, *ids: int) -> bool:
         async with self.connect() as client:
-            return [broker.broker_id for broker in (await client.admin.describe_cluster()).brokers]
+            return tuple(broker.broker_id for broker in (await client.admin.describe_cluster()).brokers) == ids
+
+    async def job(self, *arguments: str) -> tuple[int | None, str]:
+        """Run `flyq kubernetes job` against the first two pods, trusting the CA that `connect` saved."""
+        env = environment(
+            FLYQ_BOOTSTRAP_SERVERS=f"127.0.0.10:{self.ports.client},127.0.0.11:{self.ports.client}",
+            FLYQ_CLIENT__USER="admin",
+            FLYQ_CLIENT__PASSWORD=self.api.secrets["q-admin"].data["password"].decode(),
+        )
+        command = [sys.executable, "-m", "flyq", "kubernetes", "job", f"--tls-dir={self.root}", *arguments]
+        process = await asyncio.create_subprocess_exec(*command, env=env, stdout=PIPE, stderr=STDOUT)
+        output, _ = await process.communicate()
+        return process.returncode, output.decode()
 
 
 RECORDS = [b"0", b"1", b"2", b"3"]
@@ -146,6 +159,9 @@ async def test_a_single_broker_restarts_without_the_api_and_refuses_an_empty_vol
     pods.api.status = 200
     await pods.ready(0)
     await pods.write(1)
+    assert await pods.job("topics", "create", "made") == (0, "made: created\n")
+    code, output = await pods.job("--brokers=2", "--wait=1", "topics", "list")
+    assert code == 5 and "1 of 2 brokers are live" in output
 
     await until(lambda: pods.api.read_secret("q-metrics"))
     headers = {"Authorization": f"Bearer {pods.api.secrets['q-metrics'].data['token'].decode()}"}
@@ -186,8 +202,12 @@ async def test_lost_volumes_and_a_lost_secret_never_found_a_second_cluster(pods:
     await pods.start(0, 1, 2)
     await pods.ready(0, 1, 2)
     assert pods.api.secrets["q-cluster"].data["cluster.json"] == founded
-    async with pods.connect() as client:
-        assert all(1 in state.isr for state in await client.admin.describe_partitions(["t"]))
+
+    async def first_is_in_sync() -> bool:
+        async with pods.connect() as client:
+            return all(1 in state.isr for state in await client.admin.describe_partitions(["t"]))
+
+    await until(first_is_in_sync)
     assert await pods.read() == RECORDS
 
     await pods.stop(0, 1, 2)
@@ -211,6 +231,7 @@ async def test_an_update_waits_while_another_broker_is_down(pods: Pods) -> None:
             return (await client.admin.describe_cluster()).brokers[0].fenced
 
     await until(first_is_fenced)
+    assert (await pods.job("cluster", "health"))[0] == 10
     pods.api.rollout = Rollout(3, "r2")
     pods.processes[2].terminate()
     await pods.logged(2, "the update waits for broker 1")
@@ -244,16 +265,11 @@ async def test_scaling_down_moves_the_replicas_and_scaling_up_again_adds_another
 
     pods.api.rollout = Rollout(3, "r1")
     assert await pods.stop(3, number=signal.SIGTERM) == [0]
-
-    async def is_removed() -> bool:
-        return await pods.broker_ids() == [1, 2, 3]
-
-    await until(is_removed)
+    await until(lambda: pods.has_brokers(1, 2, 3))
     assert await pods.read() == RECORDS
 
     pods.api.rollout = Rollout(4, "r1")
     await pods.start(3)
     await pods.ready(3)
-    async with pods.connect(3) as client:
-        assert (await client.admin.describe_cluster()).brokers[-1].broker_id == 104
+    await until(lambda: pods.has_brokers(1, 2, 3, 104))
     assert (pods.root / "3/volume/removed-4").is_dir()
