@@ -50,7 +50,7 @@ def serve() -> None:
 @click.argument("arguments", nargs=-1, required=True, metavar="ADMIN_ARGUMENT...")
 @click.pass_context
 def job(context: click.Context, tls_dir: str, brokers: int, wait: int, arguments: tuple[str, ...]) -> object:
-    """Wait for the cluster, then run a flyq admin command.
+    """Wait for the cluster, then pass the arguments to flyq admin.
 
     The address and credentials come from the environment, as for flyq admin.
     """
