@@ -16,8 +16,10 @@ from flyq.model.limits import KIB
 
 _MAX_OUTBOX_BYTES = 64 * KIB
 """An `Outbox` that contains more than this is sent at once."""
+_MAX_GROUP_CONNECTIONS = 32
 _MAX_GROUP_SECONDS = 0.02
-"""After serving requests for this long, the responses so far are written before more requests are served."""
+"""At either limit, the responses so far are written before more requests are served. Those clients can then prepare
+their next requests while the broker serves the others."""
 
 
 class Scheduler:
@@ -68,7 +70,7 @@ class Scheduler:
         self.is_serving_group = True
         try:
             with self.combining() if len(deferred) > 1 else nullcontext():
-                for serve in deferred:
+                for serve in deferred[:_MAX_GROUP_CONNECTIONS]:
                     served += 1
                     _call(serve)
                     if now() > ends_at:
