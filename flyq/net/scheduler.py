@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
 
 from flyq.model.limits import KIB
 
@@ -35,6 +36,10 @@ class Scheduler:
         self._deferred: list[Callable[[], None]] = []
         self._sends: list[Callable[[], None]] = []
 
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()  # cached, because Python 3.11 makes a system call for each lookup
+
     def serve(self, serve: Callable[[], None]) -> None:
         """Call `serve` now if it is the first call in this iteration, and otherwise at the end of the iteration."""
         if self._is_scheduled:
@@ -51,7 +56,7 @@ class Scheduler:
 
     def _schedule(self) -> None:
         self._is_scheduled = True
-        asyncio.get_running_loop().call_soon(self._finish_iteration)
+        self._loop.call_soon(self._finish_iteration)
 
     def _finish_iteration(self) -> None:
         try:
@@ -65,7 +70,7 @@ class Scheduler:
             self._is_scheduled = False
 
     def _serve_group(self) -> None:
-        deferred, now, served = self._deferred, asyncio.get_running_loop().time, 0
+        deferred, now, served = self._deferred, self._loop.time, 0
         ends_at = now() + _MAX_GROUP_SECONDS
         self.is_serving_group = True
         try:

@@ -71,11 +71,11 @@ class PendingWrite:
             else:
                 future.fail(outcome.error)
 
-    def result(self) -> WriteOutcome | asyncio.Future[WriteOutcome]:
+    def result(self, loop: asyncio.AbstractEventLoop) -> WriteOutcome | asyncio.Future[WriteOutcome]:
         """Return the outcome, or a future if the write has not completed. Raise the outcome's error, if any."""
         outcome, self.outcome = self.outcome, None
         if outcome is None:
-            self.future = EagerFuture(loop=asyncio.get_running_loop())
+            self.future = EagerFuture(loop=loop)
             return self.future
         error = outcome.error
         if error is None:
@@ -113,7 +113,7 @@ class ReplicationDriver:
         self._on_change = on_change
         self._on_event = on_event
         self._on_log_changed = on_log_changed
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self.shared = shared
         self.engine = ReplicationEngine(shared, self.now())
         self.runner = StepRunner(context, self._log_of, lambda *done: self._run_or_stop_broker(self._step_done, *done))
@@ -225,7 +225,7 @@ class ReplicationDriver:
                 self._on_advanced(partition)
         if not self._scheduled and out:
             self._scheduled = True
-            self._loop.call_soon(self._run_or_stop_broker, self._flush_outputs)
+            self.loop.call_soon(self._run_or_stop_broker, self._flush_outputs)
 
     def _flush_outputs(self) -> None:
         self._scheduled = False
@@ -288,7 +288,7 @@ class ReplicationDriver:
 
     def _schedule_tick(self) -> None:
         busy = not self.engine.is_idle
-        self._timer = self._loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
+        self._timer = self.loop.call_later(BUSY_TICK_SECONDS if busy else IDLE_TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
         self._run_or_stop_broker(self._run_timers)

@@ -229,7 +229,7 @@ class Partition:
         if not defer:
             driver.execute_outputs()
         try:
-            return pending.result()
+            return pending.result(driver.loop)
         except StorageFull:
             self._context.mark_disk_full()
             raise
@@ -344,7 +344,7 @@ class Partition:
         pending = PendingWrite()
         self._driver.engine.leader(self.id).delete_records(pending, before_offset, self._driver.now())
         self._driver.execute_outputs()
-        result = pending.result()
+        result = pending.result(self._driver.loop)
         outcome = result if isinstance(result, WriteOutcome) else await result
         return outcome.base_offset
 

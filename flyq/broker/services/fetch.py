@@ -62,9 +62,9 @@ class FetchHandler:
         self._context = context
         self._require = require
         self._source = FetchSource(context)
-        self._scheduler = FetchScheduler(self._source.converter.sharing_reads)
-        self._sessions = FetchSessionCache(context.metrics, lambda: context.lease_held())
         self._loop = asyncio.get_running_loop()
+        self._scheduler = FetchScheduler(self._loop, self._source.converter.sharing_reads)
+        self._sessions = FetchSessionCache(context.metrics, lambda: context.lease_held())
         self.converter = self._source.converter
         self.sleeping: set[WaitingFetch] = set()
 

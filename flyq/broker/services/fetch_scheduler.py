@@ -40,9 +40,12 @@ Deadlines: TypeAlias = dict[Sleeper, float]
 class FetchScheduler:
     """Fetches with the same wait expire in arrival order, so they share one timer. Most end before they expire."""
 
-    def __init__(self, sharing_reads: Callable[[], AbstractContextManager[None]]) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, sharing_reads: Callable[[], AbstractContextManager[None]]
+    ) -> None:
         """Fetches that wake together read within the context `sharing_reads`."""
         self._sharing_reads = sharing_reads
+        self._loop = loop
         self._woken: deque[Sleeper] = deque()
         self._resuming = False
         self._deadlines: dict[int, Deadlines] = {}
@@ -53,7 +56,7 @@ class FetchScheduler:
         self._woken.append(fetch)
         if not self._resuming:
             self._resuming = True
-            asyncio.get_running_loop().call_soon(self._resume)
+            self._loop.call_soon(self._resume)
 
     def _resume(self) -> None:
         woken, read_bytes = self._woken, 0
@@ -65,18 +68,19 @@ class FetchScheduler:
             self._resuming = bool(woken)
             if woken:
                 # Yield, so that these responses reach their connections before more data is read.
-                asyncio.get_running_loop().call_soon(self._resume)
+                self._loop.call_soon(self._resume)
 
-    def set_timeout(self, fetch: Sleeper, loop: asyncio.AbstractEventLoop, wait_ms: int) -> Deadlines:
+    def set_timeout(self, fetch: Sleeper, wait_ms: int) -> Deadlines:
         """Call `fetch.time_out` after `wait_ms`. To cancel, remove the fetch from the returned mapping."""
-        deadlines = self._deadlines.get(wait_ms)
+        deadlines, loop = self._deadlines.get(wait_ms), self._loop
         if deadlines is None:
             deadlines = self._deadlines[wait_ms] = {}
-            loop.call_later(wait_ms / 1000, self._expire, loop, wait_ms)
+            loop.call_later(wait_ms / 1000, self._expire, wait_ms)
         deadlines[fetch] = loop.time() + wait_ms / 1000
         return deadlines
 
-    def _expire(self, loop: asyncio.AbstractEventLoop, wait_ms: int) -> None:
+    def _expire(self, wait_ms: int) -> None:
+        loop = self._loop
         deadlines, due = self._deadlines[wait_ms], loop.time() + _TIMER_RESOLUTION_SECONDS / 2
         try:
             for fetch in list(takewhile(lambda fetch: deadlines[fetch] <= due, deadlines)):
@@ -86,6 +90,6 @@ class FetchScheduler:
             if deadlines:
                 pause = min(wait_ms / 1000 * _LATENESS, _MAX_LATENESS_SECONDS)
                 delay = max(next(iter(deadlines.values())) - loop.time(), pause, _TIMER_RESOLUTION_SECONDS)
-                loop.call_later(delay, self._expire, loop, wait_ms)
+                loop.call_later(delay, self._expire, wait_ms)
             else:
                 del self._deadlines[wait_ms]

@@ -112,7 +112,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             return self.result()
         self._sleeping.add(self)
         if wait_ms:
-            self._deadlines = self._scheduler.set_timeout(self, self.get_loop(), wait_ms)
+            self._deadlines = self._scheduler.set_timeout(self, wait_ms)
         return self
 
     def _find_partitions(self) -> None:

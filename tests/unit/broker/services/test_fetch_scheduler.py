@@ -46,9 +46,9 @@ class Fetch:
 @pytest.mark.parametrize(("wait_ms", "lateness"), [(500, 0.02), (60_000, 0.1)])
 def test_fetches_expire_in_groups_and_only_slightly_late(wait_ms: int, lateness: float) -> None:
     loop: Any = Loop()
-    scheduler, fetches = FetchScheduler(nullcontext), {number / 1000: Fetch(loop) for number in range(1000)}
+    scheduler, fetches = FetchScheduler(loop, nullcontext), {number / 1000: Fetch(loop) for number in range(1000)}
     for start, fetch in fetches.items():
-        loop.call_later(start, scheduler.set_timeout, fetch, loop, wait_ms)
+        loop.call_later(start, scheduler.set_timeout, fetch, wait_ms)
     loop.run()
     delays = [fetch.expired_at - start - wait_ms / 1000 for start, fetch in fetches.items()]
     assert delays[0] == 0 and min(delays) > -0.001 and max(delays) <= lateness
