@@ -20,10 +20,11 @@ from flyq.protocol.request import Handler, Reply, Request
 
 def http_handler(registry: ConnectionRegistry) -> Handler:
     """Return the registry's handler, with leader hints changed to the addresses of the client's listener."""
+    handler = registry.handler
 
     async def readdressed(request: Request) -> Reply | None:
         try:
-            result = registry.handler(request)
+            result = handler(request)
             reply = result if result is None or isinstance(result, Reply) else await result
         except FlyqError as error:
             registry.readdress(request.peer.listener, error)
@@ -32,7 +33,7 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
             registry.readdress(request.peer.listener, reply.message)
         return reply
 
-    return lambda request: readdressed(request) if request.peer.listener else registry.handler(request)
+    return lambda request: readdressed(request) if request.peer.listener else handler(request)
 
 
 class RequestDispatcher:

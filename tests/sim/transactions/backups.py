@@ -73,11 +73,11 @@ class Backups:
     def _schedule(self, delay: float, process: Process, value: Any) -> None:
         self._world.after(delay, advance, process, value, self._schedule)
 
-    def open_new(self, name: str) -> bytearray:
-        return self._files.setdefault(name, bytearray())
+    def open_new(self, name: str) -> Any:
+        return types.SimpleNamespace(append=self._files.setdefault(name, bytearray()).extend)
 
-    def submit(self, _: Any, file: bytearray, data: memoryview) -> None:
-        file += data
+    def submit(self, write: Any, data: memoryview) -> None:
+        write(data)
 
     @types.coroutine
     def call_leader(self, _: str, api: Any, request: ExportRecordsRequest) -> Process:
