@@ -38,5 +38,7 @@ TRANSACTIONS_LEVEL = 7
 BACKUP_LEVEL = 8
 """The time of the last backup, and replacing a topic with a restored one."""
 
+ROLLBACK_LEVEL = 5
+"""The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
 HIGHEST_LEVEL = 8
 """The highest level that this version supports."""

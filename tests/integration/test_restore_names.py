@@ -7,12 +7,19 @@ import time
 
 import aiohttp
 import pytest
+from msgspec.structs import astuple
 
 from flyq import errors
+from flyq.client.backup.directory import BackupDirectory
+from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
+from flyq.model.messages.backup import RestoreTopicRequest
+from flyq.model.messages.core import NewTopic
+from flyq.model.messages.security import AclInfo
+from flyq.model.security import Acl, Operation, ResourceKind
 from flyq.protocol import apis
-from tests.support.backups import ORDERS, broker, contents, produce
+from tests.support.backups import ORDERS, broker, contents, produce, restore
 
 
 class Interrupted(Exception):
@@ -125,13 +132,65 @@ async def test_a_topic_that_appears_after_the_preview_is_replaced(client, path, 
     assert (await kept_topics(client), await keys(client, "orders")) == ([], [(0, b"a"), (1, b"b")])
 
 
+async def test_a_partition_that_is_added_just_before_the_freeze_is_kept(client, path, monkeypatch) -> None:
+    await recreate(client, "x")
+    call = Remote.call
+
+    async def adding(self, api, request):
+        if api is apis.FREEZE_TOPIC and not request.validate_only:
+            monkeypatch.setattr(Remote, "call", call)
+            await client.admin.alter_topics({"orders": {"num_partitions": 2}})
+            async with client.producer() as producer:
+                await producer.send_and_wait("orders", b"", key=b"late", partition=1)
+        return await call(self, api, request)
+
+    monkeypatch.setattr(Remote, "call", adding)
+    await client.admin.restore_backup(path, ["orders"], replace=True)
+    [kept] = await kept_topics(client)
+    assert [record.key for record in (await contents(client, kept, 1))[2]] == [b"late"]
+
+
+@pytest.mark.parametrize("previewed", [True, False])
+async def test_a_topic_that_cannot_be_copied_stays_open(client, path, monkeypatch, previewed) -> None:
+    await recreate(client, "x")
+
+    async def refuse(self, topic, *arguments):
+        raise errors.NotAuthorized(f"may not read topic {topic}")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Remote, "call_leader", refuse)
+        with pytest.raises(errors.NotAuthorized):
+            if previewed:
+                await client.admin.restore_backup(path, ["orders"], replace=True)
+            else:
+                await restore(client, path, topics=["orders"], replace=True)
+    assert not any(topic.incomplete for topic in (await Remote(client).metadata()).topics)
+
+
+async def test_kept_records_do_not_expire_and_a_change_of_their_acls_is_reported(client, path) -> None:
+    await recreate(client, "x")
+    remote = Remote(client)
+    target = await remote.metadata()
+    target.acls_enforced = True
+    target.acls = [AclInfo(*astuple(Acl("User:ann", Operation.READ, ResourceKind.TOPIC, "orders", allow=False)))]
+    options = RestoreOptions(["orders"], replace=True)
+    plan = RestorePlan(BackupDirectory(str(path)).read_manifest(), target, options, remote.principal, 0)
+    await client.admin.restore_backup(path, ["orders"], replace=True)
+    [kept] = (topic for topic in (await remote.metadata()).topics if ".replaced-" in topic.name)
+    assert kept.configs["retention.strategy"] == "none"
+    assert f"other ACLs apply to {kept.name} than to orders; check who can access it" in plan.warnings
+    [warning] = await client.admin.restore_backup(path, ["orders"], replace=True)
+    assert "was already restored from this backup" in warning
+
+
 async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path, monkeypatch) -> None:
     await recreate(client, "")
     frozen, call_leader = asyncio.Event(), Remote.call_leader
 
-    async def signalling(self, *arguments):
-        frozen.set()
-        return await call_leader(self, *arguments)
+    async def signalling(self, topic, api, request, *payload):
+        if api is apis.EXPORT_RECORDS and request.frozen:
+            frozen.set()
+        return await call_leader(self, topic, api, request, *payload)
 
     monkeypatch.setattr(Remote, "call_leader", signalling)
     async with client.producer(transactional_id="t") as producer:
@@ -148,6 +207,19 @@ async def test_a_transaction_that_commits_after_the_freeze_is_kept(client, path,
     assert [key for _, key in await keys(client, kept)] == [b"committed"]
 
 
+@pytest.mark.parametrize(("level", "asked", "expected"), [(1, False, 1), (5, False, 5), (5, True, 8), (6, False, 8)])
+async def test_a_backup_prevents_a_rollback_only_if_asked(tmp_path, path, level, asked, expected) -> None:
+    async with broker(tmp_path / "data") as client:
+        if level == 5:
+            await Remote(client).call(apis.RESTORE_TOPIC, RestoreTopicRequest(NewTopic("restored", 1, 1), "0" * 16))
+        elif level == 6:
+            await client.admin.create_topics(["__underscores"])
+        assert (await client.admin.describe_cluster()).feature_level == level
+        backup = await client.admin.create_backup(path, raise_feature_level=asked)
+        assert (await client.admin.describe_cluster()).feature_level == expected
+    assert any("--raise-feature-level" in warning for warning in backup.warnings) == (expected < 8)
+
+
 async def test_the_time_of_the_last_backup_survives_a_restart(tmp_path, path) -> None:
     async def samples(client) -> list[float]:
         async with aiohttp.ClientSession() as session, session.get(f"http://{client.address}/metrics") as response:
@@ -157,7 +229,7 @@ async def test_the_time_of_the_last_backup_survives_a_restart(tmp_path, path) ->
     async with broker(tmp_path / "data") as client:
         assert await samples(client) == []
         before = int(time.time())
-        await client.admin.create_backup(path)
+        await client.admin.create_backup(path, raise_feature_level=True)
         [completed] = await samples(client)
         assert before <= completed <= time.time()
     async with broker(tmp_path / "data") as client:

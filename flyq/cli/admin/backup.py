@@ -96,6 +96,11 @@ def backup() -> None:
 @click.option("--full", is_flag=True, help="Copy all records again, for example to repair a damaged backup.")
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="Keep the newest N backups, including this one.")
 @click.option("--keep-for", metavar="DURATION", help="Keep each backup for this long after the next one replaced it.")
+@click.option(
+    "--raise-feature-level",
+    is_flag=True,
+    help="Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2. Needed at most once.",
+)
 @dry_run_option
 @progress_option
 @format_option
@@ -105,6 +110,7 @@ def create(
     full: bool,
     keep: int | None,
     keep_for: str | None,
+    raise_feature_level: bool,
     dry_run: bool,
     no_progress: bool,
     form: str,
@@ -129,7 +135,14 @@ def create(
 
     async def run(client: Client) -> dict[str, Any]:
         with directory.opened(write=True), _progress("copying", None, no_progress) as advance:
-            job = BackupRun(Remote(client), directory, advance, full=full, retention=retention)
+            job = BackupRun(
+                Remote(client),
+                directory,
+                advance,
+                full=full,
+                retention=retention,
+                raise_feature_level=raise_feature_level,
+            )
             manifest = await job.run(SystemClock().wall_ms())
             reused = {file.name for file in job.previous.files()} if job.previous else set()
             copied = sum(file.size for file in manifest.files() if file.name not in reused)
@@ -288,7 +301,8 @@ async def _restore(job: RestoreRun, plan: RestorePlan, no_progress: bool) -> Non
         with _progress("restoring", size, no_progress) as advance:
             await job.run(advance)
     except BaseException:
-        _warn(["the restore is incomplete; run the same command again to continue"])
+        # A scheduled backup may become the latest in the meantime, and it would lack the closed topics.
+        _warn([f"the restore is incomplete; to continue, run it again with --backup {plan.backup_id}"])
         raise
     finally:
         _warn(job.warnings)

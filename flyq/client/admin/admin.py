@@ -1241,6 +1241,7 @@ class Admin:
         keep: int | None = None,
         keep_for_ms: int | timedelta | None = None,
         full: bool = False,
+        raise_feature_level: bool = False,
     ) -> BackupInfo:
         """Add a backup of the cluster, and remove the backups that have expired. Requires a superuser.
 
@@ -1252,6 +1253,7 @@ class Admin:
             keep: Keep this many backups, including the new one.
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.
+            raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
 
         Returns:
             The new backup, with any warnings.
@@ -1264,7 +1266,14 @@ class Admin:
         """
         from flyq.client.backup import operations
 
-        return await operations.create(self._connections, os.fspath(location), keep, to_ms(keep_for_ms), full=full)
+        return await operations.create(
+            self._connections,
+            os.fspath(location),
+            keep,
+            to_ms(keep_for_ms),
+            full=full,
+            raise_feature_level=raise_feature_level,
+        )
 
     async def list_backups(self, location: str | os.PathLike[str]) -> list[BackupInfo]:
         """Return the backups at a location, newest first.

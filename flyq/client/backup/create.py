@@ -19,6 +19,7 @@ from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import Retention
 from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic, UnsupportedVersion
+from flyq.model.feature_levels import BACKUP_LEVEL
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, RecordBackupRequest
 from flyq.protocol import apis
 
@@ -29,7 +30,8 @@ class BackupRun:
     """Writes one backup to a directory that is open for writing.
 
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
-    previous backup is reused. `retention` selects the earlier backups to keep. The constructor does blocking I/O.
+    previous backup is reused. `retention` selects the earlier backups to keep. `raise_feature_level` lets the cluster
+    record the backup's time even if that prevents a rollback. The constructor does blocking I/O.
     """
 
     def __init__(
@@ -40,12 +42,14 @@ class BackupRun:
         *,
         full: bool = False,
         retention: Retention | None = None,
+        raise_feature_level: bool = False,
     ) -> None:
         self._remote = remote
         self._directory = directory
         self._on_progress = on_progress
         self._full = full
         self._retention = retention or Retention()
+        self._raise_feature_level = raise_feature_level
         directory.check_destination()
         self._history = History(directory)
         self.previous = self._history.latest
@@ -86,11 +90,17 @@ class BackupRun:
 
     async def _record(self, manifest: Manifest) -> None:
         """Update the cluster's last-backup metric. The backup is complete even if this fails."""
+        request = RecordBackupRequest(manifest.backup_id, raise_feature_level=self._raise_feature_level)
+        reason = f"that needs feature level {BACKUP_LEVEL} on all brokers"
+        if not self._raise_feature_level:
+            reason += "; to activate it, which prevents a rollback to FlyQ 0.2, pass --raise-feature-level once"
         try:
-            with contextlib.suppress(UnsupportedVersion):  # older brokers have no such metric
-                await self._remote.call(apis.RECORD_BACKUP, RecordBackupRequest(manifest.backup_id))
+            with contextlib.suppress(UnsupportedVersion):  # an older broker
+                if (await self._remote.call(apis.RECORD_BACKUP, request))[0].recorded:
+                    return
         except FlyqError as error:
-            self.warnings.append(f"the backup is complete, but the cluster did not record its time: {error.message}")
+            reason = error.message
+        self.warnings.append(f"the backup is complete, but its time was not recorded for monitoring: {reason}")
 
     def _manifest(self, metadata: ClusterMetadata, now_ms: int) -> Manifest:
         metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]

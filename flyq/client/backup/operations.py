@@ -25,11 +25,19 @@ from flyq.model.errors import CorruptState, FlyqError
 
 
 async def create(
-    cluster: Cluster, location: str, keep: int | None, keep_for_ms: int | None, *, full: bool
+    cluster: Cluster, location: str, keep: int | None, keep_for_ms: int | None, *, full: bool, raise_feature_level: bool
 ) -> BackupInfo:
     remote, retention = Remote(cluster), Retention(keep, keep_for_ms)
     async with _opened(location, write=True) as directory:
-        job = await asyncio.to_thread(BackupRun, remote, directory, _ignore, full=full, retention=retention)
+        job = await asyncio.to_thread(
+            BackupRun,
+            remote,
+            directory,
+            _ignore,
+            full=full,
+            retention=retention,
+            raise_feature_level=raise_feature_level,
+        )
         manifest = await job.run(SystemClock().wall_ms())
     return catalog.describe(manifest, warnings=tuple(job.warnings))
 

@@ -69,6 +69,7 @@ class RestorePlan:
         self.backup_id, self.cut = manifest.backup_id, manifest.cut
         self.replace = options.replace
         self.warnings: list[str] = []
+        self._new_names = list(options.rename.items())
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
         """Everything to add besides topics. Offsets still have the topic ids of the backup."""
         selected = set(manifest.partitions if options.topics is None else options.topics)
@@ -113,9 +114,15 @@ class RestorePlan:
         """Return the topic that an earlier run created, if any. Raises `TopicExists` for one that is in the way."""
         existing = self._existing.get(name)
         if existing is None or existing.restored_from == marker:
+            if existing is not None and self.replace and not existing.incomplete:
+                self.warnings.append(
+                    f"topic {name} was already restored from this backup, and is not replaced; to get the backup's "
+                    "records again, use --rename"
+                )
             return existing
         if not self.replace:
             raise topic_in_the_way(existing)
+        self._new_names.append((name, kept_name(existing)))
         self.warnings.append(
             f"topic {name} exists and will be replaced; its records, if any, are kept in {kept_name(existing)}, "
             "without their group offsets"
@@ -188,7 +195,7 @@ class RestorePlan:
     def _warn_of_renamed_access(self) -> None:
         """ACLs name topics, and are never rewritten, because that would grant access that nobody asked for."""
         acls = [acl for acl in (*self._target.acls, *self.additions.acls) if acl.resource_kind is ResourceKind.TOPIC]
-        for old, new in self._options.rename.items() if self._target.acls_enforced else ():
+        for old, new in self._new_names if self._target.acls_enforced else ():
             if any(_applies(acl, old) != _applies(acl, new) for acl in acls):
                 self.warnings.append(f"other ACLs apply to {new} than to {old}; check who can access it")
 

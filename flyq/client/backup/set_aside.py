@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+from msgspec.structs import replace
+
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.remote import Remote, for_each
 from flyq.host.filesystem import Buffer
@@ -38,7 +40,10 @@ class SetAside:
     def __init__(self, remote: Remote, topic: b.ExportedTopic, cluster: b.ClusterMetadata) -> None:
         self._remote, self._topic = remote, topic
         factor = min(topic.replication_factor, cluster.brokers)
-        self._kept = NewTopic(kept_name(topic), topic.partitions, factor, topic.configs)
+        # No consumer reads the copy, so its records must stay until an operator has dealt with them.
+        self._kept = NewTopic(
+            kept_name(topic), topic.partitions, factor, topic.configs | {"retention.strategy": "none"}
+        )
         self._marker = f"{topic.topic_id:016x}"
         self._was_complete = False
         self._logs: dict[int, b.ExportRecordsResponse] = {}
@@ -46,14 +51,26 @@ class SetAside:
         """The name of the copy, or empty if the topic had no records."""
 
     async def validate(self) -> None:
-        """Check that the cluster would accept the steps, without changing it."""
-        await self._remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(self._topic.topic_id, validate_only=True))
-        await self._remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, validate_only=True))
+        """Check that the steps can succeed, without changing the cluster. A frozen topic cannot be opened again."""
+        remote, topic = self._remote, self._topic
+
+        async def check_readable(number: int) -> None:
+            request = b.ExportRecordsRequest(topic.topic_id, number, max_bytes=1, cut=remote.index)
+            await remote.call_leader(topic.name, apis.EXPORT_RECORDS, request)
+
+        await remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(topic.topic_id, validate_only=True))
+        await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker, validate_only=True))
+        if not topic.incomplete:  # a partition may be offline, or an ACL may deny reading it
+            await for_each(range(topic.partitions), check_readable)
 
     async def run(self) -> b.ReplacedTopic:
         """Freeze and copy the topic. Raises `MetadataConflict` if a leader changes; another attempt then continues."""
-        remote, numbers = self._remote, range(self._topic.partitions)
-        await remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(self._topic.topic_id))
+        remote, topic_id = self._remote, self._topic.topic_id
+        await self.validate()
+        await remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(topic_id))
+        # Partitions can be added until the freeze.
+        frozen = next((topic for topic in (await remote.metadata()).topics if topic.topic_id == topic_id), self._topic)
+        self._kept, numbers = replace(self._kept, partitions=frozen.partitions), range(frozen.partitions)
         await for_each(numbers, lambda number: self._read(number, 0, max_bytes=1))
         if any(log.log_start_offset < log.log_end_offset for log in self._logs.values()):
             created, _ = await remote.call(apis.RESTORE_TOPIC, b.RestoreTopicRequest(self._kept, self._marker))

@@ -31,7 +31,7 @@ from flyq.model.errors import (
 from flyq.model.feature_levels import KAFKA_LEVEL, RESTORE_LEVEL, UNDERSCORE_TOPICS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_CLUSTER, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.names import check_topic_name, is_internal
-from flyq.model.topic_config import RESTORE_INCOMPLETE, RESTORED_FROM
+from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def create_topic(image: MetadataImage, index: int, command: CreateTopic) -> Decision:
@@ -100,6 +100,8 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
 
 def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
     topic = require_topic(image, command.topic_id)
+    if topic.configs.get(RESTORED_FROM) == FROZEN:  # its copy could not follow (M14)
+        raise InvalidRequest(f"topic {topic.name!r} is being replaced; finish the restore first")
     count = len(topic.partitions)
     if count != command.expected_count:
         raise MetadataConflict(

@@ -141,14 +141,18 @@ class ExportRecordsResponse(PartitionResult):
 
 
 class RecordBackupRequest(Message):
-    """Report that a backup was just completed, for the metric `flyq_last_backup_timestamp_seconds`."""
+    """Report that a backup was just completed, for the metric `flyq_last_backup_timestamp_seconds`.
+
+    `raise_feature_level` permits activating feature level 8 even if that prevents a rollback to an earlier release.
+    """
 
     backup_id: BackupId
     timeout_ms: Millis = 30_000
+    raise_feature_level: bool = False
 
 
 class RecordBackupResponse(Message):
-    """`recorded` is false while a broker does not support feature level 8."""
+    """`recorded` is false if the cluster is still below feature level 8."""
 
     recorded: bool = False
 

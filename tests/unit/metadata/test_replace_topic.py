@@ -17,6 +17,7 @@ FREEZE = c.FreezeTopic(3)
     [
         (7, [c.RecordBackup(1)], "needs feature level 8"),
         (7, [FREEZE], "needs feature level 8"),
+        (8, [FREEZE, c.AddPartitions(3, 3, 2)], "is being replaced"),
         (8, [c.ReplaceTopic(3, 2, NEW)], "only when frozen"),
         (8, [FREEZE, c.ReplaceTopic(3, 2, c.CreateTopic("other", 1, 1))], "the same name"),
         (8, [FREEZE, c.ReplaceTopic(3, 1, NEW)], "a leader of topic 'orders' changed"),

@@ -13,7 +13,7 @@ from flyq.metadata.commands.commands import RecordBackup
 from flyq.metadata.image.group_image import GroupState
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.errors import FlyqError, InvalidRequest, LogTruncated, NotReady, OffsetOutOfRange, UnsupportedVersion
-from flyq.model.feature_levels import BACKUP_LEVEL
+from flyq.model.feature_levels import BACKUP_LEVEL, ROLLBACK_LEVEL
 from flyq.model.ids import START_MEMBER, PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_OFFSETS_PARTITION_BYTES, MAX_PAYLOAD
 from flyq.model.messages import backup as b
@@ -141,9 +141,10 @@ def _token(token: Token) -> s.TokenChange:
 async def record_backup(
     context: ClusterContext, request: ServiceRequest[b.RecordBackupRequest]
 ) -> Reply[b.RecordBackupResponse]:
-    """Store the current time as that of the last backup, once every broker is able to."""
+    """Store the current time as that of the last backup. Unless asked to, this never prevents a rollback."""
     proposer, deadline = Proposer(context), asyncio.get_running_loop().time() + request.message.timeout_ms / 1000
-    await proposer.raise_feature_level(BACKUP_LEVEL, deadline)
+    if request.message.raise_feature_level or context.image().feature_level > ROLLBACK_LEVEL:
+        await proposer.raise_feature_level(BACKUP_LEVEL, deadline)
     if context.image().feature_level < BACKUP_LEVEL:
         return Reply(b.RecordBackupResponse(recorded=False))
     await proposer.propose(RecordBackup(context.wall_ms()), deadline=deadline)
