@@ -34,6 +34,16 @@ def kept_name(topic: b.ExportedTopic) -> str:
     return topic.name[: MAX_TOPIC_NAME - len(suffix)] + suffix
 
 
+def is_kept_copy(topic: b.ExportedTopic) -> bool:
+    """Whether a restore created `topic` to keep the records of a topic that it replaces."""
+    _, suffix, number = topic.name.rpartition(".replaced-")
+    return bool(suffix) and number.isdecimal() and topic.restored_from == _marker(int(number))
+
+
+def _marker(topic_id: int) -> str:
+    return f"{topic_id:016x}"
+
+
 class SetAside:
     """One attempt to copy `topic`, which is in `cluster`. All methods raise `FlyqError`."""
 
@@ -44,7 +54,7 @@ class SetAside:
         self._kept = NewTopic(
             kept_name(topic), topic.partitions, factor, topic.configs | {"retention.strategy": "none"}
         )
-        self._marker = f"{topic.topic_id:016x}"
+        self._marker = _marker(topic.topic_id)
         self._was_complete = False
         self._logs: dict[int, b.ExportRecordsResponse] = {}
         self.kept_as = ""

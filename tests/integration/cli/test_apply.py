@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -92,6 +94,40 @@ def test_what_only_the_broker_can_check_is_checked_first(flyq: Flyq, file: Path)
     assert done.code == 2
     entries = [line.split(": ")[2] for line in done.err.splitlines()[:-1]]
     assert entries == ["topics.a", "topics.b", "acls entry 2 (User:shop)", "quotas.default"]
-    file.write_text(FILE.replace("ADMIN", "UNSET_VARIABLE"))
-    assert "users.admin: the environment variable UNSET_VARIABLE is not set" in flyq("admin", "apply", file, "-y").err
+    file.write_text(FILE.replace("ADMIN", "misplaced1").replace('file = "shop"', 'file = "misplaced2"'))
+    errors = flyq("admin", "apply", file, "-y").err
+    assert "users.admin: the environment variable that password_env names is not set" in errors
+    assert "users.shop: password_file names no accessible file" in errors
+    assert "misplaced" not in errors
     assert flyq("admin", "export").out == empty
+
+
+def test_a_denial_for_every_user_warns_the_caller(flyq: Flyq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert flyq("admin", "apply", file, "-y").code == 0
+    log_in(monkeypatch, "admin", "secret of admin")
+    assert flyq("admin", "acls", "enforce", "on", "-y").code == 0
+    file.write_text('acls = [{principal = "User:*", operations = ["read"], topics = ["*"], deny = true}]')
+    assert "also applies to you" in flyq("admin", "apply", file, "--dry-run").err
+
+
+def test_pruning_spares_the_records_that_a_restore_kept(flyq: Flyq, file: Path, tmp_path: Path) -> None:
+    assert flyq("admin", "apply", file, "-y").code == flyq("admin", "backup", "create", tmp_path / "backup").code == 0
+    assert flyq("produce", "shop.orders", "only copy").code == 0
+    assert flyq("admin", "backup", "restore", tmp_path / "backup", "--replace", "-y").code == 0
+    done = flyq("admin", "apply", file, "--prune", "topics", "-y")
+    assert done.out == b"nothing to change\n"
+    assert "is not pruned" in done.err
+
+
+def test_a_topic_that_is_created_again_during_the_prompt_is_not_pruned(
+    flyq: Flyq, address: str, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def recreate(question: str, *, yes: bool) -> None:
+        for arguments in ("delete", "extra", "-y"), ("create", "extra"):
+            subprocess.run([sys.executable, "-m", "flyq", "admin", "topics", *arguments, "-b", address], check=True)
+
+    assert flyq("admin", "topics", "create", "extra").code == 0
+    before = flyq("admin", "export").out
+    monkeypatch.setattr("flyq.cli.admin.apply.command.confirm", recreate)
+    assert "the cluster changed after the preview" in flyq("admin", "apply", file, "--prune", "topics").err
+    assert flyq("admin", "export").out == before

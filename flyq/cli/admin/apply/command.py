@@ -34,7 +34,7 @@ from flyq.cli.common.runtime import Target
 from flyq.client.backup.remote import Remote
 from flyq.host.filesystem import write_durably
 from flyq.host.os_filesystem import OsFileSystem
-from flyq.model.errors import UsageError
+from flyq.model.errors import MetadataConflict, UsageError
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import terminal_text
 from flyq.model.nearest import did_you_mean
@@ -104,6 +104,11 @@ def apply(
         if dry_run or not plan.changes:
             return plan
         confirm(f"Apply {len(plan.changes)} change(s) to cluster {cluster.cluster_id}?", yes=yes)
+        if not yes:  # the prompt may have waited for a long time
+            cluster, _ = await _read_cluster(client)
+            if make_plan(desired, cluster, passwords, principal, pruned, mistakes) != plan:
+                raise MetadataConflict("the cluster changed after the preview; nothing was changed, so run it again")
+            mistakes.check()
         execution = Execution(client, plan, desired)
         try:
             await execution.run(passwords, principal, throttle)
@@ -174,9 +179,16 @@ def _read_passwords(desired: DesiredState, directory: str, mistakes: Mistakes) -
     passwords = {}
     for name, user in desired.users.items():
         with mistakes.within(entry_name("users", name)):
+            # A source that does not exist is not quoted, because it may be the password itself.
             if user.password_file:
-                passwords[name] = password_from_file(os.path.join(directory, os.path.expanduser(user.password_file)))
+                path = os.path.join(directory, os.path.expanduser(user.password_file))
+                if not os.path.exists(path):
+                    base = os.path.abspath(directory)
+                    raise UsageError(f"password_file names no accessible file; a relative path starts at {base}")
+                passwords[name] = password_from_file(path)
             elif user.password_env:
+                if user.password_env not in os.environ:
+                    raise UsageError("the environment variable that password_env names is not set")
                 passwords[name] = password_from_environment(user.password_env)
             if name in passwords and saslprep(passwords[name]) != passwords[name]:
                 note(f"flyq: warning: user {name}: {SASLPREP_WARNING}")

@@ -13,6 +13,7 @@ from msgspec.structs import astuple
 
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.common.output import short_seconds
+from flyq.client.backup.set_aside import is_kept_copy
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
 from flyq.model.quota_subjects import split_subject
@@ -78,6 +79,8 @@ class Plan:
     new_topics: dict[str, TopicEntry] = field(default_factory=dict)
     altered_topics: dict[str, TopicUpdate] = field(default_factory=dict)
     deleted_topics: list[str] = field(default_factory=list)
+    deleted_topic_ids: list[int] = field(default_factory=list)
+    """These make the plan differ from one for a topic that was created again under the same name."""
     new_users: list[str] = field(default_factory=list)
     new_passwords: list[str] = field(default_factory=list)
     deleted_users: list[str] = field(default_factory=list)
@@ -145,7 +148,11 @@ class _Planner:
         before, after = inherited | current, inherited | defaults
         existing = {topic.name: topic for topic in self._cluster.topics}
         unlisted = [name for name, topic in existing.items() if name not in desired.topics and not topic.incomplete]
-        plan.deleted_topics = self._pruned("topics", unlisted)
+        kept = [name for name in unlisted if is_kept_copy(existing[name])]
+        plan.deleted_topics = self._pruned("topics", [name for name in unlisted if name not in kept])
+        plan.deleted_topic_ids = [existing[name].topic_id for name in plan.deleted_topics]
+        for name in kept if "topics" in self._prune else ():
+            plan.warnings.append(f"topic {name} is not pruned: it holds the records of a topic that a restore replaced")
         for name, entry in desired.topics.items():
             if name in existing:
                 self._alter_topic(existing[name], entry, after)
@@ -232,6 +239,8 @@ class _Planner:
             self._check_user(principal, entry)
         if self._cluster.acls_enforced:
             self._check_lockout((current - set(plan.removed_acls)) | desired.acls.keys())
+            denials = (acl for acl in plan.added_acls if not acl.allow and acl.principal == EVERY_USER)
+            plan.warnings += [f"`{acl}` also applies to you and all other superusers" for acl in denials]
         elif plan.added_acls:
             plan.warnings.append("this cluster does not enforce ACLs; see `flyq admin acls enforce`")
 
