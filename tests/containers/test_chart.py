@@ -115,6 +115,19 @@ def test_scaling_restarts_no_pod_and_another_voter_count_changes_an_immutable_fi
     assert "PodDisruptionBudget/flyq" in three and "PodDisruptionBudget/flyq" not in one
 
 
+def test_a_stuck_pod_can_be_replaced_without_waiting_for_the_grace_period() -> None:
+    spec = render({})["StatefulSet/flyq"]["spec"]
+    pod = spec["template"]["spec"]
+    assert spec["updateStrategy"]["rollingUpdate"] == {"partition": 0} and pod["shareProcessNamespace"]
+    assert pod["containers"][0]["livenessProbe"]["terminationGracePeriodSeconds"] <= 60
+
+
+def test_a_rollback_prunes_nothing_and_the_role_names_no_unused_secret() -> None:
+    objects = render({"apply": {"content": {"topics": {"t": {}}}, "prune": ["topics"]}})
+    assert objects["Job/flyq-apply"]["metadata"]["annotations"]["helm.sh/hook"] == "post-install,post-upgrade"
+    assert objects["Role/flyq"]["rules"][0]["resourceNames"] == ["flyq-cluster", "flyq-admin", "flyq-authority"]
+
+
 def test_unusual_release_names_give_valid_and_distinct_names() -> None:
     seen: set[str] = set()
     for release in ("a" * 52 + "b", "a" * 52 + "c", "1.flyq", "123"):
@@ -123,6 +136,7 @@ def test_unusual_release_names_give_valid_and_distinct_names() -> None:
         seen |= objects.keys()
         # The limit for a CronJob, and for a StatefulSet whose pods get a revision label.
         assert all(re.fullmatch(r"\w+/[a-z][-a-z0-9]{0,51}", name) for name in objects)
+    assert all("/on-" in name for name in render({"fullnameOverride": "on"}))  # YAML reads `on` as a boolean
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,8 @@ class MemoryApi:
     def __init__(self, replicas: int = 3) -> None:
         self.secrets: dict[str, Secret] = {}
         self.rollout: Rollout | None = Rollout(replicas, "r1")
+        self.generation = 1
+        """The StatefulSet's generation. Its status always describes the first."""
         self.status = 200
         """Any other value makes the HTTPS server respond to every request with it."""
         self._version = 0
@@ -66,7 +68,9 @@ class MemoryApi:
             return web.json_response({}, status=200 if written else 409)
         if kind == "statefulsets" and self.rollout is not None:
             replicas, revision = self.rollout
-            return web.json_response({"spec": {"replicas": replicas}, "status": {"updateRevision": revision}})
+            status = {"updateRevision": revision, "observedGeneration": 1}
+            metadata = {"generation": self.generation}
+            return web.json_response({"metadata": metadata, "spec": {"replicas": replicas}, "status": status})
         if kind == "secrets" and (secret := self.secrets.get(name)) is not None:
             encoded = {key: base64.b64encode(value).decode() for key, value in secret.data.items()}
             return web.json_response({"metadata": {"resourceVersion": secret.version}, "data": encoded})

@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 _TIMEOUT = aiohttp.ClientTimeout(total=10)
 _NOT_FOUND, _CONFLICT = 404, 409
+PENDING_REVISION = "pending"
+"""Stands for a revision that the StatefulSet's status does not show yet. No pod has it."""
 
 
 class Secret(NamedTuple):
@@ -56,6 +58,7 @@ class Api(Protocol):
 
 class _Metadata(msgspec.Struct, rename="camel"):
     resource_version: str = ""
+    generation: int = 0
 
 
 class _Secret(msgspec.Struct):
@@ -73,9 +76,11 @@ class _Spec(msgspec.Struct):
 
 class _Status(msgspec.Struct, rename="camel"):
     update_revision: str = ""
+    observed_generation: int = 0
 
 
 class _StatefulSet(msgspec.Struct):
+    metadata: _Metadata
     spec: _Spec
     status: _Status = msgspec.field(default_factory=_Status)
 
@@ -113,7 +118,11 @@ class HttpApi:
         found = await self._get(
             f"/apis/apps/v1/namespaces/{release.namespace}/statefulsets/{release.name}", _StatefulSet
         )
-        return None if found is None else Rollout(found.spec.replicas, found.status.update_revision)
+        if found is None:
+            return None
+        # The controller deletes an update's first pod before it writes the new revision to the status.
+        is_current = found.status.observed_generation >= found.metadata.generation
+        return Rollout(found.spec.replicas, found.status.update_revision if is_current else PENDING_REVISION)
 
     async def _get(self, path: str, kind: type[T]) -> T | None:
         content = await self._request("GET", path, _NOT_FOUND)

@@ -20,7 +20,7 @@ _EMPTY, _CLUSTER = "empty", "cluster "
 
 @contextlib.asynccontextmanager
 async def serve_probes(pod: Pod, not_ready: Callable[[], str], cluster_id: Callable[[], str]) -> AsyncIterator[None]:
-    """Serve `/livez`, `/readyz` and `/volume`. Raises `ConfigError` if the port cannot be opened.
+    """Serve `/livez`, `/readyz` and `/volume/NAMESPACE/POD`. Raises `ConfigError` if the port cannot be opened.
 
     `/livez` shows only that the event loop runs: a restart would not shorten a recovery or restore a quorum, and the
     process exits by itself after a fatal error.
@@ -33,7 +33,7 @@ async def serve_probes(pod: Pod, not_ready: Callable[[], str], cluster_id: Calla
             case "/readyz":
                 reason = not_ready()
                 return web.Response(text=reason or "ready", status=503 if reason else 200)
-            case "/volume":
+            case path if path == _volume_path(pod):
                 return web.Response(text=_CLUSTER + cluster_id() if cluster_id() else _EMPTY)
         return web.Response(status=404)
 
@@ -51,7 +51,7 @@ async def serve_probes(pod: Pod, not_ready: Callable[[], str], cluster_id: Calla
 
 async def ask_volume(release: Release, ordinal: int) -> str | None:
     """Return the cluster id on another pod's volume, "" if the volume is empty, or None without a valid response."""
-    url = f"http://{release.host_of(ordinal)}:{release.ports.probes}/volume"
+    url = f"http://{release.host_of(ordinal)}:{release.ports.probes}{_volume_path(Pod(release, ordinal))}"
     try:
         async with aiohttp.ClientSession(timeout=_TIMEOUT) as session:
             response = await session.get(url, allow_redirects=False)
@@ -61,3 +61,8 @@ async def ask_volume(release: Release, ordinal: int) -> str | None:
     if text == _EMPTY:
         return ""
     return (text.removeprefix(_CLUSTER) or None) if text.startswith(_CLUSTER) else None
+
+
+def _volume_path(pod: Pod) -> str:
+    """The path names the pod, because a cached DNS record can lead to another pod that has taken over the address."""
+    return f"/volume/{pod.release.namespace}/{pod.name}"

@@ -105,7 +105,7 @@ def check_may_found(pod: Pod, volumes: Mapping[int, str | None]) -> None:
     if unknown := [release.host_of(ordinal) for ordinal, found in sorted(volumes.items()) if found is None]:
         raise NotReady(
             f"{missing}, and a new cluster is founded only when every voter has reported an empty volume; waiting for "
-            f"{', '.join(unknown)} on port {release.ports.probes}"
+            f"{', '.join(unknown)} on port {release.ports.probes}. If this lasts, see {MANUAL}#installing"
         )
 
 

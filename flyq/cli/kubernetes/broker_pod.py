@@ -139,7 +139,10 @@ class BrokerPod:
             await self._load_password(volume.cluster)
             if await self._admit([volume.broker_id]) is not None:
                 return
-        except (ConfigError, NotAuthorized) as error:
+        except (ConfigError, NotAuthorized, BrokerUnreachable) as error:
+            # An update reaches the voters last, so waiting for them to present a new certificate would never end.
+            if isinstance(error, BrokerUnreachable) and "certificate verification failed" not in error.message:
+                raise
             _log.warning("starting without checking whether this broker was removed: %s", error.message)
             return
         path = await asyncio.to_thread(set_aside, self._fs, self._pod, volume)

@@ -18,8 +18,12 @@ import pytest
 
 import flyq
 from flyq.app.kubernetes.api import Rollout
-from flyq.app.kubernetes.pod import Ports
+from flyq.app.kubernetes.pod import Ports, Release
+from flyq.app.kubernetes.probes import ask_volume
+from flyq.cli.common.runtime import utc_now
 from flyq.host.ports import reserved_ports
+from flyq.security.tls.certificates import create_authority, issue_node
+from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
 from tests.support.commands import environment
 from tests.support.kubernetes_api import MemoryApi
@@ -186,6 +190,8 @@ async def test_a_single_broker_restarts_without_the_api_and_refuses_an_empty_vol
 async def test_a_waiting_pod_stops_at_sigterm(pods: Pods) -> None:
     await pods.start(0)
     await pods.logged(0, "every voter has reported an empty volume")
+    for namespace, answer in (("n", ""), ("other", None)):
+        assert await ask_volume(Release("q", namespace, 3, "127.0.0.10", ports=pods.ports), 0) == answer
     assert await pods.stop(0, number=signal.SIGTERM) == [0]
     assert not pods.api.secrets
 
@@ -232,9 +238,10 @@ async def test_an_update_waits_while_another_broker_is_down(pods: Pods) -> None:
 
     await until(first_is_fenced)
     assert (await pods.job("cluster", "health"))[0] == 10
-    pods.api.rollout = Rollout(3, "r2")
+    pods.api.generation = 2  # the status does not show the new revision yet
     pods.processes[2].terminate()
     await pods.logged(2, "the update waits for broker 1")
+    pods.api.rollout, pods.api.generation = Rollout(3, "r2"), 1
     await pods.start(0, revision="r2")
     assert await pods.exit_code(2) == 0
     await pods.ready(0, 1)
@@ -273,3 +280,26 @@ async def test_scaling_down_moves_the_replicas_and_scaling_up_again_adds_another
     await pods.ready(3)
     await until(lambda: pods.has_brokers(1, 2, 3, 104))
     assert (pods.root / "3/volume/removed-4").is_dir()
+
+
+async def test_an_observer_recovers_a_lost_volume_and_is_the_first_to_get_another_certificate(pods: Pods) -> None:
+    pods.api.rollout = Rollout(4, "r1")
+    await pods.start(0, 1, 2, 3)
+    await pods.ready(0, 1, 2, 3)
+    await pods.write(4)
+    await pods.stop(3)
+    pods.wipe(3)
+    await pods.start(3)
+    await pods.ready(3)
+    assert await pods.has_brokers(1, 2, 3, 4) and await pods.read() == RECORDS
+
+    # An update begins with the last pod, which then trusts a CA that the voters do not use yet.
+    authority, directory = create_authority("other", utc_now()), pods.root / "tls"
+    pair = issue_node(authority, Identity("other", 1), utc_now(), ["127.0.0.13"])
+    directory.mkdir()
+    for name, content in {"ca.crt": authority.certificate, "tls.crt": pair.certificate, "tls.key": pair.key}.items():
+        (directory / name).write_bytes(content)
+    await pods.stop(3)
+    pods.settings["tlsDirectory"] = str(directory)
+    await pods.start(3, revision="r2")
+    await pods.ready(3)

@@ -119,7 +119,8 @@ class Pod:
         update_due = time.monotonic() + _VOLUME_UPDATE_SECONDS
         while not container.exited.wait(_TICK_SECONDS):
             if self.deleted.is_set() or liveness.poll() is False:
-                container.stop(self._grace_seconds)
+                shorter = not self.deleted.is_set() and spec.liveness_probe.termination_grace_period_seconds
+                container.stop(shorter or self._grace_seconds)
                 container.exited.wait()
             elif main:
                 self._set_ready(spec, bool(readiness.poll()))

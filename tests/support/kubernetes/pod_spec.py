@@ -118,6 +118,7 @@ class Probe(Fields):
     failure_threshold: int
     success_threshold: Literal[1]
     initial_delay_seconds: int = 0
+    termination_grace_period_seconds: int | None = None
 
 
 class Seccomp(Fields):
@@ -189,6 +190,8 @@ class PodSpec(Fields):
     security_context: PodSecurity = PodSecurity()
     hostname: str = ""
     subdomain: str = ""
+    share_process_namespace: bool = False
+    """Ignored: the command runs as process 1, which differs only for the signals that it does not handle."""
     # The API server and the scheduler implement the rest.
     service_account: Any = None
     automount_service_account_token: Any = None

@@ -1,10 +1,10 @@
 {{/*
-The prefix of all names. It has at most 40 characters, so that suffixes fit, and is a valid Service name. A name that has
-to be changed for that gets a hash, so that releases stay distinct.
+The prefix of all names. It has at most 40 characters, so that suffixes fit, and is a valid Service name and a
+string in YAML. A name that has to be changed for that gets a hash, so that releases stay distinct.
 */}}
 {{- define "flyq.name" -}}
 {{- $name := .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-flyq" .Release.Name) (contains "flyq" .Release.Name)) -}}
-{{- if regexMatch "^[a-z][-a-z0-9]{0,39}$" $name -}}
+{{- if and (regexMatch "^[a-z][-a-z0-9]{0,39}$" $name) (not (regexMatch "^(y|n|yes|no|on|off|true|false|null)$" $name)) -}}
 {{- $name -}}
 {{- else -}}
 {{- $valid := ternary $name (printf "flyq-%s" $name) (regexMatch "^[a-z]" $name) | replace "." "-" -}}

@@ -25,7 +25,8 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "flyq.labels" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: post-install,post-upgrade,post-rollback
+    # Not after a rollback: with pruning, the earlier file would delete the topics that were added since.
+    helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   backoffLimit: 3

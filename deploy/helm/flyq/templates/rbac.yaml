@@ -16,7 +16,13 @@ rules:
   # The brokers create these Secrets, so that rendering generates nothing and uninstalling keeps them.
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ $name }}-cluster, {{ $name }}-admin, {{ $name }}-authority, {{ $name }}-metrics]
+    resourceNames:
+      - {{ $name }}-cluster
+      - {{ $name }}-admin
+      - {{ $name }}-authority
+      {{- if .Values.metrics.enabled }}
+      - {{ $name }}-metrics
+      {{- end }}
     verbs: [get, create, patch]
   - apiGroups: [apps]
     resources: [statefulsets]

@@ -11,7 +11,8 @@ spec:
   serviceName: {{ $name }}-headless
   # No broker becomes ready without a quorum, so they must start together.
   podManagementPolicy: Parallel
-  updateStrategy: {type: RollingUpdate}
+  # Without `rollingUpdate`, a pod that is deleted during a stalled update can return with the old template.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels:
@@ -28,6 +29,8 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+      # As process 1, the broker would miss a SIGTERM that arrives while Python starts, and run for the whole grace period.
+      shareProcessNamespace: true
       {{- include "flyq.podFields" . | nindent 6 }}
       {{- $brokers := dict "matchLabels" (include "flyq.brokerLabels" . | fromYaml) }}
       {{- $node := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $brokers }}
@@ -73,6 +76,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 12
+            # A process that hangs does not handle SIGTERM either.
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: {path: /readyz, port: probes}
             periodSeconds: 2
