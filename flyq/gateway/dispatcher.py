@@ -20,11 +20,10 @@ from flyq.protocol.request import Handler, Reply, Request
 
 def http_handler(registry: ConnectionRegistry) -> Handler:
     """Return the registry's handler, with leader hints changed to the addresses of the client's listener."""
-    handler = registry.handler
 
     async def readdressed(request: Request) -> Reply | None:
         try:
-            result = handler(request)
+            result = registry.handler(request)
             reply = result if result is None or isinstance(result, Reply) else await result
         except FlyqError as error:
             registry.readdress(request.peer.listener, error)
@@ -33,7 +32,7 @@ def http_handler(registry: ConnectionRegistry) -> Handler:
             registry.readdress(request.peer.listener, reply.message)
         return reply
 
-    return lambda request: readdressed(request) if request.peer.listener else handler(request)
+    return lambda request: readdressed(request) if request.peer.listener else registry.handler(request)
 
 
 class RequestDispatcher:

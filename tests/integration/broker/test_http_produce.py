@@ -165,7 +165,13 @@ async def test_partial_and_unknown_outcomes(rig: Any, monkeypatch: pytest.Monkey
     assert (await rig.values("t", 0), await rig.values("t", 1)) == ([b"b"], [])
     replies: list[Reply] = []
     registry = rig.broker.core.registry
-    monkeypatch.setattr(registry, "handler", lambda request: replies.pop())  # a retry would find none
+    handler = registry.handler
+
+    def handle(request: Any) -> Any:
+        # A retry would find no reply.
+        return replies.pop() if isinstance(request.message, m.ProduceRequest) else handler(request)
+
+    monkeypatch.setattr(registry, "handler", handle)
     for error, expected in [
         (RequestTimedOut(), (409, False, "unknown")),
         (NotLeader("moved", {"outcome": "unknown"}), (409, False, "unknown")),
