@@ -7,7 +7,9 @@ from random import Random
 
 import pytest
 
+from flyq.metadata.commands.commands import DeleteTopic
 from flyq.records import visibility
+from tests.sim.replication.faults import Faults
 from tests.sim.transactions.mutants import MUTANTS, Mutant, applied, hunt
 from tests.sim.transactions.run import run_seed
 from tests.sim.transactions.workers import PROTOCOLS
@@ -39,8 +41,16 @@ def test_a_sole_replica_that_proves_corrupt_after_a_failed_flush_is_recovered() 
     assert run_seed(2_015_218_029).counts["sole replica flush failed"]
 
 
-def test_no_commit_is_expected_after_the_last_topic_was_deleted() -> None:
-    assert not run_seed(2_015_217_705).partitions()
+def test_no_commit_is_expected_after_the_last_topic_was_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    heal = Faults.heal
+
+    def heal_and_delete_topics(self: Faults) -> None:
+        heal(self)
+        for topic_id in self.world.consensus.image.topics_by_id:
+            self.world.propose(0, DeleteTopic(topic_id))
+
+    monkeypatch.setattr(Faults, "heal", heal_and_delete_topics)
+    assert not run_seed(FIRST, 300).partitions()
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
