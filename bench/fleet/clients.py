@@ -24,6 +24,8 @@ from bench.systems.programs import built, need_program
 FRANZ_GO = "franz-go"
 NATIVE = "native"
 NATIVE_PROCESSES = 2
+MAX_CLIENTS_PER_PROCESS = 100
+"""Each of FlyQ's group consumers has a heartbeat thread, and many hundreds of threads starve on the GIL."""
 _HUNG_SECONDS = 240
 _process_numbers = itertools.count(1)
 
@@ -36,7 +38,7 @@ def franz_go() -> str:
 
 def split(job: Job, client: str) -> list[Job]:
     """Divide a job's clients among processes. One Go process can use every core."""
-    count = min(NATIVE_PROCESSES if client == NATIVE else 1, job.clients)
+    count = min(max(NATIVE_PROCESSES, job.clients // MAX_CLIENTS_PER_PROCESS) if client == NATIVE else 1, job.clients)
     bounds = [job.clients * index // count for index in range(count + 1)]
     return [msgspec.structs.replace(job, first=bounds[n], clients=bounds[n + 1] - bounds[n]) for n in range(count)]
 
