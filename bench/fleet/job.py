@@ -1,4 +1,4 @@
-"""What a client process is told and what it reports. `native.py` and the Go program in `go/` implement the same roles.
+"""The input and output of a client process. `native.py` and the Go program in `go/` implement the same roles.
 
 A process gets its job as a JSON argument, prepares its clients and prints `ready`. SIGUSR1 starts the timed section,
 which ends with `done`. After a second SIGUSR1, it checks what it counted, writes its outcome and prints `checked`.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 COMMITTED_OFFSETS = 1000
-"""`commit` cycles through this many offsets, which its partition must have."""
+"""The `commit` role cycles through this many offsets, so its partition needs at least this many records."""
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -20,7 +20,7 @@ class Job(msgspec.Struct, frozen=True):
     topic: str
     partitions: int
     group_prefix: str
-    """A client's group ID is this and its number."""
+    """A client's group ID is this prefix followed by the client's number."""
     seconds: float
     first: int = 0
     clients: int = 1

@@ -44,7 +44,7 @@ class Process:
             for number in range(job.first, job.first + job.clients):
                 tasks.create_task(self._run_client(getattr(self, job.role), number))
             await self._ready.wait()
-            gc.freeze()  # an application would have one client for the collector to scan
+            gc.freeze()  # in a real application, the garbage collector would scan only one client
             print("ready", flush=True)
             await signals.acquire()
             start = time.perf_counter()

@@ -1,7 +1,7 @@
 """The rows to measure and the targets that compare them.
 
-A row's action is a workload and its counts: `produce-100` has 100 clients, and `follow-20-500` has 20 groups and 500
-records per second.
+A row is one measurement. Its action names a workload and its counts: `produce-100` has 100 clients, and `follow-20-500`
+has 20 groups and 500 records per second.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from bench.fleet.clients import FRANZ_GO, NATIVE
 from bench.headline.plan import Row, Setup, Target
 
 SECURE = "tls"
-"""The shape of a setup with TLS, authentication and ACLs."""
+"""The value of `Setup.shape` for a cluster with TLS, authentication and ACLs."""
 IDLE_PARTITIONS = "idle-partitions"
 
 KAFKA_CLIENTS = "franz-go on FlyQ, against franz-go on Kafka"
@@ -100,7 +100,7 @@ def count_runs(row: Row, runs: int) -> int:
 def schedule(rows: Sequence[Row]) -> list[list[list[Row]]]:
     """Return, for each set of brokers in turn, the groups of rows that are compared and therefore alternate.
 
-    Every idle row gets new brokers, because memory that an earlier row has freed would hide its own.
+    Every idle row gets new brokers, because reusing the memory that an earlier row freed would hide its memory growth.
     """
     clusters: dict[object, dict[tuple[Setup, str], list[Row]]] = {}
     for row in rows:

@@ -28,8 +28,9 @@ _WARM_UPS = {
     "replay": (3, ("replay-4",)),
     "follow": (10, ("follow-2-3000", "follow-20-1000")),
 }
-"""Each workload's limit on the warm-up, for each second of a run, and its stages. Few clients leave a core to the
-compiler. Three JVMs share the cores, and get twice the time."""
+"""For each workload: the maximum seconds of warm-up per second of a run, and the actions to warm up with. The first
+action has few clients, to leave a core for the JIT compiler. Three JVMs share the cores, so they get twice the time.
+"""
 _WARM_UP_RUN_SECONDS = 3
 
 
@@ -94,7 +95,7 @@ class FleetRunner(Runner):
         return SecureKafka if self._options.security else super()._system_type(system)
 
     async def _warm_up(self, kafka: System) -> None:
-        """New JVMs have compiled nothing. `_warm_up_workload` runs only what the selected rows need."""
+        """Mark the new JVMs as cold. `_warm_up_workload` later warms up only the workloads that are measured."""
         self._warmed_up.clear()
 
     async def _warm_up_workload(self, kafka: System, row: Row) -> None:

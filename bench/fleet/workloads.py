@@ -56,7 +56,7 @@ async def write_input(row: Row, topic: Topic, options: Options) -> None:
 
 
 async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
-    """Run a row's clients once. Raises `RuntimeError` if one fails or the broker does not have what they counted."""
+    """Run a row's clients once. Raises `RuntimeError` if one fails or the topic's record count differs from theirs."""
     role, clients, *rate = row.action.split("-")
     before = await topic.count_records()
     jobs = [job := make_job(row, topic, options, role, 2 if options.smoke else int(clients))]
@@ -78,7 +78,7 @@ async def measure_workload(row: Row, topic: Topic, options: Options) -> Sample:
 
 
 class MemoryGrowth:
-    """The brokers' mean memory at three sizes of a load, starting now with size 0."""
+    """Records the brokers' mean memory at three load sizes. The constructor records size 0."""
 
     def __init__(self, pids: Sequence[int]) -> None:
         self._pids = pids
@@ -89,7 +89,7 @@ class MemoryGrowth:
         self._points.append((size, sum(map(memory_mib, self._pids)) / len(self._pids)))
 
     def sample(self) -> Sample:
-        """Return both sizes, and the KiB per unit of each step. They are about equal if the growth is linear."""
+        """Return both sizes, and the KiB per added unit in each step. Linear growth gives equal KiB figures."""
         (_, empty), (small, at_small), (large, at_large) = self._points
         return {
             "small_size": small,

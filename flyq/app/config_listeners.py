@@ -16,7 +16,7 @@ from flyq.security.tls.port_tls import PortFiles
 
 ANY_ADDRESS = ("0.0.0.0", "::", "[::]", "")
 MAX_PORTS = 4
-"""A registration holds eight endpoints, and the default listener and the inter-broker ports take four."""
+"""A broker can register eight endpoints, of which the default listener and the inter-broker ports take four."""
 
 _NAME = re.compile(r"[a-z][a-z0-9]*(_[a-z0-9]+)*")
 _MAX_NAME = 20

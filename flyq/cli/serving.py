@@ -34,7 +34,8 @@ def create_broker(config: BrokerConfig) -> Broker:
         gc.freeze()
     finally:
         gc.enable()
-    # Requests that are served together have thousands of short-lived objects, which the default of 700 would scan.
+    # Requests that are served together create thousands of short-lived objects. With the default threshold of 700, the
+    # garbage collector would scan them needlessly.
     gc.set_threshold(10_000)
     raise_open_files_limit()
     # Tune glibc's allocator: reuse large buffers instead of mapping them again, and use one heap for all threads.

@@ -51,7 +51,7 @@ def next_step(record: GroupsChanged, log_end: int) -> Step:
 
 
 def merged(records: Iterable[GroupsChanged]) -> Iterator[GroupsChanged]:
-    """Join consecutive changes of one partition, so that they take one batch. Only `written` is joined."""
+    """Join consecutive changes of one partition, so that they take one batch. Only their `written` is merged."""
     first: GroupsChanged | None = None
     written: list[WrittenOffset] = []
     size = 0

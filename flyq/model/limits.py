@@ -91,9 +91,11 @@ MAX_FETCH_BYTES = 16 * MIB
 MAX_FETCH_SESSIONS = 10_000
 """Fetch sessions of one broker. Further clients send full fetches."""
 MAX_FETCH_SESSION_PARTITIONS = 200_000
-"""Partitions in all fetch sessions of one broker, at about 600 bytes each. One holds as many as a request may name."""
+"""Partitions in all fetch sessions of one broker, at about 600 bytes each. A single session can hold as many
+partitions as a request may name."""
 FETCH_SESSION_EVICTION_MS = 120_000
-"""A fetch session may be evicted if unused for this long, or at this age for a larger one. Twice the longest wait."""
+"""A fetch session may be evicted once it is unused for this long, or once it is this old and a larger session needs
+the room. This is twice the longest wait of a fetch."""
 MAX_LOOKUP_HITS = 1_000
 """Records per response to a lookup, which is a query of a secondary index."""
 MAX_LOOKUP_BYTES = 8 * MIB

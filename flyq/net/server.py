@@ -120,7 +120,7 @@ class BaseServerConnection(FrameConnection):
                 self._drop_waiting(keep_acks0_writes=True)
         if self._assembler.is_idle:
             deadlines.frame_started_at = None
-            # Otherwise `_serve` must run now, because it may have to pause reading.
+            # With a backlog or scarce memory, `_serve` cannot be deferred, because it may have to pause reading.
             if not (had_backlog or self._registry.budget.is_contended):
                 self._scheduler.serve(self._serve)
                 return

@@ -1,7 +1,8 @@
 """Holds back the Raft outputs that nothing waits for, so that newer ones can replace them (RF1b). No I/O.
 
-Each output wakes another thread or process, which costs more than the rest of an entry's handling. To the Raft
-machine, a held output is a slow write or message, and a replaced one is a lost hint or message.
+Each output wakes another thread or process, which costs more than the rest of an entry's handling. The outputs are
+messages and steps (disk writes). A commit hint is a step that saves the commit index without an fsync. To the Raft
+machine, a held output looks like a slow write or message, and a replaced one like a lost hint or message.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tells fetches that a partition has changed."""
+"""Notifies fetches that a partition has changed."""
 
 from __future__ import annotations
 

@@ -114,7 +114,8 @@ podSecurityContext:
 disruptionBudget:
   enabled: true
 
-# A stop takes seconds. This limits how long a pod waits for a scale-down or for other replicas during an update.
+# A broker normally stops within seconds. This limits how long it first waits for a scale-down to move its replicas,
+# or for other replicas to catch up during an update.
 terminationGracePeriodSeconds: 1800
 
 clusterDomain: cluster.local

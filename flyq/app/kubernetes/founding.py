@@ -1,6 +1,6 @@
 """Read and write the cluster's Secrets. Each function can be interrupted anywhere, and run by several pods at once.
 
-A write may lose against another pod's, so a pod acts only on what it reads back. A retriable `FlyqError` means that
+Another pod's write may win a race, so a pod acts only on what it reads back. A retriable `FlyqError` means that
 the caller should try again later.
 """
 
@@ -62,7 +62,7 @@ async def prepare_voter(api: Api, fs: FileSystem, pod: Pod, cluster: Cluster) ->
 
 
 async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> None:
-    """Write the cluster and CA Secrets again if they were deleted. Raises `ConfigError` for another cluster's."""
+    """Recreate deleted cluster and CA Secrets. Raises `ConfigError` if the cluster Secret names another cluster."""
     name = pod.release.secret("cluster")
     secret = await api.read_secret(name)
     if secret is None:

@@ -13,7 +13,7 @@ def replicas_behind(image: MetadataImage, broker_id: int) -> int:
     """Count the broker's replicas that are still catching up.
 
     A partition without a leader does not count: the broker cannot catch up with it, and must be able to become ready
-    while another one is down. Nor does a replica that a reassignment is adding, since the partition is complete
+    while another broker is down. Nor does a replica that a reassignment is adding, since the partition is complete
     without it.
     """
     return sum(p.leader is not None and broker_id not in p.isr for p in _partitions(image, broker_id))
@@ -39,7 +39,8 @@ def surplus_brokers(image: MetadataImage, release: Release, rollout: Rollout | N
 def reason_to_stay(image: MetadataImage, pod: Pod, broker_id: int, rollout: Rollout | None) -> str:
     """Return why a broker that was told to stop should keep serving, or "" if it may stop.
 
-    Only a scale-down and a rolling update wait. If all pods are deleted at once, they would wait for each other.
+    A stop is delayed only in a scale-down or a rolling update. Otherwise, pods that are all deleted at once would wait
+    for each other.
     """
     if rollout is None or rollout.replicas < pod.release.voters:
         return ""

@@ -1,8 +1,8 @@
-"""What identifies a cluster on Kubernetes, and the decisions that found it exactly once. No I/O.
+"""What identifies a cluster on Kubernetes, and the checks that ensure that it is created only once. No I/O.
 
 The cluster Secret holds the `Cluster`, and for each voter the id of its first disk. Only that disk gets the Raft state
-of a new cluster (RF22). Any later one rejoins as a lost disk (RF18). Every volume also has a copy of the `Cluster`, so
-that its broker starts without the Kubernetes API and a deleted Secret can be written again.
+of a new cluster (RF22). With any later disk, the voter rejoins as one that has lost its data (RF18). Every volume also
+has a copy of the `Cluster`, so that its broker starts without the Kubernetes API and a deleted Secret can be recreated.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MANUAL = "docs/operations/kubernetes.md"
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """What never changes after founding. `first_user` is the superuser's initial SCRAM verifier."""
+    """The properties that are fixed at creation. `first_user` is the superuser's initial SCRAM verifier."""
 
     cluster_id: str
     voters: int
@@ -38,7 +38,7 @@ class Cluster(msgspec.Struct, frozen=True):
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """The broker that a volume belongs to. `replacement` means that it is not that voter's first disk."""
+    """The broker that a volume belongs to. `replacement` means that the volume is not the voter's first."""
 
     cluster: Cluster
     broker_id: int
@@ -137,7 +137,7 @@ def check_same_cluster(pod: Pod, volume: Volume, cluster: Cluster) -> None:
 
 
 def voter_volume(pod: Pod, cluster: Cluster, disk_id: bytes, first_disk_id: bytes) -> Volume:
-    """Decide what a voter's empty volume becomes. Raises `ConfigError` if the only broker has lost its volume."""
+    """Decide whether an empty volume replaces a lost one. If so, raises `ConfigError` in a one-broker cluster."""
     replacement = disk_id != first_disk_id
     if replacement and cluster.voters == 1:
         raise ConfigError(

@@ -42,7 +42,7 @@ def read_volume(fs: FileSystem, pod: Pod) -> Volume | None:
 
 
 def disk_id(fs: FileSystem, pod: Pod) -> bytes:
-    """Return the id of an empty volume. It survives a restart, so that the pod recognizes its own claim."""
+    """Return the id of an empty volume. It survives a restart, so the pod can recognize its id in the Secret."""
     root = pod.release.volume
     path = f"{root}/new/disk-id"
     with translate_os_errors(f"writing {path}", root):

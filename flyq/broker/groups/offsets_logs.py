@@ -40,7 +40,7 @@ PAUSE_PER_CHANGE_SECONDS = 0.001
 MAX_PAUSE_SECONDS = 0.05
 """After a write, the writer pauses in proportion to the number of changes. Frequent commits thus share a write."""
 MERGE_FROM_CHANGES = 6
-"""A write with this many changes of one partition joins them into few batches. Otherwise each change has its own."""
+"""From this many changes of one partition in a write, they share batches. With fewer, each change has its own batch."""
 MAX_QUEUED = 10_000
 """The limit on changes queued while the disk is full or hung. Beyond it, all are dropped and their logs rebuilt."""
 

@@ -39,7 +39,7 @@ RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
 """Conversion for one response stops after about this many uncompressed bytes."""
 CACHE_BYTES = 16 * MIB
 _MAX_SHARED_BYTES = 4 * MIB
-"""The limit on the reads that `sharing_reads` keeps, unless it keeps only one."""
+"""The total size of the reads that `sharing_reads` keeps. A single read may exceed it."""
 _CACHED_PART_OVERHEAD = 600
 _THREADS = 2
 _MAX_JOBS = 4

@@ -110,7 +110,7 @@ class FetchHandler:
             return fetch.start_with(wait_ms, *first)
         if self._lacks_memory(max_bytes):
             return fetch.start_waiting_for_memory(wait_ms)
-        # In an incremental fetch, rotation already brings each partition to the front.
+        # In an incremental fetch, the session rotates its partitions, so each one eventually comes first.
         return fetch.start(wait_ms, oversized_first=message.session_epoch <= NEW_SESSION)
 
     def _fetch_single_partition(

@@ -26,7 +26,7 @@ _ORDER = attrgetter("order")
 
 
 class FetchSession(SlotSet):
-    """Slots that outlive a fetch. The time that a fetch takes depends only on those in `changed`."""
+    """Slots that outlive a fetch. A slot holds one partition's state, and a fetch visits only those in `changed`."""
 
     __slots__ = (
         "_access", "_lease_held", "_order", "by_name", "created_at", "epoch", "id", "incremental", "principal", "slots",
@@ -91,7 +91,7 @@ class FetchSession(SlotSet):
         return sorted(self.changed, key=_ORDER) if len(self.changed) > 1 else list(self.changed)
 
     def to_report(self) -> list[Slot]:
-        # A lease expires without an event, and concerns every partition (L9).
+        # No event reports that the broker's leader lease has expired, and that affects every partition (L9).
         if not self._lease_held():
             self.changed.update(dict.fromkeys(self.slots.values()))
         return self.to_read()
@@ -138,7 +138,7 @@ class FetchSession(SlotSet):
 
 
 def _has_caught_up(slot: Slot, wanted: FetchPartition) -> bool:
-    """Return whether an update only consumes the last result, so that a read would find nothing and no error."""
+    """Return whether the client has only advanced past its last result, so a read would find no records or error."""
     partition, previous = slot.partition, slot.wanted
     return (
         wanted.offset == slot.served_to
@@ -154,7 +154,7 @@ def _has_caught_up(slot: Slot, wanted: FetchPartition) -> bool:
 
 
 def slot_key(ref: PartitionRef) -> tuple[int | str | bytes, int]:
-    """Identify a partition as its client does."""
+    """Return a partition's key in the session, with the topic name or id that the client uses."""
     return ref.topic if type(ref) is KafkaFetchPartition else ref.topic_id, ref.partition
 
 

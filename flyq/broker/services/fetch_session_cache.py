@@ -14,7 +14,7 @@ from flyq.model.messages.core import FetchRequest, FetchResponse
 from flyq.model.request import Peer
 
 _SCAN_INTERVAL_SECONDS = 1.0
-"""A client without a session asks again in every fetch, so the search for sessions to evict is rate-limited."""
+"""A client without a session requests one in every fetch, so the search for sessions to evict is rate-limited."""
 
 
 class FetchSessionCache:

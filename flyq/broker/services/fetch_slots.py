@@ -1,6 +1,7 @@
 """The partitions of a fetch, and which of them must be read. No I/O.
 
-Invariant: a slot is in its set's `changed`, or else its partition had nothing to return and has the slot as a watcher.
+Each partition has a `Slot`. Invariant: either the slot is in `SlotSet.changed`, or its partition had nothing to return
+and will notify the slot of its next change.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Slot:
         self.order = order
         """A session reads its slots in ascending order."""
         self.checked = False
-        """Whether a session has resolved and authorized the topic since the partition's last `changed`."""
+        """Whether a session has resolved and authorized the topic since the last call of `changed`."""
         self.reported: tuple[object, ...] | None = None
         """The offsets in a session's last successful result. None after an error."""
         self.served_to: int | None = None

@@ -20,7 +20,7 @@ EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
 
 
 class FetchSource:
-    """What every kind of fetch needs of the broker."""
+    """The broker operations that all kinds of fetch share."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context

@@ -55,7 +55,7 @@ class KafkaOffsetHandlers:
         self._proposer = Proposer(context)
 
     def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Awaitable[Reply[NamedOffsetsResponse]]:
-        """Commit offsets. Only the coordinator accepts them. The usual commit needs no task."""
+        """Commit offsets. Only the coordinator accepts them. The common case creates no asyncio task."""
         # Number the commit at once, so that pipelined commits keep their order.
         number = next(self._directory.driver.commit_numbers)
         image, items = self._context.image(), request.message.partitions

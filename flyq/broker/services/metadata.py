@@ -72,7 +72,7 @@ def _info(context: ClusterContext, topic: TopicState) -> TopicInfo:
 
 
 def brokers(context: ClusterContext, image: MetadataImage, peer: Peer) -> list[BrokerInfo]:
-    """Return all brokers, with their addresses on the client's listener. A broker that lacks it has port 0.
+    """Return all brokers, with their addresses on the client's listener. A broker without one has port 0.
 
     On the default listener, this broker's address is the advertised one, or else the one that the client dialed.
     """

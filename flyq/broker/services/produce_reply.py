@@ -27,7 +27,7 @@ _TIMEOUT_RESOLUTION_SECONDS = 0.02
 
 
 class ProduceReplies:
-    """Builds replies, and times out the requests that wait. All of those share one timer, which is cheaper."""
+    """Builds replies, and times out the requests that wait. They share one timer, to save CPU time."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context

@@ -1,7 +1,7 @@
 """A fetch that may wait or span several partitions.
 
-It reads the changed partitions in turn, using a worker for disk reads. With too little data it sleeps, without polling,
-until a partition changes or the time is up.
+It has a `Slot` for each partition, and reads the changed ones in turn, using a worker for disk reads. With too little
+data it sleeps, without polling, until a partition changes or the time is up.
 
 Only the first batch of a response may exceed a limit. A sleeping fetch drops its data and reads it again for the
 response. While unsent responses to slow clients exhaust the response memory budget, new responses carry no records.
@@ -118,7 +118,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     def _find_partitions(self) -> None:
         for slot in self._slots:
             slot.served_to = None  # this fetch may see changes and then be cancelled
-            if slot.error is not None:  # it is not authorized
+            if slot.error is not None:  # authorization has failed
                 self._failed = True
                 continue
             try:

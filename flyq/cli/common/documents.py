@@ -59,7 +59,7 @@ def wrong_type(what: str, expected: str, value: object) -> UsageError:
 
 
 def table(value: object, what: str, keys: Collection[str] | None = None) -> dict[str, Any]:
-    """Return a table, which may have only `keys`. Null counts as empty, as templates render it."""
+    """Return a table, which may have only `keys`. Null counts as empty, because templates write null for that."""
     if value is None:
         return {}
     if not isinstance(value, dict):

@@ -1,4 +1,4 @@
-"""The life of a broker's pod: prepare the volume, serve, and delay a stop until it is safe."""
+"""The lifecycle of a broker's pod: prepare the volume, serve, and delay a stop until it is safe."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _SHUTDOWN_SECONDS = 30
 _PATIENCE_SECONDS = 60.0
 """How long a delayed stop continues to wait while the Kubernetes API fails or the broker does not serve."""
 _FIRST_PATIENCE_SECONDS = 5.0
-"""The same, if that is so from the start: an uninstall deletes the service account before the pods stop."""
+"""The shorter limit if that failure exists from the start: an uninstall deletes the service account before the pods."""
 
 
 class BrokerPod:
@@ -92,7 +92,7 @@ class BrokerPod:
     # -- before the broker starts -------------------------------------------------------------------------
 
     async def _prepare_until_signal(self) -> Volume | None:
-        """Prepare the volume. A container's first process ignores the signals that it does not handle."""
+        """Prepare the volume, or return None on a signal. As PID 1, this process would ignore an unhandled signal."""
         loop, task = asyncio.get_running_loop(), asyncio.create_task(self._prepare())
         for number in SIGNALS:
             loop.add_signal_handler(number, task.cancel)
@@ -126,7 +126,7 @@ class BrokerPod:
         return volume
 
     async def _check_observer(self, volume: Volume) -> None:
-        """Set the data directory aside if a scale-down has removed its broker, which the others would refuse."""
+        """Set the data directory aside if a scale-down has removed its broker, which therefore cannot rejoin."""
         try:
             secret = await self._api.read_secret(self._release.secret("cluster"))
         except NotAvailable as error:
@@ -197,7 +197,7 @@ class BrokerPod:
         await self._load_password(volume.cluster)
 
     async def _upkeep(self, broker: Broker, volume: Volume) -> None:
-        """On the controller, continue any scale-down, even if the pod that it concerns is gone."""
+        """On the controller, continue any scale-down, even if the surplus pod is gone, and create the metrics token."""
         if broker.core.leader != volume.broker_id or self._client is None:
             return
         if broker.core.image.roster.added:

@@ -16,7 +16,7 @@ METRICS_USER = "flyq-metrics"
 
 
 async def admit(admin: Admin, broker_ids: Iterable[int]) -> int | None:
-    """Let an observer join under the first of these ids that was not removed, and return it, or None if all were."""
+    """Add an observer under the first id that was never removed. Return that id, or None if all were removed."""
     for broker_id in broker_ids:
         try:
             await admin.add_broker(broker_id)

@@ -1,9 +1,9 @@
 """Adds a backup to a directory and removes expired ones, without harm from concurrent runs. All I/O is blocking.
 
 A run reads the latest manifest, writes data files with new random names, lists the directory, and commits by replacing
-the manifest if it is unchanged. It then removes only unused files from that listing. A run that wrote such a file had
-read an older manifest, so it can never commit. A later run uses only what this manifest keeps, and files that are not
-in the listing. Removal is therefore safe however long it is delayed.
+the manifest if it is unchanged. It then removes only unused files from that listing. Any other run that wrote such a
+file had read an older manifest, so it can never commit. A later run uses only the files that the new manifest keeps,
+and files that are not in the listing. Removal is therefore safe however long it is delayed.
 
 The manifest names the backups that are kept. A name that is missing from a listing can thus only delay a removal, and
 an expired manifest that a delayed run writes again is not a backup.
@@ -87,7 +87,7 @@ class History:
         return [backup for backup in previous.history if self._exists(manifest_name(backup.backup_id))]
 
     def _exists(self, name: str) -> bool:
-        """Users remove a backup by deleting its manifest. A listing alone is not trusted to show that."""
+        """Users remove a backup by deleting its manifest. A listing may be incomplete, so check the file too."""
         try:
             return name in self.sizes or self._storage.size(name) >= 0
         except FileNotFoundError:

@@ -52,7 +52,7 @@ class ObjectStorage:
     @contextlib.contextmanager
     def access(self, *, write: bool) -> Iterator[None]:
         if write:
-            # The empty object marks the prefix as a backup. Once it exists, both kinds of condition must fail.
+            # The empty object marks the prefix as a backup. Once it exists, both conditional writes must fail.
             self._put(LOCK, b"", "create")
             if self._put(LOCK, b"", "create") or self._put(LOCK, b"", _WRONG_VERSION):
                 raise StorageFailed(

@@ -57,7 +57,7 @@ class RestoreRun:
 
     @property
     def warnings(self) -> list[str]:
-        """Where this run has kept the records of the topics that it replaced."""
+        """Messages that say where this run has kept the records of the topics that it replaced."""
         return [f"the records that topic {name} had before are in {kept}" for name, kept in sorted(self._kept.items())]
 
     async def validate(self) -> None:

@@ -1,7 +1,7 @@
 """Copies the records of an existing topic to another name, so that a restore can replace the topic (M14).
 
 Deleting the topic first would not do: a producer can create it again, and get records acknowledged, at any moment.
-So the topic is frozen, copied, and then replaced in one step. Every step can be repeated.
+So the topic is first frozen (closed to clients), then copied, and then replaced atomically. Every step can be repeated.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from flyq.records.header import iter_headers
 from flyq.records.markers import is_marker
 
 _LATEST_CUT = 2**63 - 1
-"""Keeps every committed transaction. A frozen partition is exported only once it has no open one."""
+"""A Raft index so high that every committed transaction is kept. A frozen partition is read only once none is open."""
 MAX_HOLE_OFFSETS = 2**31 - 1
 """The most offsets that one hole (a batch without records that stands in for missing offsets) can cover."""
 

@@ -41,7 +41,7 @@ class FetchSession(Generic[E]):
         self.id = session_id
         self.members: dict[Key, tuple[E, FetchPartition]] = {}
         self.empty_responses = 0
-        """How many requests in a row have waited in vain."""
+        """How many requests in a row have returned no records."""
         self._sent_in: dict[Key, int] = {(ref.topic_id, ref.partition): 0 for ref in opened}
         """For each partition that the broker has, the number of the last request that listed it."""
         self._updates: dict[Key, FetchPartition] = {}
@@ -108,6 +108,7 @@ class FetchSession(Generic[E]):
         if member is None or key in self._updates or self._sent_in[key] > number:
             return None
         if result.size > 0 and number < self._number:
-            # Interrupting the newer request would make the next one repeat its other records, and so on without end.
+            # The newer request returns these records again, at once. If another request overlapped it, that one would
+            # repeat records too, and so on without end.
             self._repeats_records = True
         return member

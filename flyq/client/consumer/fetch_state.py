@@ -47,8 +47,8 @@ _MAX_IDLE_WAIT_MS = 4_000
 """An idle session doubles its wait after each empty response, within these limits, so that it costs the broker little.
 """
 _MAX_IDLE_WAIT_WITH_FAILOVER_MS = 1_000
-"""A leader that is paused or cut off is noticed only after the wait and `SUSPECT_SECONDS`. With this limit, that takes
-about as long as the cluster needs to replace it (B5)."""
+"""The consumer notices a paused or unreachable leader only after the fetch's wait plus `SUSPECT_SECONDS`. With this
+limit, that takes about as long as the cluster needs to replace the leader (B5)."""
 
 Leaders = Callable[[TopicPartition], PartitionView | None]
 
@@ -264,7 +264,7 @@ class FetchState:
         self._opening: set[int] = set()
         """Brokers with a request for a new session in flight."""
         self._lost_sessions: dict[int, int] = {}
-        """By broker, the id of a session that the broker may still have. The request for the next one closes it."""
+        """By broker, the id of a session that the broker may still have. Requesting a new session closes it."""
 
     def assign(self, partitions: Iterable[tuple[TopicPartition, int]], reset: Reset | None) -> None:
         """Replace the assignment with these (partition, topic id) pairs.
@@ -344,7 +344,7 @@ class FetchState:
             if state.in_flight:
                 continue  # it keeps its place in the order until it gets data
             if state.paused or state.buffered >= partition_limit or state.error is not None:
-                del self.unplanned[state]  # each of these ends with a call of `_changed`
+                del self.unplanned[state]  # `_changed` adds it again when that condition ends
             elif state.fetch_from >= 0 and state.retry_at <= now:
                 view = leader(state.tp)
                 if view is None or view.leader is None:
@@ -439,7 +439,8 @@ class FetchState:
         if broker not in self._opening and self._session_with_room(broker) is None:
             request.session_id, request.session_epoch = self._lost_sessions.get(broker, 0), NEW_SESSION
             if request.session_id:
-                request.max_wait_ms = 0  # after a failure, partitions return one by one, and each needs the session
+                # Get the new session at once: after a failure, partitions become fetchable one by one, and all need it.
+                request.max_wait_ms = 0
         return FetchPlan(request, [FetchEntry(state, state.generation) for state, _ in states], trimmed)
 
     def started(self, broker: int, plan: FetchPlan) -> None:

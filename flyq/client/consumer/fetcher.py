@@ -371,7 +371,7 @@ class Fetcher:
 
     def _apply_response(self, fetch: _Fetch, response: FetchResponse, payload: memoryview) -> None:
         position, now, plan = 0, self._loop.time(), fetch.plan
-        # This is lazy, so that a partition's second result in a response no longer matches.
+        # Match each result only after applying the previous one, so that a repeated partition no longer matches.
         matches = plan.requested() if plan.session is None else (self.state.match(plan, r) for r in response.partitions)
         for result, match in zip(response.partitions, matches, strict=True):
             data = payload[position : position + result.size] if result.size > 0 else _NO_DATA
@@ -384,7 +384,7 @@ class Fetcher:
                 self._on_result(fetch.broker, *match, result, data, len(payload))
         self.state.update_session(fetch.broker, plan, response.session_id)
         if fetch.was_overdue:
-            # The fetch was overdue, so its partitions are watched until each has a result. A full fetch has them all.
+            # An overdue fetch's partitions are watched until each has a result, and only a full fetch returns them all.
             self._end_session(fetch)
 
     def _on_result(

@@ -28,7 +28,7 @@ _FIRST_SESSION_VERSION = 7
 _FIRST_UUID_VERSION = 13
 _FORMATS = (MAGIC_KAFKA,)
 _MAX_SESSION_NAME = 255
-"""No topic has a longer name. A session never stores one, which bounds its memory."""
+"""No topic can have a longer name. A session never stores longer names, which bounds its memory."""
 _OPTIONS = struct.Struct(">4xiiib")
 _OPTIONS_WITH_SESSION = struct.Struct(">4xiiibii")
 _OPTIONS_WITHOUT_REPLICA_ID = struct.Struct(">iiibii")

@@ -120,7 +120,7 @@ def _topic(call: Call, topic: m.TopicInfo, live: Container[int]) -> t.MetadataTo
 
 
 def _missing_leader_error(call: Call, leader: int | None) -> Code:
-    """Metadata has a separate code, from version 6, for a live leader that lacks the client's named listener."""
+    """Return the error for a leader without an address. From version 6, a missing listener has its own code."""
     if call.peer.listener and call.version >= 6 and leader is not None and leader not in call.broker.image.fenced:
         return Code.LISTENER_NOT_FOUND
     return Code.LEADER_NOT_AVAILABLE

@@ -224,7 +224,7 @@ _ONE_SUCCESS = [
     (b"\2", suffix + bytes(6)) if version >= 9 else (INT32.pack(1), suffix + bytes(4))
     for version, suffix in enumerate(_SUCCESS_RESULT_SUFFIX)
 ]
-"""What precedes the topic and follows the result in the usual response: one successful write and no throttle time."""
+"""The bytes before the topic and after the result in the usual response: one successful write and no throttle time."""
 
 
 def _error_code(call: Call, write: _Write, result: m.ProduceResult) -> Code:

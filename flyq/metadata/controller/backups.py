@@ -15,7 +15,7 @@ from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 
 
 def record_backup(image: MetadataImage, index: int, command: RecordBackup) -> Decision:
-    """Store the time of the last completed backup, even if it is earlier: a wrong clock must not hide later ones."""
+    """Store the backup's time, even if the stored one is later: a clock that ran ahead must not hide newer backups."""
     _check_level(image, "recording a backup")
     return (BackupRecorded(command.time_ms),), Reply({})
 
@@ -35,7 +35,7 @@ def replace_topic(image: MetadataImage, index: int, command: ReplaceTopic) -> De
     new = command.topic
     if old.configs.get(RESTORED_FROM) != FROZEN or old.name != new.name:
         raise InvalidRequest(f"topic {old.name!r} can be replaced only when frozen, and by a topic of the same name")
-    # A new leader may accept a write before its log has the frozen configuration. Epochs only rise, so the sum differs.
+    # A new leader may accept a write before its log has the frozen configuration. Any leader change raises this sum.
     if sum(partition.leader_epoch for partition in old.partitions) != command.leader_epochs:
         raise MetadataConflict(f"a leader of topic {old.name!r} changed while its records were copied")
     deleted, _ = delete_topic(image, index, DeleteTopic(old.topic_id, new.time_ms))

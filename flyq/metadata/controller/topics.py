@@ -100,7 +100,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
 
 def add_partitions(image: MetadataImage, index: int, command: AddPartitions) -> Decision:
     topic = require_topic(image, command.topic_id)
-    if topic.configs.get(RESTORED_FROM) == FROZEN:  # its copy could not follow (M14)
+    if topic.configs.get(RESTORED_FROM) == FROZEN:  # its copy would lack the new partitions (M14)
         raise InvalidRequest(f"topic {topic.name!r} is being replaced; finish the restore first")
     count = len(topic.partitions)
     if count != command.expected_count:

@@ -121,7 +121,8 @@ class Markers:
 
     def _is_restoring(self) -> bool:
         topic = self._shared.image.topic_by_id(self._store.id.topic_id)
-        # A frozen topic is closed in the same way, but may have open transactions, which need their markers (M14).
+        # A topic that a restore will replace (`FROZEN`) is also marked incomplete, but it may have open transactions,
+        # which need their markers (M14).
         return topic is not None and RESTORE_INCOMPLETE in topic.configs and topic.configs.get(RESTORED_FROM) != FROZEN
 
     # -- appending ----------------------------------------------------------------------------------------------

@@ -40,7 +40,7 @@ async def maintain_logs(partitions: Iterable[Partition], context: ReplicaContext
     """Run one maintenance pass. A failure in one partition does not affect the others."""
     for number, partition in enumerate(list(partitions), 1):
         if number % _PARTITIONS_PER_YIELD == 0:
-            await asyncio.sleep(0)  # idle partitions never wait, and thousands of them would delay requests
+            await asyncio.sleep(0)  # idle partitions never yield, so thousands in a row would delay requests
         try:
             while await partition.housekeeping():  # true while retention has more to delete
                 pass

@@ -1,6 +1,6 @@
 """Computes the changes that make a cluster match a file. No I/O.
 
-An entry in the file is made to match exactly. What the file does not name is left alone, unless its section is pruned.
+Whatever the file lists is changed to match its entry exactly. The rest is left alone, unless its section is pruned.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ class Update(NamedTuple):
 
 
 class TopicUpdate(NamedTuple):
-    """The changes to an existing topic. A count of 0 stays as it is.
+    """The changes to an existing topic. A count of 0 means no change.
 
-    `temporary` are the new defaults, which the topic holds as its own settings until the cluster has them. It thus
-    never has a mixture of old and new values, which could delete records that neither would.
+    `temporary` holds the new cluster defaults, which are set on the topic itself until the cluster has them. Otherwise
+    the topic would briefly mix old and new values, which could delete records that both configurations keep.
     """
 
     configs: Update
@@ -80,7 +80,7 @@ class Plan:
     altered_topics: dict[str, TopicUpdate] = field(default_factory=dict)
     deleted_topics: list[str] = field(default_factory=list)
     deleted_topic_ids: list[int] = field(default_factory=list)
-    """These make the plan differ from one for a topic that was created again under the same name."""
+    """With the ids, comparing two plans detects a topic that was recreated under the same name."""
     new_users: list[str] = field(default_factory=list)
     new_passwords: list[str] = field(default_factory=list)
     deleted_users: list[str] = field(default_factory=list)
@@ -103,7 +103,7 @@ def make_plan(
         desired: The file.
         cluster: The current state.
         passwords: The password of each user that has a source in the file.
-        principal: Who will make the changes.
+        principal: The principal that will make the changes.
         prune: The sections whose unlisted entries are deleted.
         mistakes: Receives the entries that cannot be applied.
     """

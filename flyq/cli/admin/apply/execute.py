@@ -128,8 +128,8 @@ class Execution:
             with self._entry(self._desired.acls[acl]):
                 check_acl_operation(acl.operation, acl.resource_kind)
                 valid.append(acl)
-        # One request is atomic. If several are needed, deny ACLs come first and go last, and the caller's new ACLs
-        # exist before the old ones are removed.
+        # One request is atomic. If several are needed, deny ACLs are added first and removed last, and the caller's
+        # new ACLs exist before the old ones are removed.
         steps = [(True, acl) for acl in sorted(valid, key=lambda acl: acl.allow)]
         steps += [(False, acl) for acl in sorted(plan.removed_acls, key=lambda acl: not acl.allow)]
         if self._dry_run and len(steps) > MAX_ACLS_PER_COMMAND:

@@ -50,7 +50,7 @@ _MAX_SHOWN_MISTAKES = 50
 
 
 class TopicEntry(NamedTuple):
-    """A topic in the file. A count of 0 is not given. `configs` are canonical."""
+    """A topic in the file. A count of 0 means that the file omits it. `configs` are normalized."""
 
     partitions: int = 0
     replication_factor: int = 0
@@ -108,9 +108,9 @@ def entry_name(section: str, name: str) -> str:
 
 
 def parse_state(data: bytes, path: str) -> DesiredState:
-    """Parse TOML, or JSON if the text starts with `{` or the name says so. Raises `UsageError` or `ConfigError`."""
+    """Parse TOML, or JSON for a `.json` file or text that starts with `{`. Raises `UsageError` or `ConfigError`."""
     text = decode_text(data, path).lstrip()
-    if not text:  # as a failed export or template leaves it
+    if not text:  # a failed export or template can leave an empty file
         raise UsageError(f"{path} is empty")
     is_json = text.startswith("{") or path.lower().endswith(".json")
     if not is_json and path.lower().endswith((".yaml", ".yml")):
@@ -315,7 +315,7 @@ def _acl_entries(acls: list[Acl]) -> list[dict[str, Any]]:
 
 
 def toml_text(document: Mapping[str, Any]) -> str:
-    """Format the result of `state_document`. Its text is ASCII, for which JSON's values are valid TOML."""
+    """Format the result of `state_document`. Its strings are ASCII, so JSON-encoded values are valid TOML."""
     blocks = [] if document["acls"] else ["acls = []"]
 
     def add(header: str, values: Mapping[str, Any]) -> None:
