@@ -41,6 +41,11 @@ class Rig:
     async def start(self, **options: Any) -> None:
         self.broker = Broker(self.config, **options)
         await self.broker.start()
+        # A leader may have to mark or flush its log first. Real clients retry meanwhile, but this one does not.
+        partitions = self.broker.core._partitions
+        async with asyncio.timeout(60):
+            for partition_id in list(partitions.directory.online):
+                await partitions.driver.runner.idle(partition_id)
         self.connection = await ClientConnection.open("127.0.0.1", self.port, client_id="test")
 
     async def stop(self, clean: bool = True) -> None:
