@@ -26,6 +26,7 @@ from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,
     ConnectionLost,
+    CorruptState,
     FlyqError,
     InvalidRequest,
     MalformedCbor,
@@ -33,7 +34,9 @@ from flyq.model.errors import (
     NotLeader,
     NotReady,
     OutcomeUnknown,
+    ReadOnlyFolder,
     RequestTimedOut,
+    StorageFailed,
     UnsupportedVersion,
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
@@ -50,6 +53,8 @@ LEADER_WAIT_SECONDS = 6.0
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.25
 
 _NOT_PROPOSED_ERRORS = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
+_FAILED_NODE_ERRORS = (ReadOnlyFolder, StorageFailed, CorruptState)
+"""A Raft node that has stopped after one of these errors refuses new calls with it. Another leader will be elected."""
 _UNKNOWN_OUTCOME_ERRORS = (RequestTimedOut, ConnectionLost, OutcomeUnknown)
 
 
@@ -257,6 +262,10 @@ class ClusterConsensus:
             if leader is not None:
                 try:
                     return await (run_locally() if leader == self.node_id else forward(leader))
+                except _FAILED_NODE_ERRORS as error:
+                    if leader == self.node_id:
+                        raise BrokerShuttingDown(f"the broker is stopping: {error.message}") from None
+                    reason = f"broker {leader}: {error.message}"
                 except retriable_errors as error:
                     if isinstance(error, BrokerShuttingDown) and leader == self.node_id:
                         raise

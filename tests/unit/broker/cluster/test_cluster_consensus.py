@@ -19,13 +19,16 @@ from flyq.model.errors import (
     BrokerShuttingDown,
     BrokerUnreachable,
     ConnectionLost,
+    CorruptState,
     FlyqError,
     InvalidRequest,
     NotAvailable,
     NotLeader,
     NotReady,
     OutcomeUnknown,
+    ReadOnlyFolder,
     RequestTimedOut,
+    StorageFailed,
     TopicExists,
 )
 from flyq.model.limits import MAX_COMMAND_BYTES
@@ -157,6 +160,20 @@ async def test_followers_forward_to_the_leader_and_wait_for_the_local_apply() ->
     assert isinstance(applied.result, Outcome)
     assert (applied.index, applied.result.reply.unwrap()) == (1, {"at": 1})
     assert (applied.result.records, applied.result.after) == ((), IMAGE)
+
+
+@pytest.mark.parametrize("failure", [ReadOnlyFolder, StorageFailed, CorruptState])
+async def test_the_failure_of_a_controller_s_disk_does_not_reach_clients(failure: type[FlyqError]) -> None:
+    pair = Pair()
+    pair.node.index = 1
+    pair.other.script = [failure("the disk")]
+    assert (await pair.consensus.propose(b"x", soon(60))).index == 1
+    pair.other.script = [failure("the disk")]
+    assert await pair.consensus.barrier(soon(60)) == 1
+    assert pair.other.commands == [b"x"]
+    pair.other.script = [failure("the disk")]
+    with pytest.raises(BrokerShuttingDown, match="the disk"):
+        await pair.calls.others[2].propose(b"y")
 
 
 async def test_a_snapshot_counts_as_applied() -> None:
