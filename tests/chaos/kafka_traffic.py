@@ -23,6 +23,7 @@ _TICK = 0.025
 _PRODUCER_SECONDS = 4.0
 """Producers are replaced this often, so that faults also hit a new producer's first batches."""
 _log = logging.getLogger("librdkafka")
+_CLOSE_SECONDS = 120
 
 
 class KafkaClients(threading.Thread):
@@ -116,7 +117,10 @@ class MixedTraffic(Traffic):
 
     async def __aexit__(self, *error) -> None:
         self.kafka.running = False
-        await asyncio.to_thread(self.kafka.join)
+        # librdkafka's `Consumer.close` has no timeout. Every check has run by now, and the thread is a daemon.
+        await asyncio.to_thread(self.kafka.join, _CLOSE_SECONDS)
+        if self.kafka.is_alive():
+            print(f"warning: a Kafka consumer did not close within {_CLOSE_SECONDS} s", flush=True)
         await super().__aexit__(*error)
 
     async def stop(self, timeout: float = 150.0) -> None:
