@@ -193,7 +193,7 @@ class RestorePlan:
         return groups
 
     def _warn_of_renamed_access(self) -> None:
-        """ACLs name topics, and are never rewritten, because that would grant access that nobody asked for."""
+        """ACLs name topics, and are never rewritten, because that would grant access that no operator asked for."""
         acls = [acl for acl in (*self._target.acls, *self.additions.acls) if acl.resource_kind is ResourceKind.TOPIC]
         for old, new in self._new_names if self._target.acls_enforced else ():
             if any(_applies(acl, old) != _applies(acl, new) for acl in acls):

@@ -103,7 +103,7 @@ async def test_replacing_a_topic_under_load_loses_nothing(cluster: ProcessCluste
     async with client.producer(linger_ms=0) as producer:
 
         async def send(key: bytes) -> None:
-            with contextlib.suppress(FlyqError):  # records that are under way when the topic is replaced may fail
+            with contextlib.suppress(FlyqError):  # records that are in flight when the topic is replaced may fail
                 await producer.send_and_wait("orders", b"", key=key)
                 acknowledged.add(key)
 

@@ -93,11 +93,11 @@ def test_an_oversized_commit_is_refused_alone(bad: CommittedOffset) -> None:
 
 def test_waiters_are_notified_when_the_broker_stops() -> None:
     committing = CommitQueue()
-    committing.add("under way", commit(), 1.0)
+    committing.add("in flight", commit(), 1.0)
     committing.take(2.0)
     committing.add("waiting", commit(), 3.0)
     done = committing.fail_all()
-    assert {d.token for d in done} == {"under way", "waiting"}
+    assert {d.token for d in done} == {"in flight", "waiting"}
     assert all(isinstance(d.error, OutcomeUnknown) for d in done)
     assert committing.take(9.0) == []
 
