@@ -10,8 +10,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from math import inf
 from typing import Any, TypeVar
 
-import msgspec
-
 from flyq.groups.commits import AnyCommit, Batch, CommitQueue, CommitResult
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import encode_command
@@ -19,17 +17,10 @@ from flyq.metadata.commands.group_commands import Commit, CommitKafkaOffsets, Ka
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import BrokerShuttingDown, FlyqError, OutcomeUnknown
 from flyq.net.eager_future import EagerFuture
+from flyq.net.shared_timer import SharedTimer
 from flyq.raft.interfaces import Applied
 
 T = TypeVar("T")
-
-_MIN_TIMER_SECONDS = 0.01
-"""Timeouts are checked at most this often, because a check visits every pending commit."""
-
-
-class _Pending(msgspec.Struct):
-    make_response: Callable[[CommitResult], Any]
-    deadline: float
 
 
 class CommitDriver:
@@ -46,11 +37,10 @@ class CommitDriver:
         self._spawn = spawn
         self._loop = asyncio.get_running_loop()
         self._queues = {Commit: CommitQueue(), KafkaCommit: CommitQueue(CommitKafkaOffsets)}
-        self._pending: dict[Any, _Pending] = {}  # by future
+        self._pending: dict[Any, Callable[[CommitResult], Any]] = {}  # `make_response`, by future
         self._send_handle: asyncio.Handle | None = None
         self._send_at = inf
-        self._timeout_handle: asyncio.Handle | None = None
-        self._timeout_at = inf
+        self._timer = SharedTimer(self._loop, self._time_out)
         self._stopped = False
 
     def commit(
@@ -65,17 +55,16 @@ class CommitDriver:
         future: EagerFuture[T] = EagerFuture(loop=self._loop)
         queue, now = self._queues[type(commit)], self._now()
         queue.add(future, commit, now)
-        self._pending[future] = _Pending(make_response, now + timeout)
-        if now + timeout < self._timeout_at:
-            self._check_timeouts_at(now + timeout, now)
+        self._pending[future] = make_response
+        self._timer.add(future, timeout)
         self._schedule(queue, now)
         return future
 
     def stop(self) -> None:
         """Refuse new commits, and fail the pending ones."""
         self._stopped = True
-        for handle in filter(None, (self._send_handle, self._timeout_handle)):
-            handle.cancel()
+        if self._send_handle is not None:
+            self._send_handle.cancel()
         for queue in self._queues.values():
             self._complete(queue.fail_all())
 
@@ -112,25 +101,15 @@ class CommitDriver:
     def _complete(self, results: Iterable[CommitResult]) -> None:
         for result in results:
             future: Any = result.token
-            pending = self._pending.pop(future, None)
-            if pending is None or future.done():
+            self._timer.deadlines.pop(future, None)
+            make_response = self._pending.pop(future, None)
+            if make_response is None or future.done():
                 continue
             if result.error is not None:
                 future.fail(result.error)
             else:
-                future.settle(pending.make_response(result))
+                future.settle(make_response(result))
 
-    def _check_timeouts_at(self, when: float, now: float) -> None:
-        if self._timeout_handle is not None:
-            self._timeout_handle.cancel()
-        self._timeout_at = when
-        self._timeout_handle = self._loop.call_later(max(when - now, _MIN_TIMER_SECONDS), self._check_timeouts)
-
-    def _check_timeouts(self) -> None:
-        self._timeout_handle, self._timeout_at = None, inf
-        now = self._now()
+    def _time_out(self, future: Any) -> None:
         message = "the commit was not confirmed in time; commit again, with the same epoch and seq"
-        overdue = [future for future, pending in self._pending.items() if pending.deadline <= now]
-        self._complete(CommitResult(future, (), OutcomeUnknown(message)) for future in overdue)
-        if self._pending:
-            self._check_timeouts_at(min(pending.deadline for pending in self._pending.values()), now)
+        self._complete([CommitResult(future, (), OutcomeUnknown(message))])

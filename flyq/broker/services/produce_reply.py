@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import math
-import weakref
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import msgspec
@@ -18,23 +17,21 @@ from flyq.model.ids import PartitionId
 from flyq.model.messages.core import ProducePartition, ProduceResponse, ProduceResult
 from flyq.model.request import Reply, StageTimer
 from flyq.net.eager_future import EagerFuture
+from flyq.net.shared_timer import SharedTimer
 
 API = "produce"
 Outcome: TypeAlias = "Appended | asyncio.Future[Any] | FlyqError"
 
-_TIMEOUT_RESOLUTION_SECONDS = 0.02
-"""The shortest interval between two searches for requests that have timed out."""
-
 
 class ProduceReplies:
-    """Builds replies, and times out the requests that wait. They share one timer, to save CPU time."""
+    """Builds replies, and times out the requests that wait."""
 
     def __init__(self, context: LogContext) -> None:
         self._context = context
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self.deadlines: dict[_WaitingReply, float] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = math.inf
+
+    @cached_property
+    def timer(self) -> SharedTimer[_WaitingReply]:
+        return SharedTimer(asyncio.get_running_loop(), _WaitingReply.time_out)
 
     def reply(
         self,
@@ -56,33 +53,15 @@ class ProduceReplies:
         ack_stages: AckStages | None = None,
     ) -> asyncio.Future[Reply[ProduceResponse] | None]:
         """Return a future of the reply, which is set when all of `pending` are done or at the timeout."""
-        if (loop := self._loop) is None:
-            loop = self._loop = asyncio.get_running_loop()
-        waiting = _WaitingReply(self, partitions, outcomes, len(pending), ack_stages, EagerFuture(loop=loop))
-        deadline = self.deadlines[waiting] = loop.time() + timeout_ms / 1000
-        if deadline < self._timer_due:
-            self._start_timer(loop, deadline)
+        timer = self.timer
+        waiting = _WaitingReply(self, partitions, outcomes, len(pending), ack_stages, EagerFuture(loop=timer.loop))
+        timer.add(waiting, timeout_ms / 1000)
         for future in pending:
             if isinstance(future, EagerFuture):
                 future.set_listener(waiting.on_partition_done)
             else:
                 future.add_done_callback(waiting.on_partition_done)
         return waiting.future
-
-    def _start_timer(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        # The timer refers to this object weakly, so that it does not keep a stopped broker in memory.
-        self._timer, self._timer_due = loop.call_at(due, _on_timer, weakref.ref(self), loop), due
-
-    def time_out(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Respond to the requests whose deadline has passed."""
-        now = max(loop.time(), self._timer_due)
-        self._timer, self._timer_due = None, math.inf
-        for waiting in [waiting for waiting, deadline in self.deadlines.items() if deadline <= now]:
-            waiting.time_out()
-        if self.deadlines:
-            self._start_timer(loop, max(min(self.deadlines.values()), now + _TIMEOUT_RESOLUTION_SECONDS))
 
     def _result(self, produce_partition: ProducePartition, outcome: Outcome) -> ProduceResult:
         if isinstance(outcome, asyncio.Future):
@@ -115,11 +94,6 @@ class ProduceReplies:
         return error
 
 
-def _on_timer(reference: weakref.ref[ProduceReplies], loop: asyncio.AbstractEventLoop) -> None:
-    if (replies := reference()) is not None:
-        replies.time_out(loop)
-
-
 class _WaitingReply(msgspec.Struct, eq=False):
     """A request with `remaining` appends whose outcome is unknown."""
 
@@ -138,15 +112,14 @@ class _WaitingReply(msgspec.Struct, eq=False):
         if self.payload_released is not None:
             self.payload_released.set_result(None)
         else:
+            del self.replies.timer.deadlines[self]
             self._respond()
 
     def time_out(self) -> None:
-        if self in self.replies.deadlines:  # the response to another request may have completed this one
-            self.payload_released = self.future.get_loop().create_future()
-            self._respond()
+        self.payload_released = self.future.get_loop().create_future()
+        self._respond()
 
     def _respond(self) -> None:
-        del self.replies.deadlines[self]
         if self.ack_stages is not None:
             self.ack_stages.acknowledged()
         if self.future.cancelled():
