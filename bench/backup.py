@@ -73,9 +73,10 @@ async def run_backup_command(cluster: FlyqCluster, *arguments: str) -> Usage:
 
 
 def report(name: str, usage: Usage, fixed: Usage, mib: float, copy_time: float) -> None:
-    net = max(usage.seconds - fixed.seconds, 1e-3)
+    net = usage.seconds - fixed.seconds
     print(f"{name}: {mib / usage.seconds:.0f} MiB/s, ratio {copy_time / usage.seconds:.2f} (target 0.5)")
-    print(f"  without the fixed {fixed.seconds:.2f} s: {mib / net:.0f} MiB/s, ratio {copy_time / net:.2f}")
+    rate = f"{mib / net:.0f} MiB/s, ratio {copy_time / net:.2f}" if net > 0 else "no time is left; increase --size"
+    print(f"  without the fixed {fixed.seconds:.2f} s: {rate}")
     client, broker = (usage.command_cpu - fixed.command_cpu) * 1000 / mib, usage.broker_cpu * 1000 / mib
     print(f"  CPU per MiB: command {client:.2f} ms, broker {broker:.2f} ms")
     print(f"  peak memory: command {usage.command_mib:.0f} MiB, broker {usage.broker_mib:.0f} MiB")

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import secrets
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
+import aiohttp
 import obstore
 import pytest
 from aiohttp import web
@@ -24,8 +26,13 @@ pytestmark = pytest.mark.privileged
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory):
-    with seaweedfs(conda.program("weed"), tmp_path_factory.mktemp("seaweedfs")) as port:
+def server_directory(tmp_path_factory):
+    return tmp_path_factory.mktemp("seaweedfs")
+
+
+@pytest.fixture(scope="module")
+def server(server_directory):
+    with seaweedfs(conda.program("weed"), server_directory) as port:
         yield port
 
 
@@ -74,6 +81,14 @@ async def assert_restores(client, url: str, expected=None) -> None:
 
 def is_upload(request: web.BaseRequest, suffix: str) -> bool:
     return request.method == "PUT" and request.path.endswith(suffix)
+
+
+async def test_the_server_has_finished_starting(server_directory):
+    """Otherwise `bench.backup` would count the rest of the server's start as the fixed cost of a backup."""
+    [port] = re.findall(r"Seaweed Master \S+ \S+ +at 127\.0\.0\.1:(\d+)", (server_directory / "log").read_text())
+    for _ in range(2):
+        async with aiohttp.request("GET", f"http://127.0.0.1:{port}/dir/assign?collection={BUCKET}") as response:
+            assert response.status == 200, await response.text()
 
 
 async def test_commands_undo_a_mistaken_delete_records(source, url):

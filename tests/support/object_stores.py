@@ -65,7 +65,7 @@ def cloud_environment(port: int, home: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def seaweedfs(weed: Path, directory: Path) -> Iterator[int]:
-    """Run SeaweedFS on loopback without telemetry, with an empty `BUCKET`. Yield its S3 port."""
+    """Run SeaweedFS on loopback without telemetry, with an empty `BUCKET`. Yield its S3 port once it takes uploads."""
     directory.mkdir(parents=True, exist_ok=True)
     identity = {"name": "test", "credentials": [{"accessKey": _KEY, "secretKey": _SECRET}], "actions": ["Admin"]}
     (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
@@ -89,6 +89,11 @@ def seaweedfs(weed: Path, directory: Path) -> Iterator[int]:
             try:
                 _request_until_served(server, f"http://127.0.0.1:{ports['filer.port']}/buckets/{BUCKET}/", "POST")
                 _request_until_served(server, f"http://127.0.0.1:{ports['s3.port']}/status", "GET")
+                # Version 4.18 delays uploads from the creation of its first volume until 15 s after its start.
+                # The first of these requests creates that volume, and the second waits.
+                assign = f"http://127.0.0.1:{ports['master.port']}/dir/assign?collection={BUCKET}"
+                for _ in range(2):
+                    _request_until_served(server, assign, "GET")
                 yield ports["s3.port"]
             finally:
                 server.kill()
