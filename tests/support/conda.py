@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -23,10 +24,18 @@ PACKAGES = {
 """The pinned package that provides each program."""
 CACHE = Path(os.environ.get("FLYQ_TEST_PROGRAMS") or Path(sys.prefix, "conda-programs"))
 """By default inside the virtual environment, so that `make clean` removes it."""
+_PAUSES = (0, 5, 20)
+"""The seconds to wait before each attempt to install a package."""
+_ATTEMPT_SECONDS = 600
+_failures: dict[Path, str] = {}
+"""Why a directory could not be installed, so that later tests fail without repeating the attempts."""
 
 
 def program(name: str) -> Path:
-    """Return the path of a program in `PACKAGES`, installing it if needed. Skip the test if that fails."""
+    """Return the path of a program in `PACKAGES`, installing it if needed.
+
+    Skip the test if installing is not allowed or micromamba is missing. Fail it if micromamba cannot install.
+    """
     if os.environ.get("FLYQ_TEST_PRIVILEGED") != "1":
         pytest.skip(f"installs {name} from conda-forge: set FLYQ_TEST_PRIVILEGED=1 to allow that")
     package = PACKAGES[name]
@@ -44,16 +53,30 @@ def program(name: str) -> Path:
 def _install(package: str, prefix: Path) -> None:
     if shutil.which("micromamba") is None:
         pytest.skip(f"this machine has no micromamba, which is needed to install {package} from conda-forge")
+    if prefix not in _failures:
+        errors = []
+        for pause in _PAUSES:
+            time.sleep(pause)
+            if not (error := _attempt(package, prefix)):
+                return
+            errors.append(f"attempt {len(errors) + 1}: {error}")
+        _failures[prefix] = "\n".join(errors)
+    pytest.fail(f"cannot install {package} from conda-forge\n{_failures[prefix]}", pytrace=False)
+
+
+def _attempt(package: str, prefix: Path) -> str:
+    """Run micromamba once. Return how it failed and its output, or "" on success."""
     shutil.rmtree(prefix, ignore_errors=True)  # Left by an interrupted installation.
     downloads = prefix.with_name(f"{prefix.name}.downloads")
     command = ["micromamba", "create", "--yes", "--quiet", "--prefix", prefix, "--override-channels"]
     try:
-        result = subprocess.run(
+        subprocess.run(
             [*command, "--channel", "conda-forge", package],
             env={**os.environ, "CONDA_PKGS_DIRS": str(downloads)},
-            capture_output=True, text=True, check=False, timeout=600,
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True, timeout=_ATTEMPT_SECONDS,
         )  # fmt: skip
+    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+        return f"{error}\n{(error.output or b'').decode(errors='replace').strip()}"
     finally:
         shutil.rmtree(downloads, ignore_errors=True)
-    if result.returncode:
-        pytest.skip(f"cannot install {package} from conda-forge: {(result.stdout + result.stderr).strip()[-300:]}")
+    return ""
