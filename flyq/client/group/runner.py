@@ -439,7 +439,9 @@ class Runner:
         except BaseException as error:
             if not self._aborting:  # the unfinished record would otherwise go unreported
                 self._fail(item, error)
-            raise
+            # Nothing awaits this task, so asyncio would log any other exception as never retrieved.
+            if isinstance(error, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit):
+                raise
         finally:
             self._handler_start_times.pop(item, None)
             item.owned.running_count -= 1

@@ -7,6 +7,7 @@ others end only when the script says so.
 from __future__ import annotations
 
 import asyncio
+import gc
 from random import Random
 from types import SimpleNamespace
 
@@ -208,3 +209,19 @@ def test_order_holds(
             await group.runner.stop(0)
 
     asyncio.run(play())
+
+
+async def test_a_base_exception_is_reported_by_the_run_and_not_by_asyncio() -> None:
+    loop, reports = asyncio.get_running_loop(), []
+    loop.set_exception_handler(lambda _, context: reports.append(context["message"]))
+    group = Group("AB", "key", 2, 3600.0)
+    await group.settle()
+    for choice in range(2):  # the first handler runs in a pass, and the second in its own task
+        group.end_call("fatal", choice)
+    await asyncio.wait([group.run])
+    assert isinstance(group.run.exception(), HandlerFailed) and isinstance(group.run.exception().__cause__, Fatal)
+    assert group.committed == 0
+    del group
+    await asyncio.sleep(0)  # the callback that resumed this task refers to the run
+    gc.collect()
+    assert not reports
