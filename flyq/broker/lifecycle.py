@@ -334,7 +334,8 @@ class BrokerCore:
         """Record a fatal error, which stops the broker. Only the first is kept (S3)."""
         if self.failure is None:
             self.failure = error
-            _log.critical("the broker must stop: %s", error.message)
+            level = logging.INFO if error.details.get("decommissioned") else logging.CRITICAL
+            _log.log(level, "the broker must stop: %s", error.message)
             if not self._failed.done():
                 self._failed.set_result(error)
 

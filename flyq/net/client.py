@@ -123,6 +123,7 @@ class ClientConnection(FrameConnection):
             connection._heartbeat()
             return connection
 
+        details: dict[str, object] = {"host": host, "port": port}
         try:
             return await try_addresses(host, port, connect, cls.abort, timeout=timeout)
         except TimeoutError:
@@ -131,13 +132,14 @@ class ClientConnection(FrameConnection):
             reason = "connection refused"
         except SSLCertVerificationError as error:
             reason = f"certificate verification failed: {error.verify_message.rstrip('.')}"
+            details["certificate_rejected"] = True
         except SSLError as error:
             reason = f"TLS handshake failed ({error.reason or error}); check that this port uses TLS"
         except OSError as error:
             reason = error.strerror or str(error) or "closed by the broker during the TLS handshake"
         except ConnectionLost as error:
             reason = error.message
-        raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", {"host": host, "port": port})
+        raise BrokerUnreachable(f"{_format_address(host, port)}: {reason}", details)
 
     # -- calls --------------------------------------------------------------------------------------------
 

@@ -63,7 +63,7 @@ async def test_unreachable_names_every_address_and_its_error(unused_address: str
     assert unused_address in message and "refused" in message.lower()
     assert http.address in message and "404" in message
     assert silent.address in message and "0.1 s" in message
-    assert len(caught.value.details["tried"]) == 3
+    assert len(caught.value.details["tried"]) == 3 and "certificate_rejected" not in caught.value.details
 
 
 async def test_an_older_broker_is_distinguished_from_a_broken_one(broker: FakeBroker) -> None:

@@ -81,7 +81,7 @@ class BrokerPod:
                     partial(self._delay_stop, broker, volume.broker_id, stay),
                 )
             except FlyqError as error:
-                if self._pod.is_voter or "was decommissioned" not in error.message:
+                if self._pod.is_voter or not error.details.get("decommissioned"):
                     raise
                 _log.info("broker %d has been removed from the cluster", volume.broker_id)
             finally:
@@ -141,7 +141,7 @@ class BrokerPod:
                 return
         except (ConfigError, NotAuthorized, BrokerUnreachable) as error:
             # An update reaches the voters last, so waiting for them to present a new certificate would never end.
-            if isinstance(error, BrokerUnreachable) and "certificate verification failed" not in error.message:
+            if isinstance(error, BrokerUnreachable) and not error.details.get("certificate_rejected"):
                 raise
             _log.warning("starting without checking whether this broker was removed: %s", error.message)
             return

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable, Sequence
 
 from flyq.client.admin.admin import Admin
-from flyq.model.errors import InvalidRequest, MetadataConflict, UserExists
+from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownBroker, UserExists
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
 
 _log = logging.getLogger("flyq.broker")
@@ -20,15 +20,27 @@ async def admit(admin: Admin, broker_ids: Iterable[int]) -> int | None:
     for broker_id in broker_ids:
         try:
             await admin.add_broker(broker_id)
-        except InvalidRequest as error:
-            if "was decommissioned" in error.message:
-                continue
-            if "already exists" not in error.message:
-                raise
-            # The pod is back before a scale-down could remove its broker.
-            await admin.drain_broker(broker_id, cancel=True)
+        except InvalidRequest as refusal:
+            # Every refusal has this class, and older brokers send no details, so another request finds the cause.
+            try:
+                if not await _resume(admin, broker_id):
+                    continue
+            except UnknownBroker:
+                raise refusal from None
         return broker_id
     return None
+
+
+async def _resume(admin: Admin, broker_id: int) -> bool:
+    """Cancel any scale-down of an observer. Return False if it was removed. Raises `UnknownBroker` for other ids."""
+    try:
+        await admin.drain_broker(broker_id, cancel=True)
+    except InvalidRequest:
+        # The caller gives up the broker's data, so confirm the cause: only a repeated removal would change nothing.
+        if await admin.remove_broker(broker_id, validate_only=True):
+            raise
+        return False
+    return True
 
 
 async def shrink(admin: Admin, surplus: Sequence[int]) -> None:

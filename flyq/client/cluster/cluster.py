@@ -224,8 +224,11 @@ class Cluster:
                 raise replaced from None
             self.events.emit("unreachable", message, quiet=self._unreachable)
             self._unreachable = True
+            details: dict[str, object] = {"tried": tried[:50]}
+            if any(error.details.get("certificate_rejected") for error in failed.errors):
+                details["certificate_rejected"] = True
             raise BrokerUnreachable(
-                f"{message}. Is the broker running, and is this its client port (default 7171)?", {"tried": tried[:50]}
+                f"{message}. Is the broker running, and is this its client port (default 7171)?", details
             ) from None
         self._unreachable = self._replaced = False
         return result

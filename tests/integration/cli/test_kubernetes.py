@@ -272,6 +272,7 @@ async def test_scaling_down_moves_the_replicas_and_scaling_up_again_adds_another
 
     pods.api.rollout = Rollout(3, "r1")
     assert await pods.stop(3, number=signal.SIGTERM) == [0]
+    assert "CRITICAL" not in pods.log(3).upper()
     await until(lambda: pods.has_brokers(1, 2, 3))
     assert await pods.read() == RECORDS
 
@@ -303,3 +304,4 @@ async def test_an_observer_recovers_a_lost_volume_and_is_the_first_to_get_anothe
     pods.settings["tlsDirectory"] = str(directory)
     await pods.start(3, revision="r2")
     await pods.ready(3)
+    assert "without checking whether this broker was removed" in pods.log(3)

@@ -66,6 +66,8 @@ async def test_add_replace_and_remove(tmp_path: Path) -> None:
         four.expect_running = False
         assert "broker 4 removed" in await shell(cluster, procedure("Removing a broker"))
         assert await four.wait_for_exit() == 1
+        log = four.log.read_text()
+        assert "the broker must stop: broker 4 was decommissioned" in log and "CRITICAL" not in log.upper()
         assert "broker 4 was decommissioned" in await refusal(four)
         del cluster.nodes[4]
         await cluster.in_sync()

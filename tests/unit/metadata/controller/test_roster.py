@@ -60,7 +60,8 @@ def test_only_a_drained_observer_is_removed_and_it_cannot_return() -> None:
     assert [cluster.do(c.RemoveBroker(4))["changed"] for _ in range(2)] == [True, False]
     assert {each.coordinator for each in cluster.image.groups.partitions} == {*cluster.image.brokers} == {1, 2, 3, 5}
     for attempt in (lambda: cluster.do(c.AddBroker(4)), lambda: cluster.register(4, level=5)):
-        with pytest.raises(InvalidRequest, match="decommissioned"):
+        with pytest.raises(InvalidRequest, match="decommissioned") as caught:
             attempt()
+        assert caught.value.details == {"decommissioned": True}
     cluster.do(c.DrainBroker(5, True))
     assert decode_image(encode_image(cluster.image)) == cluster.image
