@@ -95,6 +95,11 @@ class _Exchange(msgspec.Struct):
 class KafkaConnection(BaseServerConnection):
     """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
+    __slots__ = (
+        "_admitted_principal", "_counts", "_exchanges", "_expired_login", "_responses_in_sequence", "_session",
+        "_tasks",
+    )  # fmt: skip
+
     def __init__(
         self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]], listener: str = ""
     ) -> None:

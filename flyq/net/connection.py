@@ -53,6 +53,11 @@ def _join_small(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
 class FrameConnection(asyncio.BufferedProtocol):
     """Owns the transport and sends frames. Subclasses consume the received frames from `self._assembler`."""
 
+    __slots__ = (
+        "_assembler", "_loop", "_tls_transport", "_transport", "_uses_writelines", "_writing_paused", "closed",
+        "is_closed", "last_received",
+    )  # fmt: skip
+
     def __init__(self, assembler: FrameAssembler) -> None:
         self._assembler = assembler
         self._transport: asyncio.Transport | None = None

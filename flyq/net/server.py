@@ -65,6 +65,13 @@ _HandlerResult: TypeAlias = "Reply | Exception | None"
 class BaseServerConnection(FrameConnection):
     """Flow control, memory accounting and timeouts for any protocol."""
 
+    __slots__ = (
+        "_arrived_at", "_cancel_wait", "_closing", "_deadlines", "_draining", "_early_data", "_eof", "_failure",
+        "_has_acks0_writes", "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key", "_reading",
+        "_registry", "_scheduler", "_serving", "_throttle", "_unsent", "_waiting", "_waiting_for_budget",
+        "_writes_in_flight", "peer",
+    )  # fmt: skip
+
     def __init__(
         self, registry: ConnectionRegistry, peer: Peer, assembler: type[FrameAssembler], policy: ThrottlePolicy
     ) -> None:
@@ -425,6 +432,8 @@ class BaseServerConnection(FrameConnection):
 
 class ServerConnection(BaseServerConnection):
     """A connection that speaks the native protocol."""
+
+    __slots__ = ("_last_sent",)
 
     def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
         super().__init__(registry, peer, FrameAssembler, _POLICY)
