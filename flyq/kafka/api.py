@@ -33,16 +33,17 @@ class PendingReply(msgspec.Struct, frozen=True):
     """A response that can be encoded once a service's `future` is done. See `when_replied`."""
 
     future: asyncio.Future[Any]
-    respond: Callable[[Reply[Any]], Body]
-    refuse: Callable[[FlyqError], Body] | None
+    call: Call
+    respond: Callable[[Call, Reply[Any]], Body]
+    refuse: Callable[[Call, FlyqError], Body] | None
 
     def encode(self) -> Body | Exception:
         """Return the response, or the exception that prevents one."""
         try:
             if type(reply := outcome(self.future)) is Reply:
-                return self.respond(reply)
+                return self.respond(self.call, reply)
             assert isinstance(reply, Exception)
-            return self.refuse(reply) if self.refuse is not None and isinstance(reply, FlyqError) else reply
+            return self.refuse(self.call, reply) if self.refuse is not None and isinstance(reply, FlyqError) else reply
         except Exception as error:
             return error
 
@@ -127,18 +128,20 @@ def api(
 
 
 def when_replied(
+    call: Call,
     result: ServiceResult[R_co],
-    respond: Callable[[Reply[R_co]], Body],
-    refuse: Callable[[FlyqError], Body] | None = None,
+    respond: Callable[[Call, Reply[R_co]], Body],
+    refuse: Callable[[Call, FlyqError], Body] | None = None,
 ) -> Result:
     """Encode a service's reply as soon as it is available, without creating an asyncio task for that.
 
     `refuse`, if given, encodes the response if the service fails.
     """
     if isinstance(result, Reply):
-        return respond(result)
+        return respond(call, result)
     assert result is not None
-    return PendingReply(result if isinstance(result, EagerFuture) else asyncio.ensure_future(result), respond, refuse)
+    future = result if isinstance(result, EagerFuture) else asyncio.ensure_future(result)
+    return PendingReply(future, call, respond, refuse)
 
 
 def _encode(call: Call, response: Message, throttled: bool) -> Body:

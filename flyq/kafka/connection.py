@@ -10,7 +10,6 @@ import asyncio
 import ipaddress
 import logging
 from collections import deque
-from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -81,6 +80,7 @@ class _Exchange(msgspec.Struct):
     processing stages, if it is sampled for latency metrics.
     """
 
+    connection: KafkaConnection
     key: int
     cost: int
     arrived: float
@@ -90,6 +90,12 @@ class _Exchange(msgspec.Struct):
     response_header: bytes = b""
     done: bool = False
     result: Body | Exception = None
+    pending: PendingReply | None = None
+
+    def on_reply(self, _: object = None) -> None:
+        pending, self.pending = self.pending, None
+        assert pending is not None
+        self.connection._finish(self, pending.encode())
 
 
 class KafkaConnection(BaseServerConnection):
@@ -197,7 +203,7 @@ class KafkaConnection(BaseServerConnection):
         self._end_serving()
 
     def _start(self, frame: Frame) -> None:
-        exchange = _Exchange(frame.header.api_key, frame.cost, self._arrived_at)
+        exchange = _Exchange(self, frame.header.api_key, frame.cost, self._arrived_at)
         self._exchanges.append(exchange)
         self._in_flight += 1
         self._writes_in_flight += exchange.key == _PRODUCE
@@ -207,10 +213,11 @@ class KafkaConnection(BaseServerConnection):
             self._finish(exchange, error)
             return
         if isinstance(result, PendingReply):
+            exchange.pending = result
             if isinstance(result.future, EagerFuture):
-                result.future.set_listener(partial(self._on_reply, exchange, result))
+                result.future.set_listener(exchange.on_reply)
             else:
-                result.future.add_done_callback(partial(self._on_reply, exchange, result))
+                result.future.add_done_callback(exchange.on_reply)
         elif result is None or isinstance(result, list):
             self._finish(exchange, result)
         else:
@@ -218,9 +225,6 @@ class KafkaConnection(BaseServerConnection):
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             task.add_done_callback(lambda done: self._finish(exchange, outcome(done)))
-
-    def _on_reply(self, exchange: _Exchange, pending: PendingReply, _: object = None) -> None:
-        self._finish(exchange, pending.encode())
 
     def _dispatch(self, frame: Frame, exchange: _Exchange) -> Result:
         session, registry, version = self._session, self._registry, frame.header.api_version

@@ -30,6 +30,8 @@ class _Header(FrameHeader, frozen=True, gc=False):
 class KafkaAssembler(FrameAssembler):
     """Assembles Kafka requests. A frame's payload is the whole request except for its size prefix."""
 
+    __slots__ = ()
+
     def _split_frames(self, frames: list[Frame], end: int) -> tuple[int, FrameHeader | None]:
         """Add the complete requests in the first `end` bytes of the receive buffer (`_shared`) to `frames`.
 

@@ -13,17 +13,17 @@ from flyq.net.paced_tls import PacedTls, wrap_if_tls
 from flyq.protocol.assembler import RECEIVE_BUFFER, FrameAssembler
 from flyq.protocol.frame import pack_frame
 
-_receive_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, bytearray] = WeakKeyDictionary()
+_receive_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = WeakKeyDictionary()
 
 
-def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> bytearray:
+def shared_receive_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
     """Return the buffer into which all connections of a loop receive small frames.
 
     Sharing is safe because the loop fills and drains the buffer without running anything else in between.
     """
     buffer = _receive_buffers.get(loop)
     if buffer is None:
-        buffer = _receive_buffers[loop] = bytearray(RECEIVE_BUFFER)
+        buffer = _receive_buffers[loop] = memoryview(bytearray(RECEIVE_BUFFER))
     return buffer
 
 

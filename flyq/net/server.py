@@ -57,6 +57,7 @@ _POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() i
 _KEEPALIVE_SECONDS = 20.0
 """How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
 receiving data, and their heartbeats are not echoed while they are queued behind the backlog."""
+_NO_DATA = memoryview(b"")
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
 _HandlerResult: TypeAlias = "Reply | Exception | None"
@@ -86,7 +87,7 @@ class BaseServerConnection(FrameConnection):
         self._arrived_at = 0.0  # the stopwatch time at which the newest frames were complete
         self._cancel_wait: Callable[[], None] | None = None  # cancels the wait for memory
         self._waiting_for_budget = False  # reading is paused until memory use is within the budget
-        self._early_data = memoryview(b"")
+        self._early_data = _NO_DATA
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._serving = False
@@ -403,7 +404,7 @@ class BaseServerConnection(FrameConnection):
         self._registry.unsent -= self._unsent
         self._unsent = 0
         self._cancel_memory_wait()
-        self._early_data = memoryview(b"")
+        self._early_data = _NO_DATA
         if self._linger_timer is not None:
             self._linger_timer.cancel()
         self._closing, self._draining = True, False

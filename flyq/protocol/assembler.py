@@ -42,9 +42,14 @@ class Frame(msgspec.Struct, frozen=True, gc=False):
 class FrameAssembler:
     """Assembles one connection's incoming frames. Other wire formats override `_split_frames` and `_frame`."""
 
+    __slots__ = (
+        "_budget", "_charged_bytes", "_filled", "_header", "_partial", "_shared", "_view", "awaited_bytes",
+        "max_metadata", "max_payload",
+    )  # fmt: skip
+
     def __init__(
         self,
-        shared: bytearray,
+        shared: bytearray | memoryview,
         budget: ByteBudget,
         *,
         max_metadata: int = MAX_METADATA,
@@ -53,7 +58,7 @@ class FrameAssembler:
         self.max_metadata = max_metadata
         self.max_payload = max_payload
         self.awaited_bytes = 0
-        self._shared = memoryview(shared)
+        self._shared = shared if isinstance(shared, memoryview) else memoryview(shared)
         self._budget = budget
         self._partial = b""  # an incomplete header or small frame, or the start of a frame that waits for memory
         self._view: memoryview | None = None  # the buffer of a large frame that is being received
@@ -93,7 +98,7 @@ class FrameAssembler:
             return self._shared[
                 partial : self._charged_bytes if self._charged_bytes > partial else partial + _CONTENDED_READ_BYTES
             ]
-        return self._shared[partial:]
+        return self._shared[partial:] if partial else self._shared
 
     def received(self, count: int) -> list[Frame]:
         """Process `count` bytes that were read into the buffer, and return the completed frames.

@@ -133,9 +133,10 @@ class GroupDriver:
             future.set_exception(BrokerShuttingDown())
             return future
         handle(future, self._moment())
-        self._pending_requests.add(future)
-        future.add_done_callback(self._pending_requests.discard)
         self._execute_outputs()
+        if not future.done():
+            self._pending_requests.add(future)
+            future.add_done_callback(self._pending_requests.discard)
         return future
 
     def fence(self, group: bytes, members: Iterable[bytes]) -> int:

@@ -39,7 +39,7 @@ from flyq.model.messages.offset import (
     RemoveMembersResponse,
     ResetPartition,
 )
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.request import Reply, ServiceRequest, ServiceResult
 from flyq.model.security import Operation, ResourceKind
 
 CREATE_OFFSETS_TOPIC_SECONDS = 10.0
@@ -153,21 +153,34 @@ class GroupHandlers:
         """
         return Reply(await self._directory.find_coordinator(request.message.group, request))
 
-    async def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
+    def heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> ServiceResult[GroupHeartbeatResponse]:
         """Pass a heartbeat to the coordinator, which returns its errors in the response. Raises `NotAuthorized`.
 
         A heartbeat that omits its topics is authorized against the stored subscription. Otherwise a member that has
         lost read permission would withhold its partitions from other members until it rejoined.
         """
+        groups = self._context.image().groups
+        if groups is None:
+            return self._first_heartbeat(request)
+        future = self._submit_heartbeat(request, groups)
+        # Most heartbeats change nothing. Their response is ready at once, so they need no task.
+        return Reply(future.result()) if future.done() else _reply_when_done(future)
+
+    async def _first_heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
+        return Reply(await self._submit_heartbeat(request, await self._directory.groups()))
+
+    def _submit_heartbeat(
+        self, request: ServiceRequest[GroupHeartbeatRequest], groups: GroupsImage
+    ) -> asyncio.Future[GroupHeartbeatResponse]:
         message = request.message
-        group = (await self._directory.groups()).group(message.group)
+        group = groups.group(message.group)
         member = group.members.get(message.member) if group is not None else None
         if member is not None and message.topics is None and message.epoch >= 0:
             self._authorizer.require(
                 "group_heartbeat", request, [(Operation.READ, ResourceKind.TOPIC, name) for name in member.topics]
             )
         peer = request.peer
-        return Reply(await self._directory.driver.heartbeat(message, peer.client_id, peer.remote))
+        return self._directory.driver.heartbeat(message, peer.client_id, peer.remote)
 
     async def remove_members(self, request: ServiceRequest[RemoveMembersRequest]) -> Reply[RemoveMembersResponse]:
         """Fence the named members, or all if none are named. Raises `NotCoordinator`.
@@ -283,3 +296,7 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
         result.initial = entry.member == START_MEMBER
         result.rewound = entry.member == REWOUND_MEMBER
     return result
+
+
+async def _reply_when_done(future: asyncio.Future[GroupHeartbeatResponse]) -> Reply[GroupHeartbeatResponse]:
+    return Reply(await future)

@@ -41,8 +41,9 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
 
     __slots__ = (
         "_converted_bytes", "_data_dropped", "_deadlines", "_discarded_bytes", "_failed", "_final", "_first_slot",
-        "_max_bytes", "_min_bytes", "_original_max_bytes", "_reader", "_reading", "_scheduler", "_set", "_sleeping",
-        "_slots", "_source", "_total_bytes", "_wait_expired", "_waiting_for_memory", "_woken", "_woken_while_reading",
+        "_listener", "_max_bytes", "_min_bytes", "_original_max_bytes", "_reader", "_reading", "_scheduler", "_set",
+        "_sleeping", "_slots", "_source", "_total_bytes", "_wait_expired", "_waiting_for_memory", "_woken",
+        "_woken_while_reading",
     )  # fmt: skip
 
     def __init__(
@@ -56,6 +57,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         max_bytes: int,
     ) -> None:
         super().__init__(loop=loop)
+        self._listener = None
         self._source = source
         self._scheduler = scheduler
         self._sleeping = sleeping

@@ -73,7 +73,7 @@ def fetch(call: Call, reader: Reader) -> Result:
         result = call.execute(request)
     except (e.FetchSessionNotFound, e.InvalidFetchSessionEpoch) as error:
         return _refuse(call, error)
-    return when_replied(result, partial(_respond, call, wanted), partial(_refuse, call))
+    return when_replied(call, result, _respond_to_incremental if incremental else partial(_respond, wanted), _refuse)
 
 
 def _read_topic(call: Call, reader: Reader, wanted: list[m.KafkaFetchPartition]) -> str | bytes:
@@ -144,7 +144,14 @@ def _fixed_fields(version: int, flexible: bool) -> tuple[bytes, bytes, bytes]:
     return before_records, before_records + pack_length(0, flexible) + tags, tags
 
 
-def _respond(call: Call, wanted: Sequence[m.KafkaFetchPartition], reply: Reply[m.FetchResponse]) -> Body:
+def _respond_to_incremental(call: Call, reply: Reply[m.FetchResponse]) -> Body:
+    if reply.message.partitions:
+        return _respond((), call, reply)
+    no_topics = b"\1\0" if call.flexible else b"\0\0\0\0"
+    return [_HEAD.pack(call.throttle_ms(), reply.message.session_id) + no_topics]
+
+
+def _respond(wanted: Sequence[m.KafkaFetchPartition], call: Call, reply: Reply[m.FetchResponse]) -> Body:
     version, flexible, message = call.version, call.flexible, reply.message
     if type(message) is m.KafkaFetchResponse:
         wanted = message.requested

@@ -60,14 +60,14 @@ def offset_commit(call: Call, reader: Reader) -> Result:
     offsets = _read_offsets(reader, call.version)
     reader.tags()
 
-    def refuse(error: FlyqError) -> Body:
+    def refuse(call: Call, error: FlyqError) -> Body:
         return _commit_response(call, offsets, kafka_code(error, GROUP_ERRORS))
 
     try:
         result = call.check_and_execute(KafkaCommitRequest(group_id(group), offsets, member, generation, instance))
     except FlyqError as error:
-        return refuse(error)
-    return when_replied(result, lambda reply: _commit_response(call, reply.message.partitions), refuse)
+        return refuse(call, error)
+    return when_replied(call, result, lambda call, reply: _commit_response(call, reply.message.partitions), refuse)
 
 
 def _read_offsets(reader: Reader, version: int) -> list[NamedOffset]:

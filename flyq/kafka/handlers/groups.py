@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import uuid4
 
-from flyq.kafka.api import api
+from flyq.kafka.api import Api, Body, Result, api, when_replied
 from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import (
     GROUP_ERRORS,
@@ -18,6 +18,7 @@ from flyq.kafka.handlers.group_common import (
 from flyq.kafka.handlers.transaction_common import transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
+from flyq.kafka.wire import INT32, Reader
 from flyq.model.errors import (
     BrokerBusy,
     FlyqError,
@@ -31,7 +32,6 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.core import Result
 from flyq.model.messages.group import JOIN, GroupHeartbeatResponse
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
 from flyq.model.messages.transaction import FindTransactionCoordinatorRequest
@@ -113,7 +113,10 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
 
 async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResponse:
     message = k.SyncGroupRequest(
-        *_member_fields(request),
+        group_id(request.group_id),
+        request.member_id.encode(),
+        request.generation_id,
+        optional_bytes(request.group_instance_id),
         [(item.member_id.encode(), item.assignment) for item in request.assignments],
         optional_bytes(request.protocol_type),
         optional_bytes(request.protocol_name),
@@ -126,14 +129,18 @@ async def sync_group(call: Call, request: t.SyncGroupRequest) -> t.SyncGroupResp
     )
 
 
-async def heartbeat(call: Call, request: t.HeartbeatRequest) -> t.HeartbeatResponse:
-    await call.run(k.ClassicHeartbeatRequest(*_member_fields(request)), Result)
-    return t.HeartbeatResponse()
+def heartbeat(call: Call, reader: Reader) -> Result:
+    """Heartbeats are frequent, so the messages are read and written directly, and no task is needed."""
+    group, (generation,), member = reader.name(), reader.unpack(INT32), reader.name()
+    instance = optional_bytes(reader.string()) if call.version >= 3 else None
+    reader.tags()
+    request = k.ClassicHeartbeatRequest(group_id(group), member.encode(), generation, instance)
+    return when_replied(call, call.check_and_execute(request), _heartbeat_response)
 
 
-def _member_fields(request: t.SyncGroupRequest | t.HeartbeatRequest) -> tuple[bytes, bytes, int, bytes | None]:
-    instance = optional_bytes(request.group_instance_id)
-    return group_id(request.group_id), request.member_id.encode(), request.generation_id, instance
+def _heartbeat_response(call: Call, _: object) -> Body:
+    """Encode a success. Every field is zero: the throttle time, the error code and the number of tags."""
+    return [bytes(4 * (call.version >= 1) + 2 + call.flexible)]
 
 
 async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupResponse:
@@ -199,7 +206,7 @@ APIS = (
     api(10, "FindCoordinator", (0, 6), 3, t.FindCoordinatorRequest, t.FindCoordinatorResponse, find_coordinator),
     api(11, "JoinGroup", (0, 9), 6, t.JoinGroupRequest, t.JoinGroupResponse, join_group,
         throttled=False, errors=_JOIN_ERRORS),
-    api(12, "Heartbeat", (0, 4), 4, t.HeartbeatRequest, t.HeartbeatResponse, heartbeat,
+    Api(12, "Heartbeat", (0, 4), 4, t.HeartbeatRequest, t.HeartbeatResponse, heartbeat,
         throttled=False, errors=GROUP_ERRORS),
     api(13, "LeaveGroup", (0, 5), 4, t.LeaveGroupRequest, t.LeaveGroupResponse, leave_group,
         throttled=False, errors=GROUP_ERRORS),

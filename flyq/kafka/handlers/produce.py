@@ -104,7 +104,7 @@ def produce(call: Call, reader: Reader) -> Result:
         result = call.execute(request, writes[0].batch if len(writes) == 1 else _gather(reader.data, writes))
     except e.FlyqError as error:
         result = Reply(m.ProduceResponse([m.ProduceResult(**m.error_fields(error))] * len(writes)))
-    return when_replied(result, partial(_respond, call, acks, topics, writes))
+    return when_replied(call, result, partial(_respond, acks, topics, writes))
 
 
 def _track_order(call: Call, write: _Write, stream: int) -> None:
@@ -155,7 +155,7 @@ def _gather(request: memoryview, writes: list[_Write]) -> memoryview:
     return request[:end]
 
 
-def _respond(call: Call, acks: int, topics: _Topics, writes: list[_Write], reply: Reply[m.ProduceResponse]) -> Body:
+def _respond(acks: int, topics: _Topics, writes: list[_Write], call: Call, reply: Reply[m.ProduceResponse]) -> Body:
     # An append that timed out may still be using the request's buffer.
     call.payload_released = reply.payload_released
     for number, result in enumerate(reply.message.partitions):

@@ -48,7 +48,7 @@ class Link(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._settings = settings
         self._pipe = TlsPipe(context, server=server) if context is not None else None
-        self._receive_buffer = memoryview(shared_receive_buffer(self._loop))
+        self._receive_buffer = shared_receive_buffer(self._loop)
         self._secured: asyncio.Future[None] = self._loop.create_future()
         self._transport: asyncio.Transport | None = None
         self._reader = FrameReader(MAX_RAFT_HELLO)
