@@ -18,6 +18,7 @@ from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.records import WrittenOffset
 from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor
+from flyq.records import plain_cbor
 
 FORMAT = 1
 
@@ -57,7 +58,7 @@ def _text(data: bytes) -> str:
 
 def encode_key(group: bytes, topic_id: int, partition: int) -> bytes:
     """Encode a record key."""
-    return cbor.encode([FORMAT, group, topic_id, partition])
+    return plain_cbor.encode([FORMAT, group, topic_id, partition])
 
 
 def encode_value(entry: OffsetEntry | None) -> bytes | None:
@@ -65,7 +66,7 @@ def encode_value(entry: OffsetEntry | None) -> bytes | None:
     if entry is None:
         return None
     e = entry
-    return cbor.encode([FORMAT, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index])
+    return plain_cbor.encode([FORMAT, e.offset, e.leader_epoch, e.metadata, e.time_ms, e.member, e.seq, e.index])
 
 
 def encode_written(written: WrittenOffset) -> tuple[bytes, bytes | None]:

@@ -9,15 +9,10 @@ from typing import TypeVar
 
 import msgspec
 
-from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
-from flyq.model.cbor import decode, encode
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
-from flyq.model.limits import MAX_CBOR_DEPTH
 from flyq.model.messages.core import ErrorResponse, Message
-
-if accelerator.ENABLED:
-    from flyq.protocol import _codec
+from flyq.records import plain_cbor
 
 M = TypeVar("M", bound=Message)
 
@@ -31,7 +26,7 @@ def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
     fields = msgspec.to_builtins(message, builtin_types=(bytes,))
     if throttle_ms:
         fields[THROTTLE] = throttle_ms
-    return (accelerator.ENABLED and _codec.encode(fields, MAX_CBOR_DEPTH)) or encode(fields)
+    return plain_cbor.encode(fields)
 
 
 def decode_message(kind: type[M], data: Buffer) -> M:
@@ -42,8 +37,7 @@ def decode_message(kind: type[M], data: Buffer) -> M:
 def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
     """Like `decode_message`, but also return the response's `THROTTLE` value, or 0 if it has no valid one."""
     try:
-        if not accelerator.ENABLED or (fields := _codec.decode(data, MAX_CBOR_DEPTH)) is None:
-            fields = decode(data)
+        fields = plain_cbor.decode(data)
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
         throttle_ms = fields.get(THROTTLE, 0)
         return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MAX_THROTTLE_MS else 0

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flyq.host import accelerator
 from flyq.metadata.commands.commands import (
     AddPartitions,
     AlterTopicConfigs,
@@ -160,6 +161,7 @@ def test_running_out_of_memory_does_not_reject_a_command(monkeypatch: pytest.Mon
         def decode(self, **_: object) -> None:
             raise MemoryError
 
+    monkeypatch.setattr(accelerator, "ENABLED", False)
     monkeypatch.setattr(cbor, "CBORDecoder", Starved)
     with pytest.raises(MemoryError):
         MetadataMachine("cluster-1").apply(1, encode_command(COMMANDS[0]))

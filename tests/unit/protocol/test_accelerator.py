@@ -12,6 +12,7 @@ from flyq.model.limits import MAX_CBOR_DEPTH
 from flyq.model.messages.core import ErrorResponse
 from flyq.protocol import codec
 from flyq.protocol.frame import crc32c, pack_frame
+from flyq.records import plain_cbor
 from flyq.records.builder import encode_batch
 from flyq.records.header import check_batch
 from tests.fuzz.targets.compiled import assemble, assert_same
@@ -38,8 +39,8 @@ def mutations(data: bytes) -> list[bytearray]:
 @given(VALUES)
 def test_common_values_need_no_fallback(value: object) -> None:
     data = cbor.encode([value])
-    assert codec._codec.encode([value], MAX_CBOR_DEPTH) == data
-    assert repr(codec._codec.decode(data, MAX_CBOR_DEPTH)) == repr([value])
+    assert plain_cbor._plain_cbor.encode([value], MAX_CBOR_DEPTH) == data
+    assert repr(plain_cbor._plain_cbor.decode(data, MAX_CBOR_DEPTH)) == repr([value])
 
 
 def test_unusual_values() -> None:

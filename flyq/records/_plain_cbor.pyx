@@ -1,6 +1,6 @@
-"""The common subset of message CBOR: maps with text keys, arrays, strings, integers, booleans and null.
+"""The common subset of CBOR: maps with text keys, arrays, strings, integers, booleans and null.
 
-Both functions return None for anything else, valid or not. `codec` then uses cbor2, which also reports the errors.
+Both functions return None for anything else, valid or not. `plain_cbor` then uses cbor2, which reports the errors.
 """
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
