@@ -22,6 +22,10 @@ from flyq.raft.interfaces import Applied
 
 T = TypeVar("T")
 
+_MAX_COLLECT_SECONDS = 0.003
+"""How long commits that are due may be held while every event loop iteration brings more."""
+_UNCONFIRMED = "the commit was not confirmed in time; commit again, with the same epoch and seq"
+
 
 class CommitDriver:
     """Drives the `CommitQueue` of each protocol. `propose` replicates a command, and `spawn` starts a task."""
@@ -40,6 +44,8 @@ class CommitDriver:
         self._pending: dict[Any, Callable[[CommitResult], Any]] = {}  # `make_response`, by future
         self._send_handle: asyncio.Handle | None = None
         self._send_at = inf
+        self._expects_more = False
+        self._collect_until = inf
         self._timer = SharedTimer(self._loop, self._time_out)
         self._stopped = False
 
@@ -55,6 +61,7 @@ class CommitDriver:
         future: EagerFuture[T] = EagerFuture(loop=self._loop)
         queue, now = self._queues[type(commit)], self._now()
         queue.add(future, commit, now)
+        self._expects_more = bool(self._pending)  # a lone commit is never held
         self._pending[future] = make_response
         self._timer.add(future, timeout)
         self._schedule(queue, now)
@@ -81,8 +88,14 @@ class CommitDriver:
         )
 
     def _send_due(self) -> None:
-        self._send_handle, self._send_at = None, inf
         now = self._now()
+        # A flush costs as much as dozens of commits, so take in those that are still arriving.
+        self._collect_until = min(self._collect_until, now + _MAX_COLLECT_SECONDS)
+        if self._expects_more and now < self._collect_until:
+            self._expects_more = False
+            self._send_handle = self._loop.call_soon(self._send_due)
+            return
+        self._send_handle, self._send_at, self._collect_until = None, inf, inf
         for queue in self._queues.values():
             for batch in queue.take(now):
                 self._spawn(self._send(queue, batch))
@@ -91,10 +104,12 @@ class CommitDriver:
     async def _send(self, queue: CommitQueue, batch: Batch) -> None:
         try:
             outcome = (await self._propose(encode_command(batch.command))).result
-            payload = outcome.reply.unwrap() if isinstance(outcome, Outcome) else {}
-            done = queue.done(batch.number, payload["results"])
+            if not isinstance(outcome, Outcome):
+                raise OutcomeUnknown(_UNCONFIRMED)
+            done = queue.done(batch.number, outcome.reply.unwrap()["results"])
         except FlyqError as error:
             done = queue.failed(batch.number, error)
+        self._expects_more = len(done) > 1  # their clients may commit again at once
         self._schedule(queue, self._now())
         self._complete(done)
 
@@ -111,5 +126,4 @@ class CommitDriver:
                 future.settle(make_response(result))
 
     def _time_out(self, future: Any) -> None:
-        message = "the commit was not confirmed in time; commit again, with the same epoch and seq"
-        self._complete([CommitResult(future, (), OutcomeUnknown(message))])
+        self._complete([CommitResult(future, (), OutcomeUnknown(_UNCONFIRMED))])

@@ -89,6 +89,22 @@ async def test_commits_that_arrive_during_a_proposal_are_batched(driver: GroupDr
     assert [len(command.commits) for command in consensus.commands] == [1, 10]
 
 
+@pytest.mark.parametrize(("seconds_per_pass", "sizes"), [(0, [12]), (0.002, [4, 8])])
+async def test_commits_are_collected_while_each_pass_brings_more(consensus, seconds_per_pass, sizes) -> None:
+    clock = ManualClock()
+    driver = GroupDriver(1, MetadataImage("c"), clock, lambda: True, consensus.propose)
+    consensus.gate.clear()
+    waiting = [driver.commit(commit(1), whole, 5)]
+    for n in range(2, 13):
+        waiting.append(driver.commit(commit(n), whole, 5))
+        await asyncio.sleep(0)
+        clock.advance(seconds_per_pass if n < 5 else 0)
+    consensus.gate.set()
+    await asyncio.gather(*waiting)
+    await driver.stop()
+    assert [len(command.commits) for command in consensus.commands] == sizes
+
+
 async def test_refusals_are_reported(driver: GroupDriver, consensus: FakeConsensus) -> None:
     consensus.response = (NotOwner.code, 3)
     done = await driver.commit(commit(), whole, 5)
