@@ -28,6 +28,9 @@ ENTRY_BYTES = 64
 """Upper bound for the encoded size of a commit or of one of its offsets, without the variable-length fields."""
 
 AnyCommit: TypeAlias = Commit | KafkaCommit
+_DECODERS: dict[type, msgspec.msgpack.Decoder[Any]] = {
+    kind: msgspec.msgpack.Decoder(kind) for kind in (Commit, KafkaCommit)
+}
 
 
 class Batch(NamedTuple):
@@ -158,8 +161,8 @@ class CommitQueue:
 def _check(commit: AnyCommit) -> None:
     """Reject an out-of-range value before it can invalidate a whole command, which also has other clients' commits."""
     try:
-        msgspec.convert(msgspec.to_builtins(commit, builtin_types=(bytes,)), type(commit))
-    except msgspec.ValidationError as error:
+        _DECODERS[type(commit)].decode(msgspec.msgpack.encode(commit))
+    except (msgspec.ValidationError, OverflowError) as error:
         raise InvalidRequest(
             f"a commit has a value out of range ({str(error)[:200]}); topic ids are 1 or more, partitions below "
             f"{MAX_PARTITIONS_PER_TOPIC}, offsets and indexes at most {MAX_ID}"

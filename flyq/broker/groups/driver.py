@@ -21,7 +21,7 @@ from flyq.groups.unused import should_keep_unused_groups
 from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command, SetFeatureLevel, encode_command
 from flyq.metadata.commands.group_commands import SetClassicGroup
-from flyq.metadata.image.delta import delta_between, groups_delta
+from flyq.metadata.image.delta import GroupsDelta, delta_between
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import Record
 from flyq.metadata.machine import Outcome
@@ -83,7 +83,9 @@ class GroupDriver:
 
     # -- metadata -----------------------------------------------------------------------------------------------
 
-    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+    def changed(
+        self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None, changes: GroupsDelta
+    ) -> None:
         """Apply a metadata change. `records` is None if the change came from a snapshot."""
         self._image = after
         if after.groups is None:
@@ -94,7 +96,7 @@ class GroupDriver:
         elif records is not None:
             delta = delta_between(before, after, records)
             topics = [entry.topic.name for entry in (*delta.created, *delta.deleted)]
-        changes, moment = groups_delta(before, after, records), self._moment()
+        moment = self._moment()
         self.coordinator.metadata(after, changes, topics, moment)
         self.classic.metadata(after, changes, moment)
         self._execute_outputs()

@@ -6,6 +6,9 @@ from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.groups.offsets_logs import OffsetsLogs
 from flyq.host.clock import Clock
+from flyq.metadata.image.delta import groups_delta
+from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.records import Record
 from flyq.replica.core.lease import Lease
 from flyq.replica.manager import PartitionManager
 
@@ -37,8 +40,12 @@ class Groups:
             lambda: lease is None or lease.held(clock.monotonic()),
             control_plane.consensus.propose,
         )
-        control_plane.add_listener(self.logs.changed)
-        control_plane.add_listener(self.driver.changed)
+        control_plane.add_listener(self._changed)
+
+    def _changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
+        delta = groups_delta(before, after, records)
+        self.logs.changed(after, delta)
+        self.driver.changed(before, after, records, delta)
 
     async def start(self) -> None:
         """Open the offsets logs, and start copying committed offsets to them. Raises `StorageFailed`."""

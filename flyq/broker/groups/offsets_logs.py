@@ -15,11 +15,11 @@ from functools import partial
 from flyq.broker.groups.kafka_offsets_reader import KafkaOffsetsReader
 from flyq.broker.groups.offsets_partition import OffsetsPartition
 from flyq.groups.offsets_log import Step, batch_of, merged, next_step, rebuilt_batches
-from flyq.metadata.image.delta import groups_delta
+from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_image import OFFSETS_TOPIC, GroupsImage
 from flyq.metadata.image.group_image import OffsetsPartition as State
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.records import GroupsChanged, Record
+from flyq.metadata.image.records import GroupsChanged
 from flyq.model.errors import CorruptLog, FlyqError, NotReady, PartitionOffline, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
@@ -79,9 +79,8 @@ class OffsetsLogs:
                 self._changed.set()
         self._task = asyncio.get_running_loop().create_task(self._write_loop(), name="flyq-offsets")
 
-    def changed(self, before: MetadataImage, after: MetadataImage, records: tuple[Record, ...] | None) -> None:
-        """Queue the writes for a metadata change. `records` is None if the change came from a snapshot."""
-        delta = groups_delta(before, after, records)
+    def changed(self, after: MetadataImage, delta: GroupsDelta) -> None:
+        """Queue the writes for a metadata change."""
         self._groups = after.groups
         self._kafka_reader.update(after)
         if after.groups is None:

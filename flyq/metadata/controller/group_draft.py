@@ -68,13 +68,16 @@ class PartitionDraft:
     def record(self, image: MetadataImage, tombstones_below: int = 0) -> tuple[GroupsChanged, ...]:
         """Return the metadata record of the pending changes, or an empty tuple if there are none.
 
-        A non-zero `tombstones_below` also expires the tombstones below that log offset.
+        This ends the draft. A non-zero `tombstones_below` also expires the tombstones below that log offset.
         """
+        # The group drafts refer to this one. Left in that cycle, they would all need the garbage collector.
+        drafts = self._groups
+        del self._groups
         groups, size = [], self._before.size + self.size_delta
         # A group with no members, offsets or settings is kept only while the partition is at most half full, so that
         # such groups cannot use up the capacity that active groups need.
         has_spare_capacity = size <= MAX_OFFSETS_PARTITION_BYTES // 2
-        for group_id, draft in self._groups.items():
+        for group_id, draft in drafts.items():
             keep = draft.is_configured or (has_spare_capacity and draft.before is not None)
             after = draft.after(keep_unused=keep and image.feature_level >= UNUSED_GROUPS_LEVEL)
             if after is not draft.before:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from flyq.metadata.image.group_image import OffsetsPartition
@@ -49,6 +49,9 @@ class Delta(NamedTuple):
         )
 
 
+NO_DELTA = Delta((), (), (), (), ())
+
+
 def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None = None) -> Delta:
     """Return the changes from `before` to `after`.
 
@@ -56,6 +59,12 @@ def delta_between(before: MetadataImage, after: MetadataImage, records: Iterable
     cluster-wide topic defaults changed. Without records (after a restart or a snapshot install), all topics are
     compared.
     """
+    if (
+        before.topics_by_id is after.topics_by_id
+        and before.configs is after.configs
+        and before.brokers is after.brokers
+    ):
+        return NO_DELTA
     compare_all = records is None or before.configs != after.configs
     topic_ids = {*before.topics_by_id, *after.topics_by_id} if compare_all else _affected_topic_ids(records or ())
     created: list[TopicAndPartition] = []
@@ -137,7 +146,7 @@ class GroupsDelta(NamedTuple):
 
     Attributes:
         coordinators: The offsets partitions whose coordinator or leader epoch changed.
-        groups: The (offsets partition, group id) of each changed group.
+        groups: The (offsets partition, group id) of each changed group, unless only its committed offsets changed.
         appended: The batches to append to the offsets logs, in order.
         restored: A snapshot replaced the state. `groups` and `appended` are then empty, and every offsets log must be
             rebuilt from the image (O5).
@@ -152,25 +161,31 @@ class GroupsDelta(NamedTuple):
 NO_GROUPS_DELTA = GroupsDelta((), (), ())
 
 
-def groups_delta(before: MetadataImage, after: MetadataImage, records: Iterable[Record] | None) -> GroupsDelta:
+def groups_delta(before: MetadataImage, after: MetadataImage, records: Sequence[Record] | None) -> GroupsDelta:
     """Return the group changes from `before` to `after`. `records` is None if `after` came from a snapshot."""
     if after.groups is None or (records is not None and before.groups is after.groups):
         return NO_GROUPS_DELTA
-    old_partitions = before.groups.partitions if before.groups else ()
-    coordinators = tuple(
-        new.number
-        for new in after.groups.partitions
-        if new.number >= len(old_partitions) or _coordinator_changed(old_partitions[new.number], new)
-    )
+    old, new = before.groups.partitions if before.groups else (), after.groups.partitions
     if records is None:
-        return GroupsDelta(coordinators, (), (), restored=True)
-    changed = [record for record in records if isinstance(record, GroupsChanged)]
+        return GroupsDelta(_changed_coordinators(old, new), (), (), restored=True)
+    changed = [record for record in records if type(record) is GroupsChanged]
+    groups = [
+        (record.partition, group_id)
+        for record in changed
+        for group_id, state in record.groups
+        if state is None or not old or not state.differs_only_in_offsets(old[record.partition].groups.get(group_id))
+    ]
     return GroupsDelta(
-        coordinators,
-        tuple((record.partition, group_id) for record in changed for group_id, _ in record.groups),
-        tuple(record for record in changed if record.written),
+        _changed_coordinators(old, new) if len(changed) < len(records) else (),
+        tuple(groups),
+        tuple([record for record in changed if record.written]),
     )
 
 
-def _coordinator_changed(old: OffsetsPartition, new: OffsetsPartition) -> bool:
-    return old is not new and (old.coordinator, old.leader_epoch) != (new.coordinator, new.leader_epoch)
+def _changed_coordinators(old: Sequence[OffsetsPartition], new: Sequence[OffsetsPartition]) -> tuple[int, ...]:
+    return tuple(
+        p.number
+        for p in new
+        if p.number >= len(old)
+        or (p.coordinator, p.leader_epoch) != (old[p.number].coordinator, old[p.number].leader_epoch)
+    )

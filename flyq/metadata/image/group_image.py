@@ -11,6 +11,7 @@ from typing import TypeAlias
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
@@ -138,6 +139,10 @@ class GroupState(msgspec.Struct, frozen=True):
         For such a group, `emptied_ms` is the time of the group's last change.
         """
         return not (len(self.offsets) or len(self.members) or len(self.deleted_topics))
+
+    def differs_only_in_offsets(self, other: GroupState | None) -> bool:
+        """Whether both states share everything except the committed offsets."""
+        return other is not None and other.members is self.members and replace(other, offsets=self.offsets) == self
 
     def subscribes_to(self, topic: str) -> bool:
         """Whether any member subscribes to the topic."""

@@ -220,7 +220,13 @@ class MetadataImage:
             "transactions": self.transactions,
             "last_backup_ms": self.last_backup_ms,
         }
-        return MetadataImage(self.cluster_id, index=index, **(parts | changed))
+        image = MetadataImage(self.cluster_id, index=index, **(parts | changed))
+        # Share what did not change, so that `delta_between` need not compare it.
+        if "brokers" not in changed:
+            image.brokers = self.brokers
+        if "configs" not in changed:
+            image.configs = self.configs
+        return image
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, MetadataImage):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
@@ -36,6 +37,7 @@ from flyq.metadata.commands.group_commands import (
     SetMember,
 )
 from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.group_draft import GroupDraft
 from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry, total_group_cost
 from flyq.metadata.image.image import MetadataImage
@@ -621,14 +623,26 @@ def test_wrong_snapshots_are_refused() -> None:
 def test_deltas_name_what_changed() -> None:
     cluster = with_member(0)
     number = cluster.groups.partition_of(G).number
+    outcome = cluster.last
+    assert groups_delta(outcome.before, outcome.after, outcome.records).groups == ((number, G),)
     cluster.commit(1, seq=1)
     outcome = cluster.last
-    assert outcome is not None
     delta = groups_delta(outcome.before, outcome.after, outcome.records)
-    assert (delta.coordinators, delta.groups, delta.restored) == ((), ((number, G),), False)
+    assert (delta.coordinators, delta.groups, delta.restored) == ((), (), False)
     assert [(r.partition, r.base_offset, len(r.written)) for r in delta.appended] == [(number, 0, 1)]
     cluster.ok(FenceBroker(1, 1))
     outcome = cluster.last
     delta = groups_delta(outcome.before, outcome.after, outcome.records)
     assert delta.coordinators == (0, 3, 6, 9, 12, 15)
     assert groups_delta(MetadataImage("c"), outcome.after, None).restored
+
+
+def test_a_commit_leaves_nothing_for_the_garbage_collector() -> None:
+    cluster = with_member(0)
+    gc.collect()
+    gc.disable()
+    try:
+        cluster.commit(1, seq=1)
+        assert not [found for found in gc.get_objects(0) if isinstance(found, GroupDraft)]
+    finally:
+        gc.enable()
