@@ -32,6 +32,7 @@ from flyq.model.errors import (
     QuotaExceeded,
 )
 from flyq.model.messages.core import Message, ProduceRequest
+from flyq.net.congestion import LARGE_RESPONSE_BYTES, avoid_bbr_on_loopback
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
@@ -68,9 +69,9 @@ class BaseServerConnection(FrameConnection):
 
     __slots__ = (
         "_arrived_at", "_cancel_wait", "_closing", "_deadlines", "_draining", "_early_data", "_eof", "_failure",
-        "_has_acks0_writes", "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key", "_reading",
-        "_registry", "_scheduler", "_serving", "_throttle", "_unsent", "_waiting", "_waiting_for_budget",
-        "_writes_in_flight", "peer",
+        "_has_acks0_writes", "_has_sent_large_response", "_has_written", "_in_flight", "_linger_timer", "_outbox",
+        "_produce_key", "_reading", "_registry", "_scheduler", "_serving", "_throttle", "_unsent", "_waiting",
+        "_waiting_for_budget", "_writes_in_flight", "peer",
     )  # fmt: skip
 
     def __init__(
@@ -90,6 +91,7 @@ class BaseServerConnection(FrameConnection):
         self._early_data = _NO_DATA
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
+        self._has_sent_large_response = False
         self._serving = False
         self._closing = False
         self._failure: FlyqError | None = None  # the reason for closing; once set, only writes get responses
@@ -283,6 +285,12 @@ class BaseServerConnection(FrameConnection):
             self._transport.write(data)
             if self._writing_paused:
                 self._count_unsent()
+
+    def send_buffers(self, buffers: Sequence[Buffer]) -> None:
+        if not self._has_sent_large_response and sum(map(len, buffers)) >= LARGE_RESPONSE_BYTES and self._transport:
+            self._has_sent_large_response = True
+            avoid_bbr_on_loopback(self._transport)
+        super().send_buffers(buffers)
 
     def close(self) -> None:
         self._outbox.send()
