@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack
 from msgspec.structs import replace
 
 from bench.fleet import secure
-from bench.fleet.clients import NATIVE, profiling, ready_clients, run_clients
+from bench.fleet.clients import MAX_CLIENTS_PER_PROCESS, NATIVE, NATIVE_PROCESSES, profiling, ready_clients, run_clients
 from bench.fleet.job import Job
 from bench.fleet.plan import SECURE
 from bench.flyq_cluster import FlyqCluster
@@ -114,13 +114,16 @@ async def measure_idle_consumers(row: Row, topic: Topic, options: Options) -> Sa
     _, count, *max_wait_ms = row.action.split("-")
     total, pids = int(count) // (100 if options.smoke else 1), topic.brokers.pids
     pace = replace(make_job(row, topic, options, "pace"), records=1, seconds=0)
+    # Python processes start a few at a time. Together, they would leave the broker too little CPU time to respond.
+    step = NATIVE_PROCESSES * MAX_CLIENTS_PER_PROCESS if row.client == NATIVE else total
     async with AsyncExitStack() as stack:
         processes = [await stack.enter_async_context(ready_clients(row.client, [pace], options.directory))]
         growth, sockets = MemoryGrowth(pids), sum(map(count_sockets, pids))
         for begin, end in ((0, total // 4), (total // 4, total)):
-            job = replace(make_job(row, topic, options, "follow", end - begin), records=1, seconds=0)
-            job = replace(job, backlog=job.partitions, max_wait_ms=int(max_wait_ms[0]) if max_wait_ms else 0)
-            processes.append(await stack.enter_async_context(ready_clients(row.client, [job], options.directory)))
+            for first in range(begin, end, step):
+                job = replace(make_job(row, topic, options, "follow", min(step, end - first)), records=1, seconds=0)
+                job = replace(job, backlog=job.partitions, max_wait_ms=int(max_wait_ms[0]) if max_wait_ms else 0)
+                processes.append(await stack.enter_async_context(ready_clients(row.client, [job], options.directory)))
             await asyncio.sleep(options.seconds)  # for the first commits and the first fetch that waits
             growth.record(end)
         await asyncio.sleep(2 * options.seconds)  # franz-go first commits 5 s after it joined
