@@ -4,7 +4,9 @@ from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytearray cimport PyByteArray_FromStringAndSize
 from cpython.memoryview cimport PyMemoryView_FromObject, PyMemoryView_GET_BUFFER
 from cpython.unicode cimport PyUnicode_DecodeUTF8
-from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint64_t
+from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t
+
+from flyq.host._numbers cimport number
 
 import struct
 
@@ -24,14 +26,6 @@ cdef enum:
     BATCH_PREFIX_SIZE = 12
     BATCH_HEADER_SIZE = 61
     TRANSACTIONAL = 16
-
-
-cdef inline int64_t number(const uint8_t* data, int width) noexcept:
-    cdef uint64_t value = 0
-    cdef int index
-    for index in range(width):
-        value = value << 8 | data[index]
-    return <int64_t>value
 
 
 cdef class Reader:

@@ -5,6 +5,8 @@ from cpython.bytearray cimport PyByteArray_FromStringAndSize
 from cpython.memoryview cimport PyMemoryView_FromObject
 from libc.stdint cimport int64_t, uint8_t
 
+from flyq.host._numbers cimport number
+
 from fastcrc.crc32 import iscsi
 
 cdef object crc32c = iscsi
@@ -13,14 +15,6 @@ cdef enum:
     CRC_AT = 22
     FRAME_SIZE = 26
     MAGIC_AND_VERSION = 0x465101
-
-
-cdef inline int64_t number(const uint8_t* data, int width) noexcept:
-    cdef int64_t value = 0
-    cdef int index
-    for index in range(width):
-        value = value << 8 | data[index]
-    return value
 
 
 def cut(data, int64_t end, int64_t max_metadata, int64_t max_payload, list frames not None, frame_type, header_type):

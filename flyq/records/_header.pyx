@@ -1,7 +1,9 @@
 """The compiled fast paths of `header.check_batch` and `validation.check_produced`. The Python code reports errors."""
 
 from cpython.buffer cimport PyBUF_SIMPLE, PyBuffer_Release, PyObject_GetBuffer
-from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t, uint64_t
+from libc.stdint cimport int16_t, int32_t, int64_t, uint8_t
+
+from flyq.host._numbers cimport number
 
 from fastcrc.crc32 import iscsi
 
@@ -19,14 +21,6 @@ cdef enum:
     PREFIX_SIZE = 12
     CRC_FROM = 21
     HEADER_SIZE = 61
-
-
-cdef inline int64_t number(const uint8_t* data, int width) noexcept:
-    cdef uint64_t value = 0
-    cdef int index
-    for index in range(width):
-        value = value << 8 | data[index]
-    return <int64_t>value
 
 
 cpdef valid_header(data, int64_t at, int64_t available, int64_t limit, header_type):
