@@ -103,9 +103,10 @@ class FetchHandler:
         max_bytes: int,
         first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None,
     ) -> _Outcome:
-        min_bytes = min(message.min_bytes, max_bytes, MAX_MIN_BYTES)
+        min_bytes, wait_ms = message.min_bytes, message.max_wait_ms
+        if min_bytes > 1 or not max_bytes or wait_ms > MAX_WAIT_MS:  # `min` is slow, and rarely needed
+            min_bytes, wait_ms = min(min_bytes, max_bytes, MAX_MIN_BYTES), min(wait_ms, MAX_WAIT_MS)
         fetch = WaitingFetch(self._loop, self._source, self._scheduler, self.sleeping, slots, min_bytes, max_bytes)
-        wait_ms = min(message.max_wait_ms, MAX_WAIT_MS)
         if first is not None:
             return fetch.start_with(wait_ms, *first)
         if self._lacks_memory(max_bytes):

@@ -10,7 +10,6 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from itertools import takewhile
 from typing import Protocol, TypeAlias
 
 from flyq.model.limits import KIB, MIB
@@ -82,8 +81,13 @@ class FetchScheduler:
     def _expire(self, wait_ms: int) -> None:
         loop = self._loop
         deadlines, due = self._deadlines[wait_ms], loop.time() + _TIMER_RESOLUTION_SECONDS / 2
+        expired = []
+        for fetch, deadline in deadlines.items():
+            if deadline > due:
+                break
+            expired.append(fetch)
         try:
-            for fetch in list(takewhile(lambda fetch: deadlines[fetch] <= due, deadlines)):
+            for fetch in expired:
                 if deadlines.pop(fetch, None) is not None:
                     fetch.time_out()
         finally:

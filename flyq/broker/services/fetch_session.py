@@ -94,10 +94,12 @@ class FetchSession(SlotSet):
         # No event reports that the broker's leader lease has expired, and that affects every partition (L9).
         if not self._lease_held():
             self.changed.update(dict.fromkeys(self.slots.values()))
-        return self.to_read()
+        return self.to_read() if self.changed else []
 
     def response(self, slots: list[Slot], results: list[FetchResult]) -> FetchResponse:
         """Select the results that the client needs, and remove the slots that are up to date from `changed`."""
+        if not slots:
+            return FetchResponse(results, self.id)
         included, requested = [], []
         for slot, result in zip(slots, results, strict=True):
             offsets = None
@@ -115,7 +117,7 @@ class FetchSession(SlotSet):
             elif offsets is not None and slot.idle and slot.checked and result.high_watermark <= slot.wanted.offset:
                 del self.changed[slot]
         if self.reader.kafka:
-            return KafkaFetchResponse(included, self.id, cast(list[KafkaFetchPartition], requested))
+            return KafkaFetchResponse(included, self.id, cast("list[KafkaFetchPartition]", requested))
         return FetchResponse(included, self.id)
 
     def end_fetch(self) -> None:

@@ -81,7 +81,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         """Find the partitions and read. `oversized_first` begins at the oversized batch that has waited longest."""
         self._wait_expired = not wait_ms
         if not self._slots:  # no partition of the session has changed
-            self._respond_or_sleep()
+            if not (wait_ms and self._set.partition_count()):
+                self._respond()
             return self._reply_or_wait(wait_ms)
         self._find_partitions()
         if oversized_first:
