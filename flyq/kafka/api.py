@@ -137,7 +137,7 @@ def when_replied(
 
     `refuse`, if given, encodes the response if the service fails.
     """
-    if type(result) is Reply:
+    if isinstance(result, Reply):
         return respond(call, result)
     assert result is not None
     future = result if isinstance(result, EagerFuture) else asyncio.ensure_future(result)

@@ -270,3 +270,13 @@ async def test_group_is_configured_before_it_exists(client: flyq.Client, raw: Ra
     await client.admin.alter_group("g", {"heartbeat.interval.ms": 200})
     assert (await client.admin.describe_groups(["g"]))[b"g"].configs == {"heartbeat.interval.ms": "200"}
     assert (await raw.call(CONSUMER_JOIN)).heartbeat_interval_ms == 200
+
+
+async def test_a_heartbeat_succeeds_or_fails_in_every_version(raw: RawClient) -> None:
+    member = await stable_member(raw)
+    for version in range(5):
+        assert await raw.call(g.HeartbeatRequest("g", 1, member), version) == g.HeartbeatResponse()
+        assert (await raw.call(g.HeartbeatRequest("g", 2, member), version)).error_code == Code.ILLEGAL_GENERATION
+        assert (await raw.call(g.HeartbeatRequest("", 1, member), version)).error_code == Code.INVALID_GROUP_ID
+        unknown_instance = await raw.call(g.HeartbeatRequest("g", 1, member, "i"), version)
+        assert unknown_instance.error_code == (Code.UNKNOWN_MEMBER_ID if version >= 3 else 0)
