@@ -28,6 +28,8 @@ from flyq.net.eager_future import EagerFuture
 
 _MAX_DISCARDED_BYTES = 4 * MIB
 """A fetch responds once it has read and discarded this many bytes of batches that exceed their partition's limit."""
+_LARGE_RESPONSE_BYTES = 2 * MIB
+"""A response of this size is sent without trying to fill the last of its room."""
 _MEMORY_WAIT_MS = 200
 """How long a fetch waits for response memory before it responds without records."""
 
@@ -65,7 +67,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         self._slots = slots.to_read()
         self._reader = slots.reader
         self._min_bytes = min_bytes
-        self._max_bytes = self._original_max_bytes = max_bytes  # `_add_result` may lower `_max_bytes` to respond early
+        self._max_bytes = self._original_max_bytes = max_bytes  # `_respond_early` lowers `_max_bytes`
         self._total_bytes = self._converted_bytes = self._discarded_bytes = 0
         # Reading starts at this slot. Earlier slots are skipped so that an oversized batch can come first in the
         # response, which is the only place where a batch may exceed the size limits.
@@ -245,7 +247,13 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self._converted_bytes += result.plain_size
             # Respond early, so that this data does not stay in memory during further conversions.
             if self._converted_bytes >= RESPONSE_BYTES or self._source.converter.is_busy:
-                self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total_bytes))
+                self._respond_early()
+        elif self._total_bytes >= _LARGE_RESPONSE_BYTES and self._max_bytes - self._total_bytes < size // 2:
+            # The next partition probably has equally large batches. Its first would be read only to be discarded.
+            self._respond_early()
+
+    def _respond_early(self) -> None:
+        self._max_bytes = max(self._min_bytes, min(self._max_bytes, self._total_bytes))
 
     def _fits(self, slot: Slot, size: int) -> bool:
         return slot.size + size <= partition_limit(slot.wanted, size) and self._total_bytes + size <= self._max_bytes
