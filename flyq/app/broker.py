@@ -146,7 +146,7 @@ class Broker:
             for listener in kafka:
                 await listener.stop_accepting()
             if clean:
-                await core.stop_requests()
+                await core.stop_requests(has_kafka_clients=any(listener.has_clients for listener in kafka))
             else:
                 await core.registry.close(0)
         finally:

@@ -69,6 +69,12 @@ _RESIGN_SECONDS = 5.0
 """How long a clean shutdown waits for the partitions that this broker leads to get new leaders (B4)."""
 _LEAVE_SECONDS = 2.0
 """How long a clean shutdown then waits for this broker to be fenced (B4)."""
+KAFKA_REDIRECT_SECONDS = 1.0
+"""How long a clean shutdown then keeps Kafka connections open, so that clients reach the new leaders first (B4).
+
+librdkafka counts a broker as down until its next successful connection to any broker. If the last broker of a rolling
+restart disconnects before that, librdkafka 2.16 discards all brokers, and can deadlock while it does so.
+"""
 _POLL_SECONDS = 0.1
 
 
@@ -343,19 +349,22 @@ class BrokerCore:
         """Wait for a fatal error and return it."""
         return await asyncio.shield(self._failed)
 
-    async def stop_requests(self) -> None:
+    async def stop_requests(self, *, has_kafka_clients: bool = False) -> None:
         """Transfer partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
         self.stopping = True
         if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
-            await self._transfer_leadership(self._control_plane, self._partitions)
+            redirect_seconds = min(KAFKA_REDIRECT_SECONDS, self._settings.shutdown_seconds) if has_kafka_clients else 0
+            await self._transfer_leadership(self._control_plane, self._partitions, redirect_seconds)
         if self._pipeline is not None:
             self._pipeline.stop()
         if self._groups is not None:
             await self._groups.stop_requests()
         await self.registry.close(self._settings.shutdown_seconds)
 
-    async def _transfer_leadership(self, control_plane: ControlPlane, partitions: PartitionManager) -> None:
-        """Give up the leadership of all partitions, then fence this broker (B4).
+    async def _transfer_leadership(
+        self, control_plane: ControlPlane, partitions: PartitionManager, redirect_seconds: float
+    ) -> None:
+        """Give up the leadership of all partitions, fence this broker, and serve for `redirect_seconds` more (B4).
 
         Returns early if no other broker is left that could take over.
         """
@@ -363,6 +372,8 @@ class BrokerCore:
         async def work() -> None:
             await partitions.resign_all(min(_RESIGN_SECONDS, self._settings.shutdown_seconds))
             await control_plane.leave(_LEAVE_SECONDS)
+            if redirect_seconds:
+                await asyncio.sleep(redirect_seconds)
 
         task = asyncio.get_running_loop().create_task(work(), name="flyq-hand-over")
         try:

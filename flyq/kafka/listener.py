@@ -27,9 +27,15 @@ class KafkaListener:
         self._setting = f"listeners.{name}.kafka_port" if name else "--kafka-port (kafka.port)"
         self._tasks: set[asyncio.Future[Any]] = set()
         self._connection = partial(KafkaConnection, broker, counts, self._tasks, name)
+        self._registry = broker.registry
         self._tls = tls
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether the broker has a Kafka connection, on this listener or another."""
+        return any(isinstance(connection, KafkaConnection) for connection in self._registry.connections)
 
     async def listen(self, host: str, port: int, limits: HandshakeLimits | None = None) -> None:
         """Open the port. Raises `BrokerUnreachable` if the address is unavailable."""

@@ -1,11 +1,16 @@
-"""Metadata briefly lists a killed broker, so that librdkafka's transactional producer finds the new coordinator."""
+"""What librdkafka needs from a cluster that loses a broker."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import time
 from pathlib import Path
 
+from flyq.broker.lifecycle import KAFKA_REDIRECT_SECONDS
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.kafka.tables.produce import InitProducerIdRequest
+from tests.support.cluster import PAUSE
 from tests.support.kafka import KafkaCluster, raw_client
 
 
@@ -30,3 +35,21 @@ async def test_a_killed_broker_stays_listed_only_for_transactions(tmp_path: Path
         await cluster.until(lambda: lists_3(named), "the broker is listed")
         assert not await lists_3(None)
         assert not await lists_3([])
+
+
+async def test_a_stopping_broker_names_the_new_leader_before_it_disconnects(tmp_path: Path) -> None:
+    async with KafkaCluster(tmp_path) as cluster:
+        await (await cluster.client()).admin.create_topics({"t": {"num_partitions": 1}})
+        await cluster.in_sync()
+        node, leaders = await cluster.leader("t"), []
+        async with raw_client(cluster.kafka_address(node)) as raw:
+            request = MetadataRequest([MetadataRequestTopic(name="t")], False)
+            await raw.call(request)
+            begin, stopping = time.monotonic(), asyncio.ensure_future(node.stop())
+            with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+                while True:
+                    leaders += [p.leader_id for topic in (await raw.call(request)).topics for p in topic.partitions]
+                    await asyncio.sleep(PAUSE)
+            assert time.monotonic() - begin >= KAFKA_REDIRECT_SECONDS
+        assert await stopping == 0
+        assert set(leaders) & {other.node_id for other in cluster.others(node)}
