@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
+import json
 import logging
 import threading
 import time
+from collections.abc import Collection
 
 from confluent_kafka import Consumer, KafkaError, Producer
 
@@ -24,6 +26,51 @@ _PRODUCER_SECONDS = 4.0
 """Producers are replaced this often, so that faults also hit a new producer's first batches."""
 _log = logging.getLogger("librdkafka")
 _CLOSE_SECONDS = 120
+_DEADLOCK_SECONDS = 10
+"""A consumer's main thread reports statistics every second, and never waits for a broker. If it is silent for this
+long, librdkafka has deadlocked, as it also can with Apache Kafka (docs/guides/kafka.md#consumer-groups)."""
+
+
+class Member:
+    """A confluent-kafka consumer, with the last statistics that it reported."""
+
+    def __init__(self, name: str, settings: dict[str, object]) -> None:
+        self.name = name
+        self.polled_at = self._reported_at = time.monotonic()
+        self._statistics = "{}"
+        self.consumer = Consumer(settings | {"statistics.interval.ms": 1000, "stats_cb": self._report})
+        # `Consumer.close` has no timeout. While a daemon thread is in it, the interpreter's exit does not call it.
+        self.closer = threading.Thread(target=self.consumer.close, name=f"close-{name}", daemon=True)
+
+    def _report(self, statistics: str) -> None:
+        self._statistics, self._reported_at = statistics, time.monotonic()
+
+    @property
+    def is_deadlocked(self) -> bool:
+        return self.polled_at - self._reported_at > _DEADLOCK_SECONDS
+
+    def describe(self) -> str:
+        """Return the state of the group, and of each connection with its unanswered requests."""
+        last = json.loads(self._statistics)
+        fields = ("nodename", "state", "outbuf_cnt", "waitresp_cnt")
+        brokers = {name: {field: each[field] for field in fields} for name, each in last.get("brokers", {}).items()}
+        return f"{self.name}, {time.monotonic() - self._reported_at:.0f} s ago: {last.get('cgrp')}, {brokers}"
+
+
+def close_members(members: Collection[Member], timeout: float = _CLOSE_SECONDS) -> list[str]:
+    """Close the members concurrently. Return a line for each that did not close, unless it had deadlocked before."""
+    deadlocked = [member for member in members if member.is_deadlocked]
+    for member in members:
+        member.closer.start()
+    deadline, problems = time.monotonic() + timeout, []
+    for member in members:
+        if member in deadlocked:
+            print(f"warning: librdkafka has deadlocked: {member.describe()}", flush=True)
+            continue
+        member.closer.join(max(0, deadline - time.monotonic()))
+        if member.closer.is_alive():
+            problems.append(f"a Kafka consumer did not close within {timeout:g} s: {member.describe()}")
+    return problems
 
 
 class KafkaClients(threading.Thread):
@@ -50,8 +97,7 @@ class KafkaClients(threading.Thread):
             self.problems.append(f"the Kafka clients stopped: {error!r}")
             self.flushed = True
         finally:
-            for member in members.values():
-                member.close()
+            self.problems += close_members(members.values())
 
     def _produce(self):
         producers, replace_at, numbers = [], 0.0, itertools.count()
@@ -79,19 +125,20 @@ class KafkaClients(threading.Thread):
         if error.code() != KafkaError._MSG_TIMED_OUT:
             self.problems.append(f"a Kafka producer failed: {error}")
 
-    def _member(self, group: str, name: str) -> Consumer:
+    def _member(self, group: str, name: str) -> Member:
         settings = {"group.id": group, "auto.offset.reset": "earliest", "auto.commit.interval.ms": 500}
-        member = Consumer(self._settings | GROUPS[group] | settings)
+        member = Member(name, self._settings | GROUPS[group] | settings)
 
         def assigned(_, partitions) -> None:
             for each in partitions:
                 self._history.assign(f"{name}.{each.partition}", [(each.topic, each.partition)], subscribed=True)
 
-        member.subscribe([self._topic], on_assign=assigned)
+        member.consumer.subscribe([self._topic], on_assign=assigned)
         return member
 
-    def _poll(self, group: str, name: str, member: Consumer) -> None:
-        while (record := member.poll(0)) is not None:
+    def _poll(self, group: str, name: str, member: Member) -> None:
+        member.polled_at = time.monotonic()
+        while (record := member.consumer.poll(0)) is not None:
             if error := record.error():
                 _log.warning("%s: %s", name, error)
                 if error.fatal():
@@ -116,12 +163,12 @@ class MixedTraffic(Traffic):
         return self
 
     async def __aexit__(self, *error) -> None:
-        self.kafka.running = False
-        # librdkafka's `Consumer.close` has no timeout. Every check has run by now, and the thread is a daemon.
-        await asyncio.to_thread(self.kafka.join, _CLOSE_SECONDS)
-        if self.kafka.is_alive():
-            print(f"warning: a Kafka consumer did not close within {_CLOSE_SECONDS} s", flush=True)
+        await self._close_kafka_clients()
         await super().__aexit__(*error)
+
+    async def _close_kafka_clients(self) -> None:
+        self.kafka.running = False
+        await asyncio.to_thread(self.kafka.join, _CLOSE_SECONDS + 10)
 
     async def stop(self, timeout: float = 150.0) -> None:
         self.kafka.producing = False
@@ -135,5 +182,8 @@ class MixedTraffic(Traffic):
         stored = {(tp.partition, offset) for tp, end in self._ends.items() for offset in range(end)}
         for group, consumed in self.kafka.consumed.items():
             await self.cluster.until(functools.partial(stored.issubset, consumed), f"{group} has every record", timeout)
+        await self._close_kafka_clients()
+        assert not self.kafka.problems, self.kafka.problems[:3]
+        assert not self.kafka.is_alive(), "the thread of the Kafka clients is blocked outside `Consumer.close`"
         print(f"{self.topic}: {self.kafka.acknowledged} acknowledged to Kafka producers", flush=True)
         return check(self.history.events())

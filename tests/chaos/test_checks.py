@@ -1,11 +1,13 @@
 """The service and report checks detect failures. No cluster is needed."""
 
 import asyncio
+import threading
 
 import pytest
 
 from flyq.model.ids import TopicPartition
 from tests.chaos.campaign import ALL, QUIET, Plan, phases
+from tests.chaos.kafka_traffic import Member, close_members
 from tests.chaos.reports import (
     NoReport,
     Problem,
@@ -74,3 +76,17 @@ def test_the_phases_share_the_kinds_and_the_time():
     assert (set(loaded.kinds), set(quiet.kinds)) == (set(ALL) - QUIET, QUIET)
     assert loaded.seconds + quiet.seconds == 600
     assert phases(Plan(1, ["quiet-dead"], seconds=600))[1].seconds == 600
+
+
+@pytest.mark.parametrize(("silent_seconds", "count"), [(0, 1), (60, 0)])
+def test_a_kafka_consumer_must_close_unless_librdkafka_has_deadlocked(silent_seconds, count, capsys):
+    member, released = Member("m", {"group.id": "g", "log_level": 0}), threading.Event()
+    member.polled_at += silent_seconds
+    member.closer = threading.Thread(target=released.wait)
+    try:
+        problems = close_members([member], timeout=0.01)
+    finally:
+        released.set()
+        member.consumer.close()
+    assert [line.startswith("a Kafka consumer did not close within 0.01 s: m") for line in problems] == [True] * count
+    assert ("librdkafka has deadlocked: m" in capsys.readouterr().out) == (not count)
