@@ -195,6 +195,11 @@ class Leader:
         if self.pusher.followers:
             self._store.out.partitions_to_push[self._store.id] = None
 
+    def _schedule_push_if_needed(self, now: Now) -> None:
+        """Like `_schedule_push`, but avoid the event loop iteration that most acks would otherwise cause."""
+        if self._store.id not in self._store.out.partitions_to_push and self.pusher.may_have_work(now):
+            self._schedule_push()
+
     def push_pending(self, now: Now) -> None:
         """Send the followers their pending pushes, which may combine several appends. Raises `CorruptLog` (S5)."""
         if self.serving:
@@ -224,7 +229,7 @@ class Leader:
         if pusher.followers:
             self._maybe_propose_isr(now)
             if advanced:
-                self._schedule_push()
+                self._schedule_push_if_needed(now)
         return advanced
 
     def _acks_all_offset(self) -> int:
@@ -339,7 +344,7 @@ class Leader:
             return
         if self.pusher.acknowledged(sender, incarnation, ack, now):
             self.reevaluate(now)
-        self._schedule_push()
+        self._schedule_push_if_needed(now)
 
     def flushed(self, now: Now) -> None:
         """Continue after the flushed offset has advanced."""

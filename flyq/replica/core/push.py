@@ -136,6 +136,19 @@ class Pusher:
 
     # -- sending --------------------------------------------------------------------------------------------
 
+    def may_have_work(self, now: Now) -> bool:
+        """Return False only if `push_pending` would do nothing."""
+        if self.tail:
+            return True
+        log = self._store.log
+        for progress in self.followers.values():
+            watermark, log_start = progress.last_sent_offsets
+            if progress.probing or progress.next < log.log_end_offset or log_start != log.log_start_offset:
+                return True
+            if now.seconds >= progress.next_watermark_push_at and watermark != log.high_watermark:
+                return True
+        return False
+
     def push_pending(self, now: Now) -> None:
         """Push new records and changes of the high watermark or log start offset, as flow control allows.
 

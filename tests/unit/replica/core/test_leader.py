@@ -20,7 +20,7 @@ from flyq.model.errors import (
 from flyq.records.builder import encode_batch
 from flyq.records.header import parse_header
 from flyq.replica.core.engine import ReplicationEngine
-from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, PeerFrame, pushed_batches
+from flyq.replica.core.messages import DIVERGED, GAP, NOT_READY, OK, PartitionAck, PeerFrame, pushed_batches
 from flyq.replica.core.outputs import FlushAll, MarkDamaged, Now, SetAside, Sync
 from flyq.replica.core.progress import WATERMARK_SECONDS
 from flyq.storage.producers.snapshot import decode_snapshot
@@ -178,6 +178,24 @@ def test_l3_a_steady_stream_needs_no_pushes_for_the_high_watermark(bench: Bench)
         bench.advance(WATERMARK_SECONDS * 0.6)
     bench.advance(WATERMARK_SECONDS * 0.6)
     assert [push.high_watermark for push in bench.pushes(2) if not push.data] == [1, 10]
+
+
+def test_l3_an_ack_schedules_a_push_only_if_there_is_something_to_send(bench: Bench) -> None:
+    bench.advance(WATERMARK_SECONDS)
+    scheduled = []
+    for end in (1, 2):
+        bench.produce(str(end))
+        bench.run()
+        for peer in (2, 3):
+            assert bench.pushes(peer)[-1].data
+        for peer in (2, 3):
+            ack = PartitionAck(*bench.replica.id, bench.replica.state.leader_epoch, 0, OK, end, end, 0, 0)
+            bench.replica.acknowledged(peer, bench.shared.incarnation_of(peer), ack, bench.now)
+            scheduled.append(bool(bench.shared.out.partitions_to_push))
+        bench.settle()
+        assert [push.high_watermark for push in bench.pushes(2)] == ([1] if end == 1 else [])
+    assert bench.log.high_watermark == 2
+    assert scheduled == [False, True, False, False]  # the second high watermark waits for `WATERMARK_SECONDS`
 
 
 def test_l3_a_fresh_append_is_pushed_unchanged(bench: Bench) -> None:
