@@ -46,6 +46,7 @@ _HEARTBEAT_SECONDS = 15.0
 
 M = TypeVar("M", bound=Message)
 Response = tuple[Message, memoryview]
+OnDone = Callable[[asyncio.Future[Response]], None]
 
 
 class ClientConnection(FrameConnection):
@@ -67,7 +68,7 @@ class ClientConnection(FrameConnection):
         )
         self.host = host
         self.port = port
-        self._calls: dict[int, tuple[apis.Api, asyncio.Future[Response]]] = {}
+        self._calls: dict[int, tuple[apis.Api, asyncio.Future[Response], OnDone | None]] = {}
         self._ids = itertools.count(1)
         self._handshake: bytearray | None = bytearray()
         self._upgraded: asyncio.Future[None] = loop.create_future()
@@ -144,19 +145,29 @@ class ClientConnection(FrameConnection):
     # -- calls --------------------------------------------------------------------------------------------
 
     def start_call(
-        self, api: apis.Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
+        self,
+        api: apis.Api,
+        message: Message,
+        payload: Sequence[Buffer] = (),
+        *,
+        expect_reply: bool = True,
+        on_done: OnDone | None = None,
     ) -> asyncio.Future[Response]:
         """Send a request and return a future of (response, payload), without creating a task or a timer.
 
         The future fails with the broker's error or `ConnectionLost`. With `expect_reply=False`, it completes at once.
+
+        `on_done` is a done callback for a request that expects a reply. It runs as soon as the response is read,
+        instead of in the next loop iteration, where it would wait for every timer and task that is due.
         """
         future: asyncio.Future[Response] = self._loop.create_future()
         if self._close_error is not None or self.is_closed or self.is_closing:
-            future.set_exception(self._close_error or ConnectionLost(f"the connection to {self.address} is closed"))
+            error = self._close_error or ConnectionLost(f"the connection to {self.address} is closed")
+            _fail_call(future, on_done, error)
             return future
         correlation_id = next(self._ids) & 0xFFFFFFFF
         if expect_reply:
-            self._calls[correlation_id] = (api, future)
+            self._calls[correlation_id] = (api, future, on_done)
         else:
             self._sent_acks0_write = True
             future.set_result((message, memoryview(b"")))
@@ -258,7 +269,7 @@ class ClientConnection(FrameConnection):
             elif header.kind == Kind.ERROR and self.on_refusal is not None:
                 self.on_refusal(decode_error(frame.metadata))
             return  # no caller is waiting for this frame
-        api, future = call
+        api, future, on_done = call
         if future.done():
             return
         try:
@@ -274,6 +285,11 @@ class ClientConnection(FrameConnection):
                 self.throttled_until = max(self.throttled_until, self._loop.time() + throttle_ms / 1000)
         except FlyqError as failure:  # the response is unreadable, so the request may have succeeded
             future.set_exception(type(failure)(failure.message, failure.details | {"outcome": "unknown"}))
+        if on_done is not None:
+            try:
+                on_done(future)
+            except Exception as bug:  # the other responses of this read must still be delivered
+                self._loop.call_exception_handler({"message": "a response callback failed", "exception": bug})
 
     def _fail(self, error: FlyqError) -> None:
         self._close_error = self._close_error or ConnectionLost(
@@ -368,9 +384,16 @@ class ClientConnection(FrameConnection):
             self._upgraded.exception()  # mark the exception as retrieved: `open` may no longer be waiting
         self._wake_writers()
         calls, self._calls = self._calls, {}
-        for _, future in calls.values():
+        for _, future, on_done in calls.values():
             if not future.done():
-                future.set_exception(self._close_error)
+                _fail_call(future, on_done, self._close_error)
+
+
+def _fail_call(future: asyncio.Future[Response], on_done: OnDone | None, error: FlyqError) -> None:
+    """Fail a call that got no response. `on_done` runs later, after the callbacks of the connection's `closed`."""
+    future.set_exception(error)
+    if on_done is not None:
+        future.add_done_callback(on_done)
 
 
 def _error_message(head: bytearray, body: bytearray) -> str | None:

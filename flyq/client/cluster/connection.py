@@ -42,9 +42,18 @@ class Connection(Protocol):
         ...
 
     def start_call(
-        self, api: Api, message: Message, payload: Sequence[Buffer] = (), *, expect_reply: bool = True
+        self,
+        api: Api,
+        message: Message,
+        payload: Sequence[Buffer] = (),
+        *,
+        expect_reply: bool = True,
+        on_done: Callable[[asyncio.Future[tuple[Message, memoryview]]], None] | None = None,
     ) -> asyncio.Future[tuple[Message, memoryview]]:
-        """Send a request and return a future for the response. If no reply is expected, it is already done."""
+        """Send a request and return a future for the response. If no reply is expected, it is already done.
+
+        `on_done` is called with the future as soon as the response is read, or after the connection is lost.
+        """
         ...
 
     async def drain(self) -> None:

@@ -357,7 +357,8 @@ class Sender:
         payload: list[Buffer],
     ) -> None:
         connection = request.connection
-        future = connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0)
+        on_done = functools.partial(self._on_response, broker_requests, request) if self._acks else None
+        connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0, on_done=on_done)
         broker_requests.in_flight += 1
         if self._acks == 0:
             self._acks0_connections[request.broker] = connection
@@ -365,7 +366,6 @@ class Sender:
             drained.add_done_callback(functools.partial(self._on_sent, broker_requests, request))
             return
         self._requests[request] = None
-        future.add_done_callback(functools.partial(self._on_response, broker_requests, request))
 
     def _connect(self, broker_id: int, queues: list[PartitionQueue]) -> None:
         """Connect to the broker, pausing the queues until the attempt succeeds or fails."""

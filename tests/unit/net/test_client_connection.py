@@ -11,9 +11,9 @@ import pytest
 
 from flyq.model.errors import BrokerUnreachable, ConnectionLost, NotReady, NotUpgraded, RequestTimedOut
 from flyq.model.messages.core import ApiVersionsResponse, MetadataRequest, MetadataResponse
-from flyq.net.client import ClientConnection
+from flyq.net.client import ClientConnection, Response
 from flyq.protocol import apis
-from flyq.protocol.codec import encode_message
+from flyq.protocol.codec import encode_error, encode_message
 from flyq.protocol.frame import FRAME_SIZE, Kind, pack_frame, parse_frame_header
 from tests.support.closed_port import CLOSED_ADDRESS, CLOSED_PORT
 
@@ -108,6 +108,42 @@ async def test_a_lost_connection_fails_every_call_in_flight() -> None:
                 await call
         with pytest.raises(ConnectionLost):
             await client.start_call(apis.METADATA, MetadataRequest())
+
+
+async def test_on_done_runs_while_the_response_is_read_and_its_failure_is_isolated() -> None:
+    body = encode_message(MetadataResponse("c", 1, None, [], []))
+    data = pack_frame(Kind.RESPONSE, 1, 1, 2, body) + pack_frame(Kind.ERROR, 1, 1, 3, encode_error(NotReady()))
+    outcomes: list[type] = []
+    reported: list[type] = []
+
+    def on_done(future: asyncio.Future[Response]) -> None:
+        outcomes.append(type(future.exception() or future.result()[0]))
+        raise ZeroDivisionError
+
+    loop = asyncio.get_running_loop()
+    handler = loop.get_exception_handler()
+    async with server(OPEN, [GREETING]) as port:
+        client = await ClientConnection.open("127.0.0.1", port)
+        for _ in range(2):
+            client.start_call(apis.METADATA, MetadataRequest(), on_done=on_done)
+        loop.set_exception_handler(lambda _, context: reported.append(type(context["exception"])))
+        client.get_buffer(-1)[: len(data)] = data
+        client.buffer_updated(len(data))
+        loop.set_exception_handler(handler)
+        assert outcomes == [MetadataResponse, NotReady]
+        assert reported == [ZeroDivisionError] * 2 and not client.is_closing
+        await client.aclose()
+
+
+async def test_on_done_reports_a_lost_connection_once_and_never_inside_start_call() -> None:
+    failed: asyncio.Queue[asyncio.Future[Response]] = asyncio.Queue()
+    async with server(OPEN, [GREETING]) as port:
+        client = await ClientConnection.open("127.0.0.1", port)
+        for _ in range(2):  # the first call is in flight when the connection is lost, and the second starts afterwards
+            call = client.start_call(apis.METADATA, MetadataRequest(), on_done=failed.put_nowait)
+            assert failed.empty()
+            client.abort()
+            assert await failed.get() is call and isinstance(call.exception(), ConnectionLost)
 
 
 async def test_a_call_without_a_response_times_out_and_its_late_response_is_ignored() -> None:
