@@ -196,7 +196,7 @@ class Leader:
             self._store.out.partitions_to_push[self._store.id] = None
 
     def _schedule_push_if_needed(self, now: Now) -> None:
-        """Like `_schedule_push`, but avoid the event loop iteration that most acks would otherwise cause."""
+        """Like `_schedule_push`, but only if there may be something to push, which is rare after an ack."""
         if self._store.id not in self._store.out.partitions_to_push and self.pusher.may_have_work(now):
             self._schedule_push()
 
