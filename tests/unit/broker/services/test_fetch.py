@@ -107,6 +107,18 @@ async def test_an_almost_full_response_reads_no_further(make_partition, fetch, m
     assert len(partitions[3].reads) == bool(last)
 
 
+@pytest.mark.parametrize("size", [100, 2_000_000], ids=["small", "oversized"])
+async def test_almost_full_responses_do_not_starve_a_partition_that_is_always_last(make_partition, fetch, size) -> None:
+    for number in range(3):
+        make_partition(1, number).append(*[b"x" * 1_000_000] * 3)
+    make_partition(1, 3).append(b"y" * size)
+    offsets = [0] * 4
+    for _ in range(3):
+        reply = fetch(*(wanted(offsets[n], n, max_bytes=2**20) for n in range(4)), max_bytes=3_200_000)
+        offsets = [offset + bool(r.size) for offset, r in zip(offsets, reply.message.partitions, strict=True)]
+    assert offsets[3] == 1
+
+
 async def test_several_partitions_keep_their_order_and_their_bytes(make_partition: Any, fetch: Any) -> None:
     for number in range(3):
         make_partition(1, number).append(b"%d" % number * (number + 1))
