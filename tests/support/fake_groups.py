@@ -25,6 +25,7 @@ from flyq.metadata.commands.group_commands import (
     JoinGroup,
     SetGroup,
 )
+from flyq.metadata.image.delta import groups_delta
 from flyq.metadata.image.group_image import NO_OFFSETS, GroupState
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator
@@ -102,7 +103,8 @@ class FakeGroups(Watch):
 
     def _notify_drivers(self, outcome: Outcome) -> None:
         for driver in self._drivers.values():
-            driver.changed(outcome.before, outcome.after, outcome.records)
+            change = outcome.before, outcome.after, outcome.records
+            driver.changed(*change, groups_delta(*change))
         self.notify_waiters()
 
     @property
@@ -147,7 +149,7 @@ class FakeGroups(Watch):
         """Notify every broker of a change made directly to `metadata`."""
         image = self.metadata.image
         for driver in self._drivers.values():
-            driver.changed(image, image, None)
+            driver.changed(image, image, None, groups_delta(image, image, None))
         self.notify_waiters()
 
     def fence_member(self, member: bytes, name: bytes = b"g") -> None:
