@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
+
 import pytest
 
 from flyq.metadata.controller import group_offsets
 from flyq.raft.core.leader import Leader
 from tests.sim.groups import mutants as group_mutants
 from tests.sim.raft import mutants as raft_mutants
+from tests.sim.replication import mutants as replication_mutants
 from tests.support.mutation import BrokenMutant, Edit
 
 
@@ -23,3 +26,18 @@ def test_a_stale_patch_inside_the_metadata_machine_is_reported(monkeypatch: pyte
     monkeypatch.setitem(group_mutants.MUTANTS, "stale", lambda: [(group_offsets, "_check_member_commit", lambda: 0)])
     with pytest.raises(BrokenMutant, match="TypeError"):
         group_mutants.hunt("stale", 0, 10)
+
+
+@pytest.mark.parametrize("mutants", [group_mutants, replication_mutants])
+def test_replacements_accept_the_arguments_of_the_functions_that_they_replace(mutants) -> None:
+    stale = []
+    for name, make in mutants.MUTANTS.items():
+        for owner, attribute, replacement in make():
+            original = inspect.getattr_static(owner, attribute)
+            if inspect.isfunction(original) and inspect.isfunction(replacement):
+                required = original.__code__.co_argcount - len(original.__defaults__ or ())
+                try:
+                    inspect.signature(replacement).bind_partial(*range(required))
+                except TypeError:
+                    stale.append(name)
+    assert stale == []

@@ -77,7 +77,11 @@ def p2_followers_skip_producer_state() -> Patches:
 def p2_truncation_keeps_producer_state() -> Patches:
     """P2, F5: truncation does not roll back producer state."""
     truncate = Log._truncate
-    yield Log, "_truncate", lambda self, kept, dropped, fresh, _: truncate(self, kept, dropped, fresh, self.producers)
+
+    def keep_producers(self: Log, kept: Any, dropped: Any, truncated: Any, _: Any, transactions: Any) -> None:
+        truncate(self, kept, dropped, truncated, self.producers, transactions)
+
+    yield Log, "_truncate", keep_producers
 
 
 @mutant
