@@ -9,8 +9,6 @@ from flyq.model.messages.core import ONE_BATCH, FetchPartition
 
 MAX_WAITING = 20_000
 """The limit on entries in `OversizedBatches`. The oldest are dropped."""
-MAX_SKIPPED = 4_000
-"""The limit on entries in `SkippedReads`. The oldest are dropped."""
 
 
 def partition_limit(fetch_partition: FetchPartition, size: int) -> int:
@@ -58,27 +56,6 @@ class OversizedBatches:
         _, index, key = min(waiting)
         del self._waiting[key]
         return index
-
-
-class SkippedReads:
-    """The fetch offsets at which a response ended although it had a little room left.
-
-    Most clients move the partitions that were served to the end of their next request. If a response would end at the
-    same place again, the client does not, and the remaining partitions would starve unless they are read.
-    """
-
-    def __init__(self) -> None:
-        self._skipped: dict[tuple[int, int, int], None] = {}
-
-    def skip_once(self, fetch_partition: FetchPartition) -> bool:
-        """Return whether a response may end before this partition, which it may only once for each fetch offset."""
-        key = _key(fetch_partition)
-        if key in self._skipped:
-            return False
-        self._skipped[key] = None
-        if len(self._skipped) > MAX_SKIPPED:
-            del self._skipped[next(iter(self._skipped))]
-        return True
 
 
 def _key(fetch_partition: FetchPartition) -> tuple[int, int, int]:

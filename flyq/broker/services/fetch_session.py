@@ -29,8 +29,7 @@ class FetchSession(SlotSet):
     """Slots that outlive a fetch. A slot holds one partition's state, and a fetch visits only those in `changed`."""
 
     __slots__ = (
-        "_access", "_lease_held", "_order", "by_name", "created_at", "epoch", "id", "incremental", "principal", "slots",
-        "used_at",
+        "_access", "_lease_held", "_order", "by_name", "created_at", "epoch", "id", "principal", "slots", "used_at",
     )  # fmt: skip
 
     def __init__(
@@ -44,8 +43,6 @@ class FetchSession(SlotSet):
         self.created_at = self.used_at = now
         self.epoch = NEW_SESSION
         """The epoch that the next request must have."""
-        self.incremental = False
-        """Whether the latest request is incremental."""
         self.slots: dict[tuple[int | str | bytes, int], Slot] = {}
         self._lease_held = lease_held
         self._order = 0

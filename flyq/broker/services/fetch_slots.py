@@ -95,11 +95,13 @@ class Slot:
 class SlotSet:
     """The slots of a fetch without a session. `FetchSession` extends it."""
 
-    __slots__ = ("changed", "fetch", "reader")
+    __slots__ = ("changed", "fetch", "incremental", "reader")
 
     def __init__(self, reader: Reader, partitions: Iterable[FetchPartition] = ()) -> None:
         self.reader = reader
         self.fetch: RunningFetch | None = None
+        self.incremental = False
+        """Whether the latest request is an incremental fetch of a session."""
         self.changed: dict[Slot, None] = {}
         """The slots that the next response must consider."""
         for wanted in partitions:

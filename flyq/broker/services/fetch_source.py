@@ -6,7 +6,7 @@ from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsP
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.converter import Converter
 from flyq.broker.services.divergence import check_position
-from flyq.broker.services.fetch_limits import OversizedBatches, SkippedReads
+from flyq.broker.services.fetch_limits import OversizedBatches
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.visible_reads import Reader
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
@@ -28,7 +28,6 @@ class FetchSource:
         self._metrics = context.metrics
         self.converter = Converter(lambda: context.response_size_limit())
         self.oversized = OversizedBatches()
-        self.skipped = SkippedReads()
 
     def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""

@@ -211,7 +211,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         else:
             slot.has_records = True
         slot.scanned = False
-        self._add_result(index, result)
+        self._add_result(slot, result)
         return False
 
     def _read_at(self, partition: ServedPartition, epoch: int, offset: int, size: int) -> Read | asyncio.Future[Any]:
@@ -234,8 +234,8 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             return
         self._resume_reading(index + 1)
 
-    def _add_result(self, index: int, result: Read) -> None:
-        slot, size = self._slots[index], len(result.data)
+    def _add_result(self, slot: Slot, result: Read) -> None:
+        size = len(result.data)
         if self._total_bytes and not self._fits(slot, size):
             self._discard(slot, size)
             return
@@ -248,13 +248,9 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             # Respond early, so that this data does not stay in memory during further conversions.
             if self._converted_bytes >= RESPONSE_BYTES or self._source.converter.is_busy:
                 self._respond_early()
-        elif (
-            self._total_bytes >= _LARGE_RESPONSE_BYTES
-            and self._max_bytes - self._total_bytes < size // 2
-            and index + 1 < len(self._slots)
-            and self._source.skipped.skip_once(self._slots[index + 1].wanted)
-        ):
-            # The next partition probably has equally large batches. Its first would be read only to be discarded.
+        elif self._total_bytes >= max(_LARGE_RESPONSE_BYTES, self._max_bytes - size // 2) and self._set.incremental:
+            # The next partition probably has equally large batches, so its first would be read only to be discarded.
+            # Only a session rotates its partitions. Without one, the same partitions could be left out every time.
             self._respond_early()
 
     def _respond_early(self) -> None:

@@ -97,16 +97,6 @@ async def test_an_error_ends_the_wait_of_all(partition: Any, fetch: Any) -> None
     assert [r.error for r in reply.message.partitions] == [0, UnknownTopicId.code, OffsetOutOfRange.code]
 
 
-@pytest.mark.parametrize(("max_bytes", "last"), [(3_200_000, 0), (4_000_000, 1_000_000)])
-async def test_an_almost_full_response_reads_no_further(make_partition, fetch, max_bytes, last) -> None:
-    partitions = [make_partition(1, number) for number in range(4)]
-    for partition in partitions:
-        partition.append(b"x" * 1_000_000)
-    reply = fetch(*(wanted(0, n, max_bytes=2**20) for n in range(4)), max_bytes=max_bytes)
-    assert [result.size for result in reply.message.partitions] == [1_000_000] * 3 + [last]
-    assert len(partitions[3].reads) == bool(last)
-
-
 @pytest.mark.parametrize("size", [100, 2_000_000], ids=["small", "oversized"])
 async def test_almost_full_responses_do_not_starve_a_partition_that_is_always_last(make_partition, fetch, size) -> None:
     for number in range(3):

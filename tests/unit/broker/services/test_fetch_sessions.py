@@ -150,6 +150,15 @@ async def test_partitions_take_turns(client: Client, partitions: list[Partition]
     assert served == [[0], [1], [2]] * 2
 
 
+async def test_an_almost_full_response_reads_no_further(client: Client, partitions: list[Partition]) -> None:
+    for partition in partitions:
+        partition.append(b"x" * 1_048_576)
+        partition.reads.clear()
+    assert [number for number, size in sizes(client.send(max_bytes=2_200_000)) if size] == [0, 1]
+    assert sum(len(partition.reads) for partition in partitions) == 2
+    assert [number for number, size in sizes(client.send(max_bytes=2_200_000)) if size] == [2, 0]
+
+
 async def test_the_next_request_ends_a_waiting_fetch(client: Client, partitions: list[Partition]) -> None:
     partitions[0].cold = cold = asyncio.get_running_loop().create_future()
     partitions[0].append(b"abc")
