@@ -37,7 +37,7 @@ REBUILD_MIN_BYTES = 8 * MIB
 """A log is rebuilt once it exceeds both this size and three times its size after the last rebuild."""
 RETRY_SECONDS = 1.0
 PAUSE_PER_CHANGE_SECONDS = 0.001
-MAX_PAUSE_SECONDS = 0.05
+MAX_PAUSE_SECONDS = 0.2
 """After a write, the writer pauses in proportion to the number of changes. Frequent commits thus share a write."""
 MERGE_FROM_CHANGES = 6
 """From this many changes of one partition in a write, they share batches. With fewer, each change has its own batch."""
