@@ -33,6 +33,9 @@ from tests.sim.raft.config import MS, SECOND, Swarm, swarm
 from tests.sim.raft.node import Node
 from tests.support.sim_filesystem import SimulatedCrash
 
+MAX_RECOVERY_STEPS = 500_000
+"""A bug can multiply messages, so that simulated time almost stops. A recovery normally takes a few thousand steps."""
+
 
 class Cluster:
     """A Raft cluster. `step` handles one event: a message, a completed write, a tick, a proposal or a fault."""
@@ -478,10 +481,12 @@ class Cluster:
             node.slow_until = 0
             for other in self.nodes:
                 self.dial(node, other)
-        until = self.now + 60 * SECOND
+        until, last_step = self.now + 60 * SECOND, self.steps + MAX_RECOVERY_STEPS
         proposed = False
         while self.now < until:
             self.step()
+            if self.steps > last_step:
+                raise Violation(f"no liveness: the nodes exchange messages without recovering: {self.describe()}")
             if self.steps % 50 == 0 and self._has_recovered():
                 if proposed:
                     self.checker.at_end()
