@@ -60,10 +60,18 @@ class Results(msgspec.Struct):
         name, session = str(row), len(self.sessions)
         if name not in self.rows or self.rows[name].session != session:
             self.rows[name] = RowResult(session)
+            self._drop_unused_sessions()
         if isinstance(outcome, str):
             self.rows[name].errors.append(outcome)
         else:
             self.rows[name].samples.append({metric: round(value, 3) for metric, value in outcome.items()})
+
+    def _drop_unused_sessions(self) -> None:
+        used = {result.session for result in self.rows.values()}
+        unused = [number for number in range(1, len(self.sessions) + 1) if number not in used]
+        self.sessions = [session for number, session in enumerate(self.sessions, 1) if number in used]
+        for result in self.rows.values():
+            result.session -= sum(number < result.session for number in unused)
 
     def median(self, row: Row, metric: str) -> float | None:
         return self.rows[str(row)].median(metric) if str(row) in self.rows else None

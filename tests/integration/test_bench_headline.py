@@ -94,6 +94,15 @@ def test_a_target_uses_the_median_and_the_best_reference(metric: str, own: float
     assert target_line(results, target)[-1].endswith("separate sessions, incomplete")
 
 
+def test_a_session_is_dropped_when_its_last_row_is_replaced() -> None:
+    results = Results()
+    for command, row in (("first", OWN), ("second", KAFKA), ("third", OWN), ("fourth", OWN)):
+        results.sessions.append(Session(command, {}, {}))
+        results.add(row, {"rate": 1})
+    assert [session.command for session in results.sessions] == ["second", "fourth"]
+    assert [results.rows[str(row)].session for row in (KAFKA, OWN)] == [1, 2]
+
+
 def test_the_pages_list_every_target(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "docs" / "benchmarks", tmp_path, dirs_exist_ok=True)
     results = Results([Session("bench", describe_machine(tmp_path), {"commit": "abc123"})])
