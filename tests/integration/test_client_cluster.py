@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -14,6 +13,7 @@ from flyq import TopicPartition
 from flyq.client.api import Client
 from flyq.model import errors as e
 from flyq.protocol import apis
+from tests.support.closed_port import reserve_port
 from tests.support.fake_broker import DROP, HANG, Events, FakeBroker
 
 
@@ -33,9 +33,7 @@ async def client(broker: FakeBroker) -> AsyncIterator[Client]:
 @pytest.fixture
 def unused_address() -> str:
     """A loopback address with no listener."""
-    with socket.socket() as reserved:
-        reserved.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{reserved.getsockname()[1]}"
+    return f"127.0.0.1:{reserve_port()}"
 
 
 # -- reaching a cluster -----------------------------------------------------------------------------------

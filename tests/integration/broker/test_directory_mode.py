@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import socket
 from pathlib import Path
 
 import pytest
@@ -13,14 +11,14 @@ from flyq.app.broker import Broker
 from flyq.app.config import BrokerConfig
 from flyq.app.config_cluster import ClusterSection, PeerSection
 from flyq.host.os_filesystem import OsFileSystem
+from flyq.host.ports import free_ports
 from flyq.model.errors import ConfigError, CorruptState
 from flyq.raft.store.member_store import MemberStore
 from tests.integration.broker.conftest import Rig
 
 
 def in_cluster(config: BrokerConfig, size: int, cluster_id: str = "c") -> BrokerConfig:
-    with contextlib.ExitStack() as stack:
-        ports = [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * size)]
+    ports = free_ports(2 * size)
     return replace(
         config,
         broker=replace(config.broker, cluster_id=cluster_id),
