@@ -246,8 +246,8 @@ async def test_no_leader_until_the_deadline() -> None:
 async def test_retries_stop_before_a_distant_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_consensus, "LEADER_WAIT_SECONDS", 0.05)
     pair = Pair()
-    pair.calls.script = [NotLeader("nobody leads")] * 100
-    with pytest.raises(NotAvailable, match="broker 2: nobody leads"):
+    pair.calls.script = [NotLeader("there is no leader")] * 100
+    with pytest.raises(NotAvailable, match="broker 2: there is no leader"):
         await pair.consensus.propose(b"x", soon(60))
     assert pair.other.commands == []
 

@@ -69,7 +69,7 @@ async def test_command_outcomes_are_only_logged(caplog: pytest.LogCaptureFixture
         assert isinstance(decoded, DeleteTopic)
         seen.append(decoded.topic_id)
         if decoded.topic_id == 1:
-            raise NotAvailable("nobody leads")
+            raise NotAvailable("there is no leader")
         return Applied(1, Outcome(error_reply(UnknownTopicId("gone")), (), image, image))
 
     proposals = Proposals(propose)
@@ -77,7 +77,7 @@ async def test_command_outcomes_are_only_logged(caplog: pytest.LogCaptureFixture
         proposals(DeleteTopic(topic_id))
     await asyncio.gather(*proposals._tasks)
     assert seen == [1, 2]
-    assert "DeleteTopic was not confirmed: nobody leads" in caplog.text
+    assert "DeleteTopic was not confirmed: there is no leader" in caplog.text
     assert "DeleteTopic was refused: gone" in caplog.text
 
 

@@ -110,7 +110,7 @@ async def test_a_used_incarnation_number_is_raised(caplog: pytest.LogCaptureFixt
     assert "a later incarnation of broker 1, number 7: this data directory is outdated" in caplog.text
 
 
-@pytest.mark.parametrize("error", [NotAvailable("nobody leads"), OutcomeUnknown("lost")])
+@pytest.mark.parametrize("error", [NotAvailable("there is no leader"), OutcomeUnknown("lost")])
 async def test_registration_is_retried_until_applied(error: FlyqError) -> None:
     world = World()
     world.script = [error, type(error)(error.message)]
@@ -132,9 +132,9 @@ async def test_the_reason_for_waiting_is_reported() -> None:
         return applied
 
     joining._propose = watching
-    world.script = [NotAvailable("nobody leads")]
+    world.script = [NotAvailable("there is no leader")]
     await joining.join(ENDPOINTS, None, OpenReport())
-    assert seen[1] == "nobody leads"
+    assert seen[1] == "there is no leader"
 
 
 @pytest.mark.parametrize("error", [StorageFailed("eio"), InvalidRequest("no")])

@@ -109,7 +109,7 @@ async def test_refusals_are_reported(driver: GroupDriver, consensus: FakeConsens
     consensus.response = (NotOwner.code, 3)
     done = await driver.commit(commit(), whole, 5)
     assert isinstance(done.outcomes[0].error, NotOwner)
-    consensus.response = NotAvailable("nobody leads")
+    consensus.response = NotAvailable("there is no leader")
     with pytest.raises(NotAvailable):
         await driver.commit(commit(), whole, 5)
 
@@ -185,7 +185,7 @@ async def test_without_a_leader_repeated_removals_do_not_pile_up() -> None:
 
     await leave(50)
     assert len(proposals) == 1
-    proposals[0].set_exception(NotAvailable("nobody leads"))
+    proposals[0].set_exception(NotAvailable("there is no leader"))
     await asyncio.sleep(0.01)
     await leave(50)
     assert len(proposals) == 2

@@ -80,6 +80,6 @@ def test_a_broker_isolated_from_its_cluster_is_not_ready() -> None:
     facts = changed(membership_problems=["the cluster counts this broker as gone"])
     assert not_alive(facts) == []
     assert not_ready(facts) == ["the cluster counts this broker as gone"]
-    starting = changed(started=False, membership_problems=["it is not registered: nobody leads"])
-    assert not_ready(starting) == ["the broker is starting", "it is not registered: nobody leads"]
+    starting = changed(started=False, membership_problems=["it is not registered: there is no leader"])
+    assert not_ready(starting) == ["the broker is starting", "it is not registered: there is no leader"]
     assert not_ready(changed(stopping=True, membership_problems=["x"])) == ["the broker is shutting down"]
