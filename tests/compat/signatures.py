@@ -24,7 +24,10 @@ from flyq.cli.root import root
 from flyq.telemetry.catalogue import METRICS
 
 # FlyQ creates these objects, so their constructors are private.
-NO_CONSTRUCTOR = {"Admin", "Client", "Connection", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"}
+NO_CONSTRUCTOR = {
+    *("Admin", "Client", "Connection", "Consumer", "Delivery", "GroupConsumer", "Producer", "SendResults"),
+    "Transaction",
+}
 NAME_ONLY = ("flyq.replica.partition.Partition", "flyq.testing.pytest_plugin.")
 SPECIAL_METHODS = {f"__{name}__" for name in ("aenter", "aiter", "await", "call", "enter", "getitem", "iter", "len")}
 
@@ -62,9 +65,19 @@ def parameters(target: Any) -> list[str]:
     return found
 
 
+def literal_values(alias: Any) -> list[object]:
+    if typing.get_origin(alias) is typing.Literal:
+        return list(typing.get_args(alias))
+    return [value for member in typing.get_args(alias) for value in literal_values(member)]
+
+
 def python_entries(path: str) -> Iterator[Entry]:
     target = pkgutil.resolve_name(path)
-    if not inspect.isclass(target):
+    if values := literal_values(target):
+        yield path, [f"-{value}?" for value in values]
+    elif typing.is_typeddict(target):
+        yield path, [f"-{key}" + "?" * (key in target.__optional_keys__) for key in target.__annotations__]
+    elif not inspect.isclass(target):
         yield path, parameters(target)
     elif issubclass(target, enum.Enum):
         yield from ((f"{path}.{member.name}", []) for member in target)

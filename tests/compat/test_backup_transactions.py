@@ -1,4 +1,4 @@
-"""A released backup client works with today's brokers until transactions are in use, and is then refused (T12)."""
+"""The backup client of 0.2.0 works with today's brokers until transactions are in use, and is then refused (T12)."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.versions import KAFKA_RELEASES, Version, on_releases
+from tests.compat.versions import Version, on_releases
 from tests.support.backups import back_up, broker, contents, restore
 from tests.support.raw_transactions import transaction_writer
 
-pytestmark = on_releases(*KAFKA_RELEASES)
+pytestmark = on_releases("0.2.0")
 
 
 async def test_released_client_never_takes_or_reads_half_a_transaction(

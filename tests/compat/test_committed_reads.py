@@ -1,10 +1,10 @@
-"""Released clients, which know nothing of transactions, read only committed records and reach the end (T10)."""
+"""Released clients, even those without transactions, read only committed records and reach the end (T10)."""
 
 import json
 from pathlib import Path
 
 import flyq
-from tests.compat.versions import Version
+from tests.compat.versions import TRANSACTION_RELEASES, Version
 from tests.support.kafka import kafka_broker
 from tests.support.raw_transactions import COMMITTED, END, transaction_writer
 
@@ -15,7 +15,8 @@ async def test_released_clients_read_committed_records(release: Version, tmp_pat
         await writer.write("one", b"open")
         offsets = [offset for offset, _ in COMMITTED]
         found = json.loads(await release.run("committed_reader", broker.address))
-        assert found == {"end": END, "forwards": offsets, "backwards": offsets, "lookup": offsets, "lag": 0}
+        lag = int(release.name in TRANSACTION_RELEASES)  # earlier clients cannot see the open record
+        assert found == {"end": END, "forwards": offsets, "backwards": offsets, "lookup": offsets, "lag": lag}
         printed = await release.run("flyq", "consume", "t", "-o", "start", "-e", "-b", broker.address)
         assert printed.encode().split() == [value for _, value in COMMITTED]
         await writer.finish("one", commit=False)

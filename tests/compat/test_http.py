@@ -10,10 +10,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.deployment import deploy, replace
 from tests.compat.test_public_api import pinned
-from tests.compat.versions import CURRENT, Version
+from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, Version
 from tests.support.cluster import ProcessCluster
 
-ARGUMENTS = {"{name}": "orders", "{group:[^/]+}": "billing", "/lookup": "/lookup?field=key&value=k1"}
+ARGUMENTS = {
+    "{name}": "orders",
+    "{group:[^/]+}": "billing",
+    "{id:[^/]+}": "transfers",
+    "/lookup": "/lookup?field=key&value=k1",
+}
 STREAMS = {"/v1/binary", "/v1/live"}
 
 
@@ -48,6 +53,10 @@ async def observe(release: Version, cluster: ProcessCluster) -> set[str]:
 async def test_fields_and_series_remain(release: Version, tmp_path: Path) -> None:
     async with deploy(release, tmp_path, "standalone") as cluster:
         await release.run("application", "populate", tmp_path)
+        if release.name in TRANSACTION_RELEASES:
+            client = await cluster.client()
+            async with client.producer(transactional_id="transfers") as producer, producer.transaction():
+                await producer.send("orders", b"{}", key=b"k1")
         # Some series exist only after activity, so both versions are observed after a restart.
         await replace(cluster, release, cluster.nodes[1])
         admin = (await cluster.client()).admin

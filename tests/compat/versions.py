@@ -19,9 +19,12 @@ from tests.support.commands import ROOT, environment
 RELEASES = {
     "0.1.0": "bc789f83d479341dafe3b8af5cef83f9604a4964",
     "0.2.0": "c8ffd932d52587c30ff4dcc683cecb1eced34e09",
+    "0.3.0": "7d6892e8d13e2134ef81e83194a3f3410c5bf388",
 }
 KAFKA_RELEASES = list(RELEASES)[1:]
 """The releases with the Kafka listener, reassignments, `cluster grow` and backups."""
+TRANSACTION_RELEASES = list(RELEASES)[2:]
+"""The releases with transactions, backups with history and the Helm chart."""
 HERE = Path(__file__).parent
 TIMEOUT = 180
 
