@@ -83,6 +83,14 @@ class File(Protocol):
         ...
 
 
+class OverwritableFile(Protocol):
+    """A small file of a fixed size that is rewritten in place. It is closed when its last reference is dropped."""
+
+    def overwrite(self, data: bytes) -> None:
+        """Write `data` at the start of the file, without a sync. A power failure can leave old or invalid contents."""
+        ...
+
+
 class MappedFile(Protocol):
     """A read-only memory map. The file must not be truncated while it is mapped."""
 
@@ -108,6 +116,10 @@ class FileSystem(Protocol):
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         """Open a file for reading and appending, creating it if needed. With `exclusive`, it must not exist."""
+        ...
+
+    def open_overwrite(self, path: str) -> OverwritableFile:
+        """Open a file for overwriting, creating it if needed."""
         ...
 
     def open_read(self, path: str) -> File:

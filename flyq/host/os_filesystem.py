@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 
 from flyq.host import accelerator
 from flyq.host.fair_turns import yield_gil
-from flyq.host.filesystem import Buffer, DirectoryLock, DiskUsage, File, FileTimes, MappedFile
+from flyq.host.filesystem import Buffer, DirectoryLock, DiskUsage, File, FileTimes, MappedFile, OverwritableFile
 from flyq.model.errors import DataFolderLocked
 from flyq.model.limits import GIB
 
@@ -81,6 +81,9 @@ class OsFile:
         if len(buffers) > _IOV_MAX:
             buffers = [b"".join(buffers)]
         return os.writev(self._fd, buffers)
+
+    def overwrite(self, data: bytes) -> None:
+        os.pwrite(self._fd, data, 0)
 
     def start_write_back(self, offset: int) -> None:
         """Have Linux start writing the data from `offset` on, which shortens a later `sync`."""
@@ -202,6 +205,9 @@ class OsFileSystem:
 
     def open_append(self, path: str, *, exclusive: bool = False) -> File:
         return OsFile(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | (os.O_EXCL if exclusive else 0))
+
+    def open_overwrite(self, path: str) -> OverwritableFile:
+        return OsFile(path, os.O_WRONLY | os.O_CREAT)
 
     def open_read(self, path: str) -> File:
         return OsFile(path, os.O_RDONLY)

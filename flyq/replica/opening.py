@@ -54,6 +54,8 @@ def log_open_report(report: OpenReport) -> None:
 
 def _log_truncations(logs: Mapping[PartitionId, Log]) -> None:
     for log in logs.values():
+        if log.report.loss:
+            _log.error("%s may have lost acknowledged records: %s", log.directory, log.report.loss)
         if log.report.truncated_bytes:
             _log.warning(
                 "%s: truncated %d bytes after offset %d: %s%s",

@@ -181,6 +181,7 @@ class LogManager:
             # Checkpoint now. If a log lost records, new ones will reuse their offsets, and a later restart must not
             # apply the old high watermark to those new records.
             self._recovery_points.write(self._open_logs_by_id())
+            incarnation_tracker.mark_recovered()
             return report
 
     def _flush_after_crash(self, flush: Callable[[str], None], path: str) -> None:
@@ -202,10 +203,21 @@ class LogManager:
         report: OpenReport,
         directory_synced: bool,
     ) -> None:
+        tracker, marker_lock = self._state().incarnation_tracker, threading.Lock()
+
+        def mark_lossy(partition: PartitionId) -> None:
+            with marker_lock:  # not `_lock`, which the thread that waits for these workers holds
+                tracker.lossy.add([partition])
+
         def open_one(partition: PartitionId) -> Log | EngineError:
             try:
-                point = self._recovery_points.saved_point(partition)
-                return self._open_log(partition, *assigned[partition], point, directory_synced=directory_synced)
+                return self._open_log(
+                    partition,
+                    *assigned[partition],
+                    self._recovery_points.saved_point(partition),
+                    directory_synced=directory_synced,
+                    on_loss=partial(mark_lossy, partition),
+                )
             except (CorruptLog, CorruptState, ForeignFolder) as error:
                 return error
 
@@ -224,6 +236,7 @@ class LogManager:
         recovery: RecoveryPoint,
         *,
         directory_synced: bool,
+        on_loss: Callable[[], None] | None = None,
     ) -> Log:
         created_ms = self._identities[partition].created_ms if partition in self._identities else 0
         return Log.open(
@@ -235,6 +248,8 @@ class LogManager:
             recovery=recovery,
             cache=self._cache,
             directory_synced=directory_synced,
+            power_failed=self._state().incarnation_tracker.power_failed,
+            on_loss=on_loss,
         )
 
     # -- while running ------------------------------------------------------------------------------------

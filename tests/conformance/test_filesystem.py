@@ -39,6 +39,17 @@ def write_file(volume: Volume, name: str, data: bytes) -> str:
     return path
 
 
+def test_a_file_is_overwritten_in_place(volume: Volume) -> None:
+    path = f"{volume.root}/a"
+    file = volume.fs.open_overwrite(path)
+    file.overwrite(b"one")
+    file.overwrite(b"two")
+    again = volume.fs.open_overwrite(path)
+    assert volume.fs.read_bytes(path) == b"two"
+    again.overwrite(b"six")
+    assert volume.fs.read_bytes(path) == b"six"
+
+
 def test_appends_are_sequential_and_reads_are_positional(volume: Volume) -> None:
     file = volume.fs.open_append(f"{volume.root}/a")
     assert file.size() == 0

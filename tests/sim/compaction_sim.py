@@ -449,9 +449,17 @@ class CompactionSim:
 
     def reopen(self, candidates: Sequence[Candidate], survived: bool) -> None:
         log = Log.open(
-            self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=RecoveryPoint(), cache=self.cache()
+            self.fs,
+            DIRECTORY,
+            IDENTITY,
+            self.config,
+            self.clock,
+            recovery=RecoveryPoint(),
+            cache=self.cache(),
+            power_failed=not survived,
         )
         self.fs.crash_at(None)
+        assert not log.report.loss, f"B3: a crash was reported as corruption: {log.report}"
         self.log = log
         self.trace.append(f"  opened: {log.log_start_offset} to {log.log_end_offset}, {log.report}")
         problems = []

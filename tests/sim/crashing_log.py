@@ -90,8 +90,18 @@ class CrashingLog:
     def reopen(self, outcomes: Sequence[Outcome], cache_survived: bool) -> None:
         """Open the log, identify the matching outcome, and check the log against it."""
         point = self.rng.choice((self.recovery_points[-1], self.rng.choice(self.recovery_points), RecoveryPoint()))
-        log = Log.open(self.fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=point, cache=self.cache())
+        log = Log.open(
+            self.fs,
+            DIRECTORY,
+            IDENTITY,
+            self.config,
+            self.clock,
+            recovery=point,
+            cache=self.cache(),
+            power_failed=not cache_survived,
+        )
         self.fs.crash_at(None)
+        assert not log.report.loss, f"B3: a crash was reported as corruption: {log.report}"
         start, end = log.log_start_offset, log.log_end_offset
         self.trace.append(f"  opened: {start} to {end}, {log.report}")
         fitting = [outcome for outcome in outcomes if outcome.admits(start, end, cache_survived)]

@@ -219,6 +219,7 @@ class ManagerSim:
         recovered_ends = {}
         for partition, log in self.manager.logs.items():
             owned, end = self.owned[partition], log.log_end_offset
+            assert not log.report.loss, f"B3: a crash was reported as corruption: {log.report}"
             assert end <= owned.end + 1
             assert end >= owned.flushed, f"I16: {partition} ends at {end}, {owned.flushed} were flushed"
             if end < owned.stored_end:

@@ -70,28 +70,29 @@ _PASS, _FILTER = "flyq.storage.compaction.cleaner.CompactionPass", "flyq.storage
 MUTANTS: dict[str, tuple[str, Any, int]] = {
     "the LSO is the high watermark": (f"{_LOG}.last_stable_offset", Log.high_watermark, 0),
     "markers have sequence numbers": (f"{_LOG}._fold", lambda log, h, at: _fold(log, h, at) or is_marker(h), 0),
-    "the state file omits transactions": (f"{_LOG}._save_transactions", save_without_state, 0),
+    "the state file omits transactions": (f"{_LOG}._save_transactions", save_without_state, 1),
+    "the flushed end is not saved": ("flyq.storage.log.flushed_end.FlushedEndWriter.write", no_op, 0),
     "lost files are not rebuilt": (f"{_FILES}.TransactionLoader._replay", no_op, 0),
-    "open transactions are not restored": (f"{_FILES}.LogTransactions.resume", no_op, 0),
+    "open transactions are not restored": (f"{_FILES}.LogTransactions.resume", no_op, 1),
     "an abort is dropped with its first batch": (f"{_FILES}.LogTransactions.forget_below", forget_by_first_offset, 9),
     "a forgotten abort counts as a commit": (
         f"{_FILES}.LogTransactions.forget_below",
         lambda state, offset: state.aborted.forget_below(offset),
-        1,
+        4,
     ),
-    "aborted batches survive compaction": (f"{_PASS}._is_discarded", no_op, 2),
+    "aborted batches survive compaction": (f"{_PASS}._is_discarded", no_op, 7),
     "aborted keys replace committed ones": (f"{_PASS}._map_batch", map_aborted_keys, 7),
     "survivors stay transactional": (
         f"{_FILTER}.CompactionFilter._resolve",
         lambda self, header, batch: self._emit(header, batch, unchanged=True),
-        2,
+        7,
     ),
     "markers expire at once": (
         f"{_FILTER}.CompactionFilter._filter_marker",
         lambda self, header, batch: self._extend_hole(header),
-        2,
+        7,
     ),
-    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 27),
+    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 25),
 }
 """What each mutant replaces, its replacement, and a seed that is known to detect it."""
 

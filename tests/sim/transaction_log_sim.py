@@ -8,6 +8,7 @@ Checked after every step and every start, in addition to the checks of `compacti
 - the last stable offset stops at the first undecided batch, and no further back than its transaction's first;
 - a batch that was read earlier is never given the wrong outcome;
 - compaction leaves undecided batches alone and no transactional batch behind;
+- the loss of a flushed tail is reported, and a crash never is;
 - a marker is removed only after its retention, and below the tombstone horizon.
 """
 
@@ -16,15 +17,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from flyq.model.errors import NotReady, StorageFull
+from flyq.model.errors import CorruptLog, NotReady, StorageFull
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, BatchHeader, parse_header, seal
 from flyq.records.markers import is_marker, is_transactional_data, marker_batch
 from flyq.records.message import StoredRecord
 from flyq.storage.compaction.cleaner import CompactionPass
+from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log.log import Log
 from tests.sim.compaction_model import CompactedModel, LogContents, Transaction, WrittenBatch, compaction_problem
-from tests.sim.compaction_sim import DIRECTORY, Candidate, CompactionSim
+from tests.sim.compaction_sim import DIRECTORY, IDENTITY, Candidate, CompactionSim
 
 
 def unmarked(model: CompactedModel) -> dict[Transaction, int]:
@@ -54,7 +56,7 @@ class TransactionLogSim(CompactionSim):
 
     def operations(self) -> list[tuple[int, Callable[[], None]]]:
         extra = [(5, self.damage_transaction_files), (3, self.fill_disk), (3, self.restart), (4, self.truncate)]
-        return [*super().operations(), *extra, (3, self.roll), (2, self.roll_and_truncate)]
+        return [*super().operations(), *extra, (3, self.roll), (2, self.roll_and_truncate), (2, self.lose_flushed_tail)]
 
     def compact(self) -> None:
         if self.compacts:
@@ -142,6 +144,19 @@ class TransactionLogSim(CompactionSim):
             if replacement := self.rng.choice((b"", b"", data[: len(data) // 2], flipped, old, old, other)):
                 self.fs.open_append(path).append([replacement])
         self.reopen([Candidate(self.model, self.model.end)], survived=True)
+
+    def lose_flushed_tail(self) -> None:
+        """On a copy of the machine, remove the end of the flushed log. Recovery must notice (B3)."""
+        active = self.log.segments[-1]
+        if not (self.log.has_transactions and active.size):
+            return
+        self.sync()
+        path, fs = f"{DIRECTORY}/{active.base_offset:020d}.log", self.fs.fork(self.rng.getrandbits(32))
+        fs.kill()
+        fs.open_append(path).truncate(self.rng.choice((0, self.rng.randrange(active.size))))
+        with suppress(CorruptLog):
+            log = Log.open(fs, DIRECTORY, IDENTITY, self.config, self.clock, recovery=RecoveryPoint())
+            assert log.report.loss, f"B3: the loss from {log.log_end_offset} to {active.next_offset} was not noticed"
 
     def fill_disk(self) -> None:
         """Roll, or stop and start, on a nearly full disk."""

@@ -50,6 +50,20 @@ class SimFile:
             "append", self.path, lambda: write(room), lambda rng: write(rng.randint(0, room)), partial_on_error=True
         )
 
+    def overwrite(self, data: bytes) -> None:
+        node = self._writable_node(errno.EBADF)
+        growth = max(0, len(data) - len(node.live))
+        if self._machine.room(growth) < growth:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+
+        def write() -> None:
+            # As two changes, so that a power failure can leave any earlier version, an empty file or a torn one.
+            contents = data + node.live[len(data) :]
+            node.truncate(0)
+            node.append(contents)
+
+        self._machine.step("overwrite", self.path, write)
+
     def truncate(self, size: int) -> None:
         node = self._writable_node(errno.EINVAL)
         if any(size < mapped for mapped in node.map_sizes):

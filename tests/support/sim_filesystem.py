@@ -21,7 +21,7 @@ import errno
 import os
 from contextlib import suppress
 
-from flyq.host.filesystem import DirectoryLock, DiskUsage, File, FileTimes, MappedFile
+from flyq.host.filesystem import DirectoryLock, DiskUsage, File, FileTimes, MappedFile, OverwritableFile
 from flyq.model.errors import DataFolderLocked
 from flyq.model.limits import GIB
 from tests.support.sim_disk import DirNode, FileNode, Node
@@ -58,6 +58,11 @@ class SimFileSystem(SimMachine):
             if isinstance(node, DirNode):
                 raise OSError(errno.EISDIR, os.strerror(errno.EISDIR), path)
             return SimFile(self, path, node, writable=True)
+
+    def open_overwrite(self, path: str) -> OverwritableFile:
+        file = self.open_append(path)
+        assert isinstance(file, SimFile)
+        return file
 
     def _create(self, directory: DirNode, name: str, path: str) -> FileNode:
         if not self.room(1):

@@ -93,8 +93,8 @@ class SimMachine:
     def fail(self, kind: str, nth: int = 1, error: int = errno.EIO, path: str = "") -> None:
         """Fail the `nth` next operation of `kind` on a path that contains `path`, once, with `error`.
 
-        Kinds: append, truncate, sync, create, mkdir, rename, unlink, sync_dir, sync_all, write_back, read, open, map
-        and list.
+        Kinds: append, overwrite, truncate, sync, create, mkdir, rename, unlink, sync_dir, sync_all, write_back, read,
+        open, map and list.
         """
         self._faults.append((nth, _Fault(kind, path, error)))
 

@@ -34,6 +34,8 @@ directory as replaced, but it never treats an outdated directory as valid."""
 class Incarnation(msgspec.Struct, frozen=True):
     """An incarnation's number and nonce, and the identity of the boot and mount in which it ran.
 
+    After a power failure, `boot` stays empty until the logs are recovered.
+
     `tried` lists the incarnations, as (number, nonce), that the controller may have on record for this broker: the last
     one whose registration was confirmed, and all later ones. If the controller's record is not among them, the data
     directory was replaced or restored from a backup (B1).
@@ -73,9 +75,9 @@ class IncarnationTracker:
             if marker.damaged:
                 self.notes.append(f"{marker.path} is damaged: every partition is treated as listed in it")
         # Within one boot and mount, unflushed writes survive a process crash in the page cache.
-        cache_survived = previous.boot == self._boot
-        lost = frozenset() if self.was_clean or cache_survived else self.unflushed.partitions
-        self.lossy.add(lost)
+        self.power_failed = bool(all_partitions) and not self.was_clean and previous.boot != self._boot
+        """Whether the logs may have lost unflushed writes, and have not been recovered since."""
+        self.lossy.add(self.unflushed.partitions if self.power_failed else ())
         self._current = previous
         self.raise_incarnation(0)
         self._remove_clean_file()
@@ -100,8 +102,14 @@ class IncarnationTracker:
         number = max(self._current.incarnation, above) + 1
         nonce = self._random_bytes(16)
         tried = (*self._current.tried, (number, nonce))[-MAX_TRIED_INCARNATIONS:]
-        self._replace(Incarnation(number, self._boot, nonce, tried))
+        self._replace(Incarnation(number, "" if self.power_failed else self._boot, nonce, tried))
         return number
+
+    def mark_recovered(self) -> None:
+        """Record that the logs are recovered, so that a power failure no longer explains an invalid tail (S4)."""
+        if self.power_failed:
+            self._replace(msgspec.structs.replace(self._current, boot=self._boot))
+            self.power_failed = False
 
     def mark_registered(self) -> None:
         """Record that this incarnation is registered, and drop the earlier ones, which can no longer register."""

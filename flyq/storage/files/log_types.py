@@ -53,8 +53,9 @@ class RecoveryReport(msgspec.Struct):
     truncated_bytes: int = 0
     truncation_reason: str = ""
     saved_tail_path: str = ""
-    """The file that holds the truncated tail, if intact batches followed the first invalid batch. The tail is saved
-    because corruption cannot be distinguished from a power failure that persisted pages out of order."""
+    """The file that holds the truncated tail, if intact batches followed the first invalid batch."""
+    loss: str = ""
+    """Why the log may have lost acknowledged records (B3). Empty if a crash explains the state of its tail."""
     rebuilt: list[str] = msgspec.field(default_factory=list)
     """Index, epoch or state files that were rebuilt from the log."""
     removed: list[str] = msgspec.field(default_factory=list)
@@ -63,7 +64,7 @@ class RecoveryReport(msgspec.Struct):
     @property
     def made_repairs(self) -> bool:
         """Whether recovery did anything that an operator should know about."""
-        return bool(self.truncated_bytes or self.rebuilt)
+        return bool(self.truncated_bytes or self.loss or self.rebuilt)
 
 
 class SegmentInfo(NamedTuple):

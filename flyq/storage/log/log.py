@@ -63,6 +63,7 @@ from flyq.storage.files.log_types import (
     SegmentDescription,
     SegmentInfo,
 )
+from flyq.storage.log.flushed_end import FlushedEndWriter
 from flyq.storage.log.index_manager import IndexManager
 from flyq.storage.log.log_state import (
     NO_TRANSACTIONS,
@@ -165,6 +166,7 @@ class Log:
         self._state = state = recovered.state
         self._range = OffsetRange(state.log_start_offset, recovered.segments[-1].next_offset)
         self._flushed = self._range.end
+        self._flushed_end = FlushedEndWriter(fs, cache, directory)
         self._high_watermark = state.high_watermark
         self._high_watermark_epoch = state.high_watermark_epoch
         self._lock = threading.RLock()
@@ -226,18 +228,32 @@ class Log:
         recovery: RecoveryPoint,
         cache: FileCache | None = None,
         directory_synced: bool = False,
+        power_failed: bool = True,
+        on_loss: Callable[[], None] | None = None,
     ) -> Log:
         """Open and recover a log (S4). Its `report` describes the repairs.
 
-        `directory_synced` means that the caller has already synced the directory, so recovery need not. Raises
-        `ForeignFolder`, `StorageFull`, `StorageFailed`, or `CorruptLog` (details: folder, offset, reason), which leaves
-        the log's data unchanged.
+        `directory_synced` means that the caller has already synced the directory, so recovery need not.
+        `power_failed` is false if the page cache is known to have survived since the log was last recovered. If
+        acknowledged records may be lost, `on_loss` is called before the log's tail is truncated.
+
+        Raises `ForeignFolder`, `StorageFull`, `StorageFailed`, or `CorruptLog` (details: folder, offset, reason), which
+        leaves the log's data unchanged.
         """
         cache = FileCache() if cache is None else cache
         try:
             check_identity(fs, directory, identity)
             log_recovery = Recovery(
-                fs, directory, identity.partition, config, clock, cache, recovery, directory_synced=directory_synced
+                fs,
+                directory,
+                identity.partition,
+                config,
+                clock,
+                cache,
+                recovery,
+                directory_synced=directory_synced,
+                power_failed=power_failed,
+                on_loss=on_loss,
             )
             found = log_recovery.run()
         except OSError as error:
@@ -265,6 +281,7 @@ class Log:
             finally:
                 self._status.closed = True
                 self._segments.retire_all()
+                self._flushed_end.close()
 
     def delete(self) -> None:
         """Close the log and remove its directory. Runs in a worker and raises `StorageFailed`.
@@ -274,6 +291,7 @@ class Log:
         with self._lock:
             self._status.closed = True
             self._segments.retire_all()
+            self._flushed_end.close()
             try:
                 parent, slash, name = self.directory.rpartition("/")
                 removed = parent + slash + removed_name(name, self.identity.topic_id)
@@ -765,6 +783,8 @@ class Log:
             self._status.check_usable()
             end = self._range.end
             self._sync_active()
+            if self.has_transactions:
+                self._flushed_end.write(self._state.generation, end)
             self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)
             return end
 

@@ -1,13 +1,14 @@
 """Recovers a log when it is opened (S4).
 
 The recovery point is the offset below which the log is known to be flushed. Sealed segments below it are trusted based
-on their index footer. The last segment is scanned from the recovery point, and an invalid batch there is truncated as a
-torn tail (a write that a crash interrupted). Other inconsistencies raise `CorruptLog`.
+on their index footer. The last segment is scanned from the recovery point, and truncated at an invalid batch. Unless
+that is a torn write (one that a crash interrupted), the loss is reported. Other inconsistencies raise `CorruptLog`.
 Missing or invalid indexes are rebuilt, and interrupted truncations, resets and deletions are completed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import pairwise
 
 import msgspec
@@ -19,6 +20,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.storage.compaction.swap import SWAP_SUFFIX, compacted_end, complete_swap
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.files.log_types import RecoveryPoint, RecoveryReport
+from flyq.storage.log.flushed_end import FLUSHED_END_FILE, read_flushed_end
 from flyq.storage.log.log_state import (
     NO_TRANSACTIONS,
     NOTHING_PENDING,
@@ -50,7 +52,7 @@ from flyq.storage.segment.segment import (
     corrupt,
     stem_of,
 )
-from flyq.storage.segment.torn_tail import intact_batch_follows, save_tail
+from flyq.storage.segment.torn_tail import intact_batch_follows, is_torn_write, save_tail
 
 
 class Recovered(msgspec.Struct):
@@ -67,7 +69,10 @@ class Recovered(msgspec.Struct):
 
 
 class Recovery:
-    """Recovers one log directory. `point` is the recovery point that the broker last checkpointed for this log."""
+    """Recovers one log directory. `point` is the recovery point that the broker last checkpointed for this log.
+
+    See `Log.open` for the keyword arguments.
+    """
 
     def __init__(
         self,
@@ -79,7 +84,9 @@ class Recovery:
         cache: FileCache,
         point: RecoveryPoint,
         *,
-        directory_synced: bool = False,
+        directory_synced: bool,
+        power_failed: bool,
+        on_loss: Callable[[], None] | None,
     ) -> None:
         self._fs = fs
         self._directory = directory
@@ -91,6 +98,8 @@ class Recovery:
         self._state_lost = False
         self._file_names: list[str] = []
         self._directory_synced = directory_synced
+        self._power_failed = power_failed
+        self._on_loss = on_loss
 
     def run(self) -> Recovered:
         """Recover the log. Raises `CorruptLog` (details: folder, offset, reason) or `OSError`."""
@@ -244,6 +253,7 @@ class Recovery:
         if segment.next_offset < recovery_offset:
             reason = str(damage) if damage else f"the segment ends at offset {segment.next_offset}"
             raise corrupt(segment, segment.next_offset, f"{reason}, below the recovery point {recovery_offset}")
+        self._check_for_loss(segment, size, damage, state)
         if segment.size < size:
             self._report.truncated_bytes = size - segment.size
             self._report.truncation_reason = str(damage) if damage else "a truncation was interrupted"
@@ -262,6 +272,23 @@ class Recovery:
             saved_since_ms = state.active_since_ms if state.active_base == base else 0
             segment.first_append_ms = saved_since_ms or self._clock.wall_ms()
         return segment
+
+    def _check_for_loss(self, segment: Segment, size: int, damage: Damage | None, state: LogState) -> None:
+        """Report a loss if the intact part of the last segment may lack acknowledged records (B3).
+
+        This must precede the truncation, which destroys the evidence.
+        """
+        end, has_file = segment.next_offset, FLUSHED_END_FILE in self._file_names
+        flushed = read_flushed_end(self._fs, self._directory, state.generation) if has_file else None
+        if flushed is not None and end < flushed:
+            self._report.loss = f"the log is intact up to offset {end}, but was flushed up to offset {flushed}"
+        elif damage is not None and not is_torn_write(segment, size, power_failed=self._power_failed):
+            self._report.loss = f"the log is corrupt {damage}"
+        if self._report.loss and self._on_loss is not None:
+            self._on_loss()
+        if has_file and (flushed is None or end < flushed):
+            self._fs.unlink(f"{self._directory}/{FLUSHED_END_FILE}")
+            self._fs.sync_dir(self._directory)
 
     def _scan_active(self, segment: Segment, size: int, truncate_at: int, epochs: LeaderEpochCache) -> Damage | None:
         from_position = segment.index.locate(NO_END).position

@@ -48,7 +48,7 @@ def scan(
         while available - cursor >= HEADER_SIZE:
             fields = _unpack(view, cursor)
             size = fields[LENGTH] + PREFIX_SIZE
-            if reason := _validate_header(fields, size, expected):
+            if reason := header_problem(fields, size, expected):
                 raise Damage(position + cursor, expected, reason)
             if cursor + size > available:
                 needed_bytes = size
@@ -65,7 +65,8 @@ def scan(
             raise Damage(position, expected, "unexpected end of file")
 
 
-def _validate_header(fields: Fields, size: int, expected: int) -> str:
+def header_problem(fields: Fields, size: int, expected: int) -> str:
+    """Return why a batch of `size` bytes that should start at offset `expected` has an invalid header, or ""."""
     if size < HEADER_SIZE or size > MAX_BATCH_BYTES:
         return f"invalid batch size of {size} bytes"
     if fields[BASE_OFFSET] != expected:

@@ -1,4 +1,4 @@
-"""Saves the tail of a log's last segment for inspection, before recovery truncates it.
+"""Classifies the invalid tail of a log's last segment, and saves it for inspection before recovery truncates it.
 
 The tail starts at the first invalid batch, at position `segment.size`, and ends at the end of the file, at `size`.
 """
@@ -7,31 +7,83 @@ from __future__ import annotations
 
 import contextlib
 import errno
+from collections.abc import Iterator
+
+from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import File, FileSystem
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
-from flyq.records.header import HEADER_SIZE, check_batch, parse_header
+from flyq.records.header import CRC_FROM, HEADER_SIZE, check_batch, parse_header
 from flyq.storage.files.failures import is_full
+from flyq.storage.segment.scan import header_problem
 from flyq.storage.segment.segment import Segment
 
 SAVED_TAIL_SUFFIX = ".cut-at-"
+_SECTOR_BYTES = 512
+
+
+def is_torn_write(segment: Segment, size: int, *, power_failed: bool) -> bool:
+    """Return whether a crash can explain the tail. If not, it is corruption, and may have been acknowledged.
+
+    A killed process leaves only the start of a valid batch. A power failure can also leave arbitrary bytes at the end
+    of the file, and zeros up to the end of any sector that was not written.
+    """
+    tail = _read_tail(segment, size)
+    if len(tail) < HEADER_SIZE:
+        return True
+    if power_failed:
+        following = _next_intact_batch(tail, segment.next_offset)
+        last_bytes_of_sectors = tail[(-segment.size - 1) % _SECTOR_BYTES : following : _SECTOR_BYTES]
+        return not following or 0 in last_bytes_of_sectors
+    header = parse_header(tail)
+    if header_problem(header, header.size, segment.next_offset) or header.size <= len(tail):
+        return False
+    return not _true_size(tail)  # the checksum does not cover the length
 
 
 def intact_batch_follows(segment: Segment, size: int) -> bool:
     """Return whether an intact batch follows the invalid one at `segment.size`, in a file of `size` bytes."""
-    file, position = segment.file(), segment.size
-    head = file.pread(HEADER_SIZE, position)
-    if len(head) < HEADER_SIZE:
-        return False
-    next_position = position + parse_header(head).size
-    if not position < next_position < size:
-        return False
-    data = file.pread(min(MAX_BATCH_BYTES, size - next_position), next_position)
+    return bool(_next_intact_batch(_read_tail(segment, size), segment.next_offset))
+
+
+def _read_tail(segment: Segment, size: int) -> bytearray:
+    """Read enough of the tail to hold its first two batches."""
+    return segment.file().pread(min(2 * MAX_BATCH_BYTES, size - segment.size), segment.size)
+
+
+def _next_intact_batch(tail: bytearray, offset: int) -> int:
+    """Return the position of the batch after the invalid one, which should start at `offset`, or 0 if it is invalid."""
+    if len(tail) < HEADER_SIZE:
+        return 0
+    position = _true_size(tail) or parse_header(tail).size
+    if not HEADER_SIZE <= position < len(tail):
+        return 0
     try:
-        return check_batch(data, 0, len(data)).base_offset > segment.next_offset
+        return position if check_batch(tail, position, len(tail) - position).base_offset > offset else 0
     except CorruptBatch:
-        return False
+        return 0
+
+
+def _true_size(tail: bytearray) -> int:
+    """Return the size at which the first batch matches its checksum, whatever its length field says, or 0."""
+    header, view = parse_header(tail), memoryview(tail)
+    crc, checked_to = crc32c(view[CRC_FROM:HEADER_SIZE]), HEADER_SIZE
+    for end in _possible_ends(tail, (header.next_offset % 2**64).to_bytes(8, "big")):
+        crc, checked_to = crc32c(view[checked_to:end], crc), end
+        if crc == header.crc:
+            return end
+    return 0
+
+
+def _possible_ends(tail: bytearray, next_base_offset: bytes) -> Iterator[int]:
+    """Yield, in order, the positions that are followed by the next batch's base offset, or by a prefix of it."""
+    position = HEADER_SIZE - 1
+    while (position := tail.find(next_base_offset, position + 1)) >= 0:
+        yield position
+    for position in range(max(HEADER_SIZE, len(tail) - len(next_base_offset) + 1), len(tail) + 1):
+        if next_base_offset.startswith(tail[position:]):
+            yield position
 
 
 def save_tail(fs: FileSystem, directory: str, segment: Segment, size: int) -> str:

@@ -261,7 +261,7 @@ class Faults:
                 continue  # not a minority
             if state is not None and state.target == (node.id,):
                 continue  # about to be the only replica
-            # Recovery treats damage after the recovery point as a torn tail (S4).
+            # After a power cut, damage after the recovery point can pass for a torn write (S4).
             below = min(log._state.recovery_offset, log.flushed_offset)
             view = world.oracle.observe(node, partition)
             found += [(partition, b) for b in view.by_base.values() if b.end <= below and b.end > view.start]

@@ -149,6 +149,7 @@ class Losses(Commits):
                 or fresh.damaged
             ):
                 continue
+            assert not log.report.loss, f"B3: {node.id} took a crash for corruption of {partition}: {log.report}"
             for base, batch in fresh.by_base.items():
                 if old.start <= base < old.end:  # a write rejected by a full disk may appear after the old end
                     assert old.by_base.get(base) == batch, f"I16: {node.id} has a different batch {base} in {partition}"

@@ -96,7 +96,9 @@ def test_the_clean_file_counts_once() -> None:
 
 def test_a_killed_process_loses_nothing_a_power_cut_loses_the_unflushed() -> None:
     fs = directory()
-    begin(fs).unflushed.add([B])
+    tracker = begin(fs)
+    tracker.mark_recovered()
+    tracker.unflushed.add([B])
     fs.kill()
     assert begin(fs).lossy.partitions == NO_PARTITIONS
     fs.crash("lose")
