@@ -43,12 +43,18 @@ class DeadLetters:
         if error is not None and not error.retriable:
             raise type(error)(f"dead-letter topic {self._topic!r} cannot be used: {error.message}", error.details)
 
-    async def send(self, record: ConsumerRecord, attempts: int, error: Exception, write: Write | None = None) -> None:
+    async def send(self, record: ConsumerRecord, attempts: int, error: Exception) -> None:
         """Write the record to the dead-letter topic, and wait until all in-sync replicas have it.
 
-        If `write` is given, it is called instead of this object's own producer. Raises the error of a failed write, or
-        `error` if no topic is configured. The record then stays unprocessed.
+        Raises the error of a failed write, or `error` if no topic is configured. The record then stays unprocessed.
         """
+        report = await self.write(record, attempts, error, None)
+        report()
+
+    async def write(
+        self, record: ConsumerRecord, attempts: int, error: Exception, write: Write | None
+    ) -> Callable[[], None]:
+        """Like `send`, but through `write` if it is given. Return a function that emits the `dead_letter` event."""
         if self._topic is None:
             raise error
         added = [
@@ -62,7 +68,8 @@ class DeadLetters:
         sent, count = await self._write(write or self._send_and_wait(), self._topic, record, added)
         omitted = ", ".join(name for name, _ in added[count:])
         target = sent.topic if sent.partition < 0 else f"{sent.topic}-{sent.partition} offset {sent.offset}"
-        self._cluster.events.emit(
+        return partial(
+            self._cluster.events.emit,
             "dead_letter",
             (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
              f"{target}: {error!r}")

@@ -1,7 +1,8 @@
 """Implements `consumer.run(exactly_once=producer)`: writes the handlers' output and their offsets in transactions.
 
 The records that handlers send (their *output*) are buffered in `Outputs`, so handlers keep running during a commit.
-After an abort, the buffered output is dropped and every partition is rewound to its first uncommitted record.
+After a timeout or a rejection, the output is written again in smaller transactions. After any other abort, it is
+dropped and every partition is rewound to its first uncommitted record.
 """
 
 from __future__ import annotations
@@ -13,28 +14,38 @@ from concurrent.futures import Executor, Future, ProcessPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from math import inf
 from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
-from flyq.client.group.outputs import Output, Outputs, OutputTracker
+from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
+from flyq.client.group.pacing import Pacing
+from flyq.client.group.rejections import TOPIC_ERRORS, Rejections, suspect
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
-from flyq.client.producer.attempt import Attempt, current_attempt
+from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
 from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
 from flyq.model import errors
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionAborted, UsageError
+from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION, MIB
 from flyq.records.message import HeadersLike
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 COMMIT_INTERVAL = 0.1
-"""Seconds from the start of one transaction to the start of the next."""
+"""Seconds from the start of one transaction to the start of the next, unless output is waiting."""
+
+_MIN_READY_BYTES = 4 * MIB
+_READY_TRANSACTIONS = 4
+"""Polling pauses once the ready output fills this many transactions, because a stop or a rebalance may drop it."""
+_DRAIN_FRACTION = 0.6
+"""The fraction of `close_timeout_ms` that a stop or a revocation spends on committing the remaining output."""
 
 _TEMPORARY_CAUSES = (
     errors.CommitFailed,
@@ -51,8 +62,7 @@ _TEMPORARY_CAUSES = (
     errors.UnknownProducer,
     errors.UnknownTransactionalId,
 )
-"""After an abort with one of these causes, the records are handled again. Permanent errors, such as a rejected record,
-end the run instead, because they would recur."""
+"""After an abort with one of these causes, the records are handled again. Other errors would recur."""
 
 
 class ExactlyOnceRunner(Runner):
@@ -83,9 +93,15 @@ class ExactlyOnceRunner(Runner):
         self._offsets = offsets
         self._outputs = Outputs(session.assignments)
         self._max_output_bytes = producer.settings.buffer_memory
+        timeouts = producer.settings.transaction_timeout_ms, producer.settings.delivery_timeout_ms
+        self._pacing = Pacing(min(*timeouts, producer._cluster.settings.request_timeout_ms) / 1000)
+        self._rejections = Rejections()
+        self._has_dead_letters = False
+        self._output_taken = asyncio.Event()
         self._transaction: Transaction | None = None
         self._commit_due = asyncio.Event()
-        self._commit_waiters: list[asyncio.Future[None]] = []
+        self._commit_waiters: list[tuple[asyncio.Future[None], float]] = []
+        """The callers of `_commit_now`, each with the time by which it wants to continue."""
         self._commit_task: asyncio.Task[None] | None = None
         self._auto_committed = session.auto_commits
 
@@ -100,6 +116,8 @@ class ExactlyOnceRunner(Runner):
 
     async def _attempt(self, tracker: OutputTracker, record: ConsumerRecord) -> None:
         """Call the handler, and keep what it sends only if it succeeds."""
+        if self._outputs.size >= self._max_output_bytes:
+            await self._wait_for_room(tracker.owned)
         attempt = Attempt(self._holder)
         token = current_attempt.set(attempt)
         try:
@@ -117,7 +135,21 @@ class ExactlyOnceRunner(Runner):
         if sends:
             if attempt.unchecked:
                 await self._holder.check(attempt)
-            self._outputs.add(tracker, record.offset, sends, attempt.size)
+            entry = RecordOutput(record.offset, record.leader_epoch, sends, attempt.size)
+            if self._settings.dead_letter_topic is not None:
+                entry.record = record
+                entry.size += len(record.value or b"")
+            self._outputs.add(tracker, entry)
+
+    async def _wait_for_room(self, owned: AssignedPartition) -> None:
+        """Delay a handler while the ready output fills the buffer. Records that were polled could add any amount."""
+        outputs, limit = self._outputs, max(self._max_output_bytes, _MIN_READY_BYTES)
+        while outputs.size - outputs.held_size >= limit and not owned.revoked and not self._stopping.is_set():
+            self._commit_due.set()
+            self._output_taken.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(COMMIT_INTERVAL):
+                    await self._output_taken.wait()
 
     def _on_late_send(self, error: FlyqError) -> None:
         """End the run without another commit, which could cover a record that lacks this output. Thread-safe."""
@@ -131,18 +163,34 @@ class ExactlyOnceRunner(Runner):
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
     ) -> None:
         assert isinstance(tracker, OutputTracker)
+        entry = RecordOutput(record.offset, record.leader_epoch, [], 0)
+        if isinstance(error, TOPIC_ERRORS) and (topic := error.details.get(OUTPUT_TOPIC)) is not None:
+            if not self._rejections.is_to_blame(entry, error, topic):
+                raise error
+            entry.rejection = _without_traceback(error)
+        await self._hold_dead_letter(entry, record, attempts, error)
+        self._outputs.add(tracker, entry)
+
+    async def _hold_dead_letter(
+        self, entry: RecordOutput, record: ConsumerRecord, attempts: int, error: Exception
+    ) -> None:
+        """Replace the record's output with its dead letter."""
 
         async def hold(topic: str, value: Any, *, key: Any, headers: HeadersLike) -> RecordMetadata:
             attempt = Attempt(self._holder)
             delivery = self._holder.hold(attempt, topic, value, key, headers, None, None)
             await self._holder.check(attempt)
-            self._outputs.add(tracker, record.offset, attempt.sends or [], attempt.size)
+            entry.sends, entry.size, entry.record = attempt.sends or [], attempt.size, None
             return delivery.result()
 
-        await self._dead_letters.send(record, attempts, error, hold)
+        entry.report = await self._dead_letters.write(record, attempts, error, hold)
+        self._has_dead_letters = True
 
     def _outstanding(self) -> int:
-        if self._outputs.size < self._max_output_bytes:
+        outputs, budget = self._outputs, self._pacing.budget
+        outputs.release_held()
+        max_ready = max(_MIN_READY_BYTES, _READY_TRANSACTIONS * budget)
+        if outputs.size < self._max_output_bytes and outputs.size - outputs.held_size < max_ready:
             return super()._outstanding()
         self._commit_due.set()
         return self._max_outstanding
@@ -157,15 +205,16 @@ class ExactlyOnceRunner(Runner):
         self._commit_task.add_done_callback(self._on_commits_ended)
 
     async def _commit_now(self) -> None:
-        """Wait until a transaction with the records that have finished so far has committed or aborted."""
+        """Wait until the records that have finished so far are committed or rewound, or too many to wait for."""
         if self._commit_task is not None and not self._commit_task.done():
             waiter: asyncio.Future[None] = self._loop.create_future()
-            self._commit_waiters.append(waiter)
+            seconds = _DRAIN_FRACTION * self._cluster.settings.close_timeout_ms / 1000
+            self._commit_waiters.append((waiter, self._loop.time() + seconds))
             self._commit_due.set()
             await waiter
 
     def _wake_waiters(self, count: int) -> None:
-        for waiter in self._commit_waiters[:count]:
+        for waiter, _ in self._commit_waiters[:count]:
             if not waiter.done():
                 waiter.set_result(None)
         del self._commit_waiters[:count]
@@ -184,12 +233,19 @@ class ExactlyOnceRunner(Runner):
             due = self._loop.time() + COMMIT_INTERVAL
             transaction = self._transaction = await self._begin()
             self._commit_due.clear()
-            waiters = len(self._commit_waiters)
-            await self._commit(transaction, self._take())
-            aborts = aborts + 1 if transaction.state == "aborted" else 0
+            waiters, started = len(self._commit_waiters), self._loop.time()
+            has_more = await self._run_transaction(transaction)
+            now = self._loop.time()
+            if has_more:
+                next_end = now + (now - started)
+                waiters = sum(deadline <= next_end for _, deadline in self._commit_waiters)
             self._wake_waiters(waiters)
+            await asyncio.sleep(0)  # a waiter must release its partition before more of that output is taken
+            aborts = aborts + 1 if transaction.state == "aborted" else 0
+            if has_more:
+                continue
             if aborts:
-                due = max(due, self._loop.time() + self._cluster.backoff.delay(aborts))
+                due = max(due, now + self._cluster.backoff.delay(aborts))
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(due):
                     await self._commit_due.wait()
@@ -204,46 +260,153 @@ class ExactlyOnceRunner(Runner):
                     raise
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
 
-    def _take(self) -> Output:
-        size = self._outputs.size
-        output = self._outputs.take()
-        if self._outputs.size < size:
-            self._capacity_freed.set()
-        self._holder.forget_metadata()
-        return output
-
-    async def _commit(self, transaction: Transaction, output: Output) -> None:
-        """Write and commit the output. After an abort, rewind the consumer, or raise if the run cannot continue."""
+    async def _run_transaction(self, transaction: Transaction) -> bool:
+        """Write and commit ready output. Return whether some remains. Raises if the run cannot continue."""
+        output, started = Output(), self._loop.time()
         try:
-            await self._producer._write(output.sends)
+            await self._write(transaction, output)
         except Exception as error:
             transaction._fail(error)
         except BaseException as error:
             transaction._abort(error)
             raise
+        write_failed = transaction._error is not None
+        await self._commit(transaction, output)
+        if transaction.state != "committed":
+            return await self._recover(transaction, output, write_failed=write_failed)
+        for entries in output.records.values() if self._has_dead_letters else ():
+            for entry in entries:
+                if entry.report is not None:
+                    entry.report()
+        self._outputs.committed(output)
+        self._rejections.committed(output)
+        self._pacing.committed(output.size, self._loop.time() - started, is_full=output.is_full)
+        self._capacity_freed.set()
+        return output.is_full
+
+    async def _write(self, transaction: Transaction, output: Output) -> None:
+        """Move ready output to `output` and write it, in steps, until the transaction is large or old enough."""
+        pacing, deadline = self._pacing, self._loop.time() + self._pacing.max_seconds
+        self._holder.forget_metadata()
+        # Each record may go to another partition.
+        may_exceed_partitions = self._holder.partition_count > MAX_PARTITIONS_PER_TRANSACTION
+        max_sends = MAX_PARTITIONS_PER_TRANSACTION if may_exceed_partitions else inf
+        limits = Limits(pacing.max_bytes, self._rejections.max_records, max_sends)
+        while True:
+            written, size = len(output.sends), self._outputs.size
+            more_fits = self._outputs.take(output, limits, pacing.step_bytes)
+            if self._outputs.size < size:
+                self._capacity_freed.set()
+                self._output_taken.set()
+            if (first := self._rejections.first_of_too_many(output)) is not None:
+                self._stop_at(*first, "too many records in a row were rejected, so no dead letter is written")
+                raise _TooManyRejections
+            await self._producer._write(output.sends[written:])
+            await self._producer._flush_transaction()
+            if not more_fits or transaction._error is not None or self._loop.time() >= deadline:
+                return
+
+    async def _commit(self, transaction: Transaction, output: Output) -> None:
+        """Commit or abort, and wait for the outcome for as long as the producer can learn it."""
         try:
             await transaction._commit(
-                partial(OffsetCommit, self._cluster, self._session, output.offsets, output.sources)
+                partial(OffsetCommit, self._cluster, self._session, output.offsets, output.records.keys())
             )
         except OutcomeUnknown as error:
             self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
             await self._producer._driver.wait(None)
         except TransactionAborted:
             pass
-        if transaction.state == "committed":
-            return
+
+    # -- aborts ----------------------------------------------------------------------------------------------
+
+    async def _recover(self, transaction: Transaction, output: Output, *, write_failed: bool) -> bool:
+        """Prepare the next transaction after an abort, or raise. Return whether the output was kept."""
         failure, cause = transaction._abort_error(), transaction._error
-        if not isinstance(failure, TransactionAborted) or not _is_temporary(cause):
+        if not isinstance(failure, TransactionAborted):
             raise failure from cause
-        message = f"{failure.message}; its records are handled again"
+        if isinstance(cause, _TooManyRejections):
+            pass
+        elif write_failed and isinstance(cause, FlyqError) and output.records and not _is_temporary(cause):
+            await self._on_rejection(output, cause)
+        elif failure.details.get("cause") == "timeout" or isinstance(cause, errors.DeliveryTimeout):
+            await self._on_timeout(output, failure, cause)
+        elif _is_temporary(cause):
+            message = f"{failure.message}; its records are handled again"
+            self._cluster.events.emit("commit_failed", message, error=type(cause).__name__)
+            self._rewind()
+            return False
+        else:
+            raise failure from cause
+        self._outputs.put_back(output)
+        return True
+
+    async def _on_rejection(self, output: Output, error: FlyqError) -> None:
+        topic, letters = self._producer._failed_topic, output.rejected()
+        if letters and topic == self._settings.dead_letter_topic:
+            self._stop_at(*letters[0], f"a dead letter was rejected too: {error.message}")
+            return
+        if not self._rejections.is_searching and self._rejections.max_records > 1:
+            message = f"output was rejected: {error.message}; smaller transactions will find its input record"
+            self._cluster.events.emit("commit_failed", message, error=type(error).__name__)
+        if self._rejections.rejected(output):
+            await self._reject(output, error, topic)
+
+    async def _on_timeout(self, output: Output, failure: FlyqError, cause: Exception | None) -> None:
+        message = f"{failure.message}; its output is written again in smaller transactions"
         self._cluster.events.emit("commit_failed", message, error=type(cause).__name__)
-        self._rewind()
+        self._pacing.timed_out(output.size)
+        if isinstance(cause, errors.DeliveryTimeout) and not errors.may_be_written(cause):
+            return  # the partition is unavailable, which says nothing about the record
+        undelivered = isinstance(cause, errors.DeliveryTimeout)
+        if self._rejections.timed_out(output, brokers_responded=not undelivered):
+            setting = "delivery_timeout_ms and request_timeout_ms" if undelivered else "transaction_timeout_ms"
+            error = errors.DeliveryTimeout(
+                f"a transaction with only this output, about {output.size} bytes, timed out repeatedly; raise "
+                f"{setting}, or the quota or bandwidth"
+            )
+            if (letters := output.rejected()) and 2 * suspect(output)[1].size < output.size:
+                self._stop_at(*letters[0], "its dead letter timed out too")
+            else:
+                await self._reject(output, error, None)
+
+    async def _reject(self, output: Output, error: FlyqError, topic: str | None) -> None:
+        """Replace the output of the transaction's only record with a dead letter, or else stop the run before it."""
+        owned, entry = suspect(output)
+        record, note = entry.record, ""
+        entry.rejection = entry.rejection or _without_traceback(error)
+        if record is not None and output.count == 1 and self._rejections.is_to_blame(entry, error, topic):
+            try:
+                await self._hold_dead_letter(entry, record, 1, error)
+                return
+            except FlyqError as failure:
+                note = f"its dead letter was rejected too: {failure.message}"
+        elif record is not None:
+            note = "the record does not seem to be the cause, so no dead letter is written"
+        self._stop_at(owned, entry, note)
+
+    def _stop_at(self, owned: AssignedPartition, entry: RecordOutput, note: str) -> None:
+        """End the run with an error that names a rejected record. Output that does not follow one still commits."""
+        cause = entry.rejection
+        assert owned.tp is not None and cause is not None
+        if self._error is None:
+            self._error = TransactionAborted(
+                f"{owned.tp} offset {entry.offset}: its output cannot be written: {cause.message}; "
+                f"{note + ', and ' if note else ''}the record is not committed",
+                {"topic": owned.tp.topic, "partition": owned.tp.partition, "offset": entry.offset}
+                | {"error": type(cause).__name__},
+            )
+            self._error.__cause__ = cause
+        self._outputs.stops_at_rejections = True
+        self._stopping.set()
 
     def _rewind(self) -> None:
         self._outputs.discard()
         self._offsets.rewind_partitions()
         self._dispatch()  # drops the queued records
         self._capacity_freed.set()
+
+    # -- ending ----------------------------------------------------------------------------------------------
 
     async def _commit_at_end(self) -> None:
         """Commit once more, and leave the consumer at its first uncommitted records."""
@@ -270,6 +433,15 @@ class ExactlyOnceRunner(Runner):
         else:
             self._rewind()
             self._offsets.resume()
+
+
+class _TooManyRejections(Exception):
+    """Aborts a transaction whose dead letters must not commit."""
+
+
+def _without_traceback(error: FlyqError) -> FlyqError:
+    """Copy an error for a `RecordOutput`, which the garbage collector does not track and which must form no cycle."""
+    return type(error)(error.message, error.details)
 
 
 def _is_temporary(cause: BaseException | None) -> bool:

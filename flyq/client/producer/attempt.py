@@ -28,6 +28,9 @@ Send: TypeAlias = tuple[str, bytes | None, bytes | None, Headers | None, int | N
 """The topic, value, key, headers, partition and timestamp of a record."""
 CheckSize: TypeAlias = Callable[[str, int, bytes | None, bytes | None, HeadersLike | None], int]
 
+OUTPUT_TOPIC = "output_topic"
+"""The detail that names the topic in the error of a handler's send, if the topic cannot be used."""
+
 _OVERHEAD = 100 + PER_RECORD
 """The approximate memory of a held record, apart from its key, value and headers."""
 
@@ -94,6 +97,12 @@ class SendHolder:
         self._lookup_seconds = settings.delivery_timeout_ms / 1000
         self._check_size = check_size
         self._topics: dict[str, _Topic] = {}
+        self._partition_counts: dict[str, int] = {}
+
+    @property
+    def partition_count(self) -> int:
+        """The number of partitions of all topics that handlers have sent to."""
+        return sum(self._partition_counts.copy().values())  # a copy, because handlers' threads add topics
 
     def forget_metadata(self) -> None:
         """Discard the cached topic limits, so that they are read from the client's metadata again."""
@@ -154,6 +163,7 @@ class SendHolder:
         view = self._cluster.cache.topics.get(name)
         if view is None:
             return _Topic(-1, 0, Delivery(batch, 0))
+        self._partition_counts[name] = len(view.partitions)
         topic = self._topics[name] = _Topic(self._limit(view) - EMPTY_SIZE, len(view.partitions), Delivery(batch, 0))
         return topic
 
@@ -173,7 +183,11 @@ class SendHolder:
 
     async def _check(self, send: Send) -> None:
         topic, value, key, headers, partition, _ = send
-        view = await self._cluster.topic(topic, timeout=self._lookup_seconds)
+        try:
+            view = await self._cluster.topic(topic, timeout=self._lookup_seconds)
+        except FlyqError as error:
+            raise type(error)(error.message, error.details | {OUTPUT_TOPIC: topic}) from None
+        self._partition_counts[topic] = len(view.partitions)
         self._check_size(topic, self._limit(view), key, value, headers)
         if partition is not None and not 0 <= partition < len(view.partitions):
             raise UsageError(f"topic {topic} has partitions 0 to {len(view.partitions) - 1}, not {partition!r}")

@@ -82,8 +82,8 @@ class Sender:
         self.load_check_interval = 0.0
         """While the producer is busy, adaptive batching checks the send rate at this interval, in seconds. 0 means in
         every loop iteration."""
-        self.on_failure: Callable[[FlyqError], None] | None = None
-        """Called when records fail, whether or not anyone waits for their delivery."""
+        self.on_failure: Callable[[FlyqError, str], None] | None = None
+        """Called with the error and the topic when records fail, whether or not anyone waits for their delivery."""
         self._transactional_id = settings.transactional_id
         self._busy = False
         self._cluster = cluster
@@ -456,5 +456,5 @@ class Sender:
 
     def report_failed(self, failed: list[Batch]) -> None:
         if self.on_failure is not None and failed and failed[0].error is not None:
-            self.on_failure(failed[0].error)
+            self.on_failure(failed[0].error, failed[0].topic)
         report_failed_batches(self._cluster.events, failed, in_transaction=self._transactional_id is not None)

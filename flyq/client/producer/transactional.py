@@ -54,6 +54,8 @@ class TransactionalProducer(Producer[Any, Any]):
         self._closing = False
         self._close_task = None
         self._transaction: Transaction | None = None
+        self._failed_topic: str | None = None
+        """The topic of the record that failed the latest transaction, if known."""
         self._has_written_before_discard = False
         self._consumers: weakref.WeakSet[OffsetSource] = weakref.WeakSet()
         self._aborted_at = float("-inf")
@@ -101,7 +103,14 @@ class TransactionalProducer(Producer[Any, Any]):
             raise
         self._sequencer.begin(identity)
         self._has_written_before_discard = False
-        self._sender.on_failure = transaction._fail
+        self._sender.on_failure = self._on_send_failure
+        self._failed_topic = None
+
+    def _on_send_failure(self, error: Exception, topic: str) -> None:
+        assert self._transaction is not None
+        if self._transaction._error is None:
+            self._failed_topic = topic
+        self._transaction._fail(error)
 
     def _check_idle(self) -> None:
         if self._transaction is not None and self._transaction._phase != "ended":
@@ -306,7 +315,11 @@ class TransactionalProducer(Producer[Any, Any]):
             appender = writer._appender
             for send in sends[start : start + _RECORDS_PER_STEP]:
                 if appender is None or appender.send(*send) is None:
-                    await _write_one(writer, *send)
+                    try:
+                        await _write_one(writer, *send)
+                    except Exception as error:
+                        self._on_send_failure(error, send[0])
+                        raise
                     appender = writer._appender  # a failure may have closed the writer
             if start + _RECORDS_PER_STEP < len(sends):
                 await asyncio.sleep(0)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from math import inf
 from random import Random
 
 import pytest
 
 from flyq.client.group.assignment import AssignedPartition, AssignmentState
-from flyq.client.group.outputs import Outputs, OutputTracker
+from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.records import OffsetAndMetadata
+from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 
 class Run:
@@ -27,12 +29,15 @@ class Run:
         return self.owned.tracker
 
     def finish(self, tracker: OutputTracker, offset: int) -> None:
-        self.outputs.add(tracker, offset, [("out", None, None, None, None, offset)], 10)
+        self.outputs.add(tracker, RecordOutput(offset, 0, [("out", None, None, None, None, offset)], 10))
         tracker.finished(offset, 0)
 
-    def take(self) -> tuple[list[int | None], OffsetAndMetadata | None]:
-        output = self.outputs.take()
-        assert output.sources == ({self.owned} if output.sends else set())
+    def take(self, size: float = inf, step: float = inf) -> tuple[list[int | None], OffsetAndMetadata | None]:
+        output = self.output = Output()
+        while self.outputs.take(output, Limits(size, inf, inf), step):
+            pass
+        assert output.size <= max(size, 10) or not all(entry.in_order for entry in output.records[self.owned])
+        assert output.records.keys() == ({self.owned} if output.sends else set())
         return [send[-1] for send in output.sends], output.offsets.get(self.owned)
 
 
@@ -49,14 +54,17 @@ def test_output_and_offsets_agree_in_any_order_of_finishes_and_aborts(seed: int)
             running += [(tracker, offset) for offset in polled]
         run.finish(*running.pop(random.randrange(min(4, len(running)))))
         if random.random() < 0.2:
-            sends, offset = run.take()
+            sends, offset = run.take(random.choice([0, 35, inf]), random.choice([10, 25, inf]))
             for _ in range(random.randint(0, min(3, len(running)))):  # handlers continue during the commit
                 run.finish(*running.pop(0))
             if random.random() < 0.2:
                 run.outputs.discard()
                 rewound = run.owned.rewind()
                 position = position if rewound is None else rewound
+            elif random.random() < 0.2:
+                run.outputs.put_back(run.output)
             elif offset is not None:
+                run.outputs.committed(run.output)
                 written += sends
                 run.owned.mark_committed(offset, 1)
             assert run.owned.committed is not None and written == list(range(run.owned.committed.offset))
@@ -94,3 +102,56 @@ def test_an_abort_after_a_seek_during_a_commit_commits_no_record_without_its_out
     run.outputs.discard()
     assert run.owned.rewind() == 10
     assert run.take() == ([], None)
+
+
+def test_a_seek_is_committed_no_earlier_than_the_output_before_it() -> None:
+    run = Run()
+    tracker = run.poll(range(5))
+    for offset in (0, 1, 3, 4):
+        run.finish(tracker, offset)
+    run.owned.record_seek(50)
+    assert run.take(size=0) == ([0], OffsetAndMetadata(1, "", 0))
+    assert run.take(size=0) == ([1], OffsetAndMetadata(2, "", 0))
+    assert run.take(size=0) == ([3, 4], OffsetAndMetadata(50)), "no offset lies between these two"
+
+
+def partitions(count: int, records: int, *, has_output: bool = True) -> tuple[Outputs, list[AssignedPartition]]:
+    """Return the outputs of `count` partitions with `records` finished records each."""
+    assignments = AssignmentState()
+    outputs, assigned = Outputs(assignments), [AssignedPartition((1, n), 1) for n in range(count)]
+    for owned in assigned:
+        owned.start_from_committed(OffsetAndMetadata(0), 1)
+        assignments.add(owned)
+        tracker = owned.tracker = outputs.new_tracker(owned)
+        tracker.added(*range(records))
+        for offset in range(records):
+            if has_output:
+                outputs.add(tracker, RecordOutput(offset, 0, [("out", None, None, None, None, offset)], 10))
+            tracker.finished(offset, 0)
+    return outputs, assigned
+
+
+def commit(outputs: Outputs, size: float = inf, sends: float = inf) -> Output:
+    output = Output()
+    outputs.take(output, Limits(size, inf, sends), inf)
+    for owned, offset in output.offsets.items():
+        owned.mark_committed(offset, 1)
+    outputs.committed(output)
+    return output
+
+
+@pytest.mark.parametrize("has_output", [True, False])
+def test_more_partitions_than_a_transaction_has_offsets(has_output: bool) -> None:
+    outputs, assigned = partitions(MAX_COMMIT_ENTRIES + 7, 1, has_output=has_output)
+    first, second = commit(outputs), commit(outputs)
+    assert (len(first.offsets), first.is_full) == (MAX_COMMIT_ENTRIES, True)
+    assert (len(second.offsets), second.is_full) == (7, False)
+    assert first.offsets.keys() | second.offsets.keys() == set(assigned)
+    assert second.records.keys() == (second.offsets.keys() if has_output else set())
+
+
+def test_partitions_take_turns_and_revoked_ones_go_first() -> None:
+    outputs, (a, b, c) = partitions(3, 10)
+    assert [list(commit(outputs, size=20).offsets) for _ in range(4)] == [[a], [b], [c], [a]]
+    c.revoke()
+    assert list(commit(outputs, sends=3).offsets.items()) == [(c, OffsetAndMetadata(5, "", 0))]
