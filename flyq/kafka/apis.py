@@ -26,6 +26,7 @@ from flyq.kafka.handlers import (
     users,
 )
 from flyq.kafka.session import Call
+from flyq.kafka.stalled_offsets import with_stall_detection
 from flyq.kafka.tables.handshake import (
     ApiVersion,
     ApiVersionsRequest,
@@ -40,7 +41,7 @@ _API_FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_offsets.APIS,
     groups.APIS,
     produce.APIS,
-    transactions.APIS,
+    tuple(map(with_stall_detection, transactions.APIS)),
     transaction_admin.APIS,
     fetch.APIS,
     list_offsets.APIS,
@@ -67,6 +68,8 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
 
     `group.version` 1 enables KIP-848, and `transaction.version` 2 enables KIP-890.
     """
+    software = request.client_software_name
+    call.session.is_librdkafka = "rdkafka" in software or software.startswith("confluent-kafka")
     response, image = supported_versions(Code.NONE), call.broker.image
     level = image.feature_level
     # Check what the brokers support, not the cluster's feature level: only the first InitProducerId raises that level,

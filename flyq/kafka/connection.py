@@ -110,7 +110,7 @@ class KafkaConnection(BaseServerConnection):
         self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]], listener: str = ""
     ) -> None:
         super().__init__(broker.registry, Peer(forward=False, listener=listener), KafkaAssembler, _POLICY)
-        self._session = Session(broker, self.peer)
+        self._session = Session(broker, self.peer, disconnect=self.shut_down)
         self._counts = counts
         self._tasks = tasks
         self._exchanges: deque[_Exchange] = deque()
@@ -140,6 +140,7 @@ class KafkaConnection(BaseServerConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._counts.open -= 1
+        self._session.disconnect = None
         super().connection_lost(exc)
 
     def check_deadlines(self, now: float) -> None:

@@ -1,9 +1,9 @@
 """Which fenced brokers a Metadata response still lists.
 
-Since version 2.10, librdkafka stops a broker's thread as soon as Metadata omits the broker. If that broker was a
-group's coordinator, the next `send_offsets_to_transaction` waits until it returns. While the broker is listed, the
-failed connections make the client look for the new coordinator. Kafka lists a killed broker until its session expires,
-but FlyQ can fence one in under a second, before the client's next commit.
+Once Metadata omits a group's coordinator, librdkafka's next `send_offsets_to_transaction` stalls until
+`stalled_offsets` wakes it. While the broker is listed, the failed connections make the client look for the new
+coordinator at once, so a busy producer does not stall. Kafka lists a killed broker until its session expires, but FlyQ
+can fence one in under a second, before the client's next commit.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
-from collections.abc import Container, Iterable, Sequence, Sized
+from collections.abc import Callable, Container, Iterable, Sequence, Sized
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -116,6 +116,9 @@ class Session(msgspec.Struct):
         headerless_tokens: SASL tokens arrive without request headers (SaslHandshake v0).
         closing: Close the connection after the current response.
         login_penalty: Seconds by which the response to a failed login is delayed.
+        is_librdkafka: The client's software name in ApiVersions is that of librdkafka or a common binding.
+        disconnect: Closes the connection after the responses in flight. None once the connection is closed.
+        stall_check: The timer of `stalled_offsets`, while it waits for the offsets of a transaction.
     """
 
     broker: KafkaBroker
@@ -127,6 +130,14 @@ class Session(msgspec.Struct):
     closing: bool = False
     login_penalty: float = 0.0
     batch_order: BatchOrder = msgspec.field(default_factory=BatchOrder)
+    is_librdkafka: bool = False
+    disconnect: Callable[[], None] | None = None
+    stall_check: asyncio.TimerHandle | None = None
+
+    def cancel_stall_check(self) -> None:
+        if self.stall_check is not None:
+            self.stall_check.cancel()
+            self.stall_check = None
 
 
 class Call(msgspec.Struct):

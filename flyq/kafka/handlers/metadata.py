@@ -49,9 +49,9 @@ async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse
 
 
 def _recently_lost(call: Call) -> Container[int]:
-    """Only transactional producers need these, and they name their topics. Admin tools try every listed broker."""
+    """Only librdkafka's transactional producers need these. Admin tools and KafkaJS try any listed broker."""
     image = call.broker.image
-    if not image.transactions.ids:
+    if not (call.session.is_librdkafka and image.transactions.ids):
         return ()
     return call.broker.lost_brokers.recent(image.brokers.values(), asyncio.get_running_loop().time())
 

@@ -8,13 +8,14 @@ import time
 from pathlib import Path
 
 from flyq.broker.lifecycle import KAFKA_REDIRECT_SECONDS
+from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from tests.support.cluster import PAUSE
 from tests.support.kafka import KafkaCluster, raw_client
 
 
-async def test_a_killed_broker_stays_listed_only_for_transactions(tmp_path: Path) -> None:
+async def test_a_killed_broker_stays_listed_only_for_librdkafka_transactions(tmp_path: Path) -> None:
     async with KafkaCluster(tmp_path) as cluster, raw_client(cluster.kafka_address(cluster.nodes[1])) as raw:
         await (await cluster.client()).admin.create_topics(["t"])
         named = [MetadataRequestTopic(name="t")]
@@ -28,6 +29,7 @@ async def test_a_killed_broker_stays_listed_only_for_transactions(tmp_path: Path
         async def has_transactional_id() -> bool:
             return not (await raw.call(InitProducerIdRequest("id", 60_000))).error_code
 
+        await raw.call(ApiVersionsRequest("librdkafka", "2.16.0"))
         await cluster.nodes[3].kill()
         await cluster.until(is_fenced, "the broker is fenced")
         assert not await lists_3(named)
@@ -35,6 +37,10 @@ async def test_a_killed_broker_stays_listed_only_for_transactions(tmp_path: Path
         await cluster.until(lambda: lists_3(named), "the broker is listed")
         assert not await lists_3(None)
         assert not await lists_3([])
+        await raw.call(ApiVersionsRequest("apache-kafka-java", "4.4.0"))
+        assert not await lists_3(named)
+        await raw.call(ApiVersionsRequest("confluent-kafka-python", "2.16.2"))
+        assert await lists_3(named)
 
 
 async def test_a_stopping_broker_names_the_new_leader_before_it_disconnects(tmp_path: Path) -> None:
