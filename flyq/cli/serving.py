@@ -37,6 +37,9 @@ def create_broker(config: BrokerConfig) -> Broker:
     # Requests that are served together create thousands of short-lived objects. With the default threshold of 700, the
     # garbage collector would scan them needlessly.
     gc.set_threshold(10_000)
+    # After each system call, the event loop waits this long for a worker thread that runs Python code. With the default
+    # of 5 ms, converting or searching many small batches would pause the loop for tens of milliseconds.
+    sys.setswitchinterval(0.001)
     raise_open_files_limit()
     # Tune glibc's allocator: reuse large buffers instead of mapping them again, and use one heap for all threads.
     reuse_freed_memory()

@@ -88,6 +88,8 @@ MAX_OPEN_SEGMENT_FILES = 512
 """Sealed segments whose file stays open, over all logs of a broker; the rest are opened when read."""
 MAX_FETCH_BYTES = 16 * MIB
 """One fetch response."""
+MAX_READ_BATCHES = 1024
+"""The batches that one read of a log returns. Each takes event loop time to verify and filter, however small it is."""
 MAX_FETCH_SESSIONS = 10_000
 """Fetch sessions of one broker. Further clients send full fetches."""
 MAX_FETCH_SESSION_PARTITIONS = 200_000

@@ -23,7 +23,7 @@ from flyq.records import budget, kafka_body
 from flyq.records.body import Columns, encode_body
 from flyq.records.bounded import build_batch, open_body
 from flyq.records.compression import NONE
-from flyq.records.header import ALL_FORMATS, HEADER_SIZE, HOLE, MAGIC, PREFIX_SIZE, BatchHeader, seal
+from flyq.records.header import ALL_FORMATS, HEADER_SIZE, HOLE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE, BatchHeader, seal
 from flyq.records.layout import RawRecord, kafka_pieces, native_pieces
 from flyq.records.rewrite import emptied_batch, with_body
 from flyq.records.slices import SLICE_RECORDS, Slices, open_slices
@@ -51,6 +51,8 @@ class Part(NamedTuple):
 
 def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
     """Return whether any of the whole batches in `data` has a known format that is not in `formats`."""
+    if MAGIC in formats and MAGIC_KAFKA in formats:
+        return False
     position, last = 0, len(data) - HEADER_SIZE
     while position <= last:
         length, magic = _LENGTH_AND_MAGIC(data, position)
@@ -98,14 +100,16 @@ def _convert_whole(batch: Buffer, header: BatchHeader, target: BatchHeader) -> P
 
     Return None if that fails, or if the batch is compressed and too large to hold in memory in both formats.
     """
+    if header.codec == NONE and header.size <= SMALL_BODY_BYTES and header.record_count <= SLICE_RECORDS:
+        # This needs no memory budget, and the contexts below would double the cost of a small batch.
+        return _transcode_part(memoryview(batch)[HEADER_SIZE : header.size], target, NONE)
     with ExitStack() as stack:
         body = stack.enter_context(open_body(batch, header))
         if header.codec != NONE and len(body) > MEDIUM_BODY_BYTES:
             return None
         if len(body) > SMALL_BODY_BYTES or header.record_count > SLICE_RECORDS:
             stack.enter_context(budget.hold(budget.MEDIUM))
-        converted = _transcode_body(body, target, header.codec)
-        return None if converted is None else Part(header.base_offset, header.next_offset, converted, "", len(body))
+        return _transcode_part(body, target, header.codec)
 
 
 def _convert_slices(
@@ -142,15 +146,16 @@ def _encode_large_record(target: BatchHeader, record: RawRecord, codec: int, lim
     return Part(*span, b"", f"a record of {size} bytes does not fit into a batch of {limit} bytes")
 
 
-def _transcode_body(body: Buffer, target: BatchHeader, codec: int) -> bytearray | None:
+def _transcode_part(body: Buffer, target: BatchHeader, codec: int) -> Part | None:
     transcode = _transcode.to_native if target.magic == MAGIC else _transcode.to_kafka
     batch = transcode(body, target.record_count, target.last_offset_delta, HEADER_SIZE)
     if batch is None or len(batch) > MAX_DECOMPRESSED_BYTES:
         return None
     if codec != NONE:
-        return with_body(target, memoryview(batch)[HEADER_SIZE:], codec, fast=True)
-    seal(batch, target, NONE)
-    return batch
+        batch = with_body(target, memoryview(batch)[HEADER_SIZE:], codec, fast=True)
+    else:
+        seal(batch, target, NONE)
+    return Part(target.base_offset, target.next_offset, batch, "", len(body))
 
 
 def _encode_parts(target: BatchHeader, columns: Columns, codec: int, limit: int) -> list[Part]:

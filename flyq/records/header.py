@@ -27,6 +27,7 @@ assert HEADER_SIZE == 61
 _PREFIX = struct.Struct(">qi")
 PREFIX_SIZE = _PREFIX.size
 """The size of base_offset and batch_length, which are enough to find the end of a batch."""
+_unpack_length = struct.Struct(">8xI").unpack_from
 _OFFSET = struct.Struct(">q")
 _EPOCH = struct.Struct(">i")
 _EPOCH_AT = 12
@@ -186,8 +187,23 @@ def iter_headers(data: Buffer, start: int = 0, end: int | None = None) -> Iterat
     stop = len(data) if end is None else end
     while stop - start >= HEADER_SIZE:
         header = parse_header(data, start)
-        check_bounds(header)
-        if start + header.size > stop:
+        size = header.batch_length + PREFIX_SIZE
+        # Calling `check_bounds` for every batch would take a third of this loop's time.
+        if not HEADER_SIZE <= size <= MAX_BATCH_BYTES or (
+            header.base_offset | header.last_offset_delta | header.record_count < 0
+        ):
+            check_bounds(header)
+        if start + size > stop:
             return
         yield start, header
-        start += header.size
+        start += size
+
+
+def count_batches(data: Buffer, limit: int) -> tuple[int, int]:
+    """Count up to `limit` batches at the start of `data`, by their length fields alone. Return (count, size)."""
+    position, last = 0, len(data) - HEADER_SIZE
+    for count in range(limit):
+        if position > last:
+            return count, position
+        position += _unpack_length(data, position)[0] + PREFIX_SIZE
+    return limit, position

@@ -1,37 +1,51 @@
 """Removes transaction markers and aborted batches from the data that is sent to a reader (T10). No I/O.
 
 Other batches are passed on unchanged, including their transactional flag. FlyQ clients ignore the flag. Kafka clients
-drop a flagged batch only if the response lists its transaction as aborted, and FlyQ never lists any.
+drop a flagged batch only if it is inside a transaction that the response lists as aborted; see `aborted_transactions`.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import NamedTuple, TypeAlias
+
+from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
 from flyq.records.header import (
     CONTROL,
+    CRC_FROM,
     HEADER_SIZE,
     HOLE,
     MAGIC,
     MAGIC_KAFKA,
     NO_PRODUCER,
+    PREFIX_SIZE,
     TRANSACTIONAL,
     BatchHeader,
     iter_headers,
-    seal,
 )
-from flyq.records.markers import commits, is_marker
+from flyq.records.markers import commits
 
 IsAborted: TypeAlias = Callable[[BatchHeader], bool] | None
 """Tells whether a batch is aborted, as `Log.is_aborted` does. None for a reader of uncommitted records."""
 
 MAX_SPAN = 2**31
 """The most offsets that one batch can cover, because its last offset delta is a signed 32-bit integer."""
-_CONTROL_RECORD = struct.Struct(">4sB2xhB6xx")
-"""Kafka's control record. Its key holds the marker type; versions, coordinator epoch and header count are 0."""
+_ABORTED_ENTRY = struct.Struct(">qq")
+"""An aborted transaction in a Kafka fetch response: its producer id and first offset."""
+ABORTED_ENTRY_BYTES = _ABORTED_ENTRY.size + 1
+"""The size of an entry with its tagged fields. Entries count towards a fetch's size limits, because librdkafka can be
+set to refuse a response that exceeds `fetch.max.bytes` by 512 bytes."""
+_CONTROL_RECORDS = [struct.pack(">4sB2xhB6xx", b"\x20\0\0\0", 8, commit, 12) for commit in (False, True)]
+"""Kafka's control records, for an abort and a commit. The key holds the type. Lengths are zigzag varints: 16 bytes of
+record, 4 of key and 6 of value. Versions, coordinator epoch and header count are 0."""
+_pack_through_crc = struct.Struct(">qiibI").pack
+_pack_after_crc = struct.Struct(">hiqqqhii").pack
+_unpack_length_and_attributes = struct.Struct(">8xI9xh").unpack_from
+_unpack_offset_and_producer = struct.Struct(">q35xq").unpack_from
 
 
 class Visible(NamedTuple):
@@ -52,7 +66,7 @@ def with_holes(data: Buffer, is_aborted: IsAborted, magic: int = MAGIC) -> Buffe
     copied = 0
     first: BatchHeader | None = None  # the first batch that the latest hole replaces
     for position, header in iter_headers(view):
-        if not is_marker(header) and not (is_aborted and is_aborted(header)):
+        if not header.attributes & CONTROL and not (is_aborted and is_aborted(header)):
             continue
         if (
             first is not None
@@ -73,12 +87,13 @@ def with_control_batches(data: Buffer, is_aborted: IsAborted, max_bytes: int) ->
     """Drop the aborted batches from `data` and turn its markers into control batches, for a Kafka client.
 
     `data` must hold at least one batch. Control batches are larger than markers, so the result may have to end early
-    to fit into `max_bytes`. It always has at least one batch.
+    to fit into `max_bytes`, together with its `aborted_transactions`. It always has at least one batch.
     """
     pieces: list[Buffer] = []
     next_offset = size = 0
-    for piece, end in _for_kafka(memoryview(data), is_aborted):
-        size += len(piece)
+    entry_bytes = ABORTED_ENTRY_BYTES if is_aborted else 0
+    for piece, end, aborts in _for_kafka(memoryview(data), is_aborted):
+        size += len(piece) + entry_bytes * aborts
         if pieces and size > max_bytes:
             break
         pieces.append(piece)
@@ -86,42 +101,59 @@ def with_control_batches(data: Buffer, is_aborted: IsAborted, max_bytes: int) ->
     return Visible(pieces[0] if len(pieces) == 1 else b"".join(pieces), next_offset)
 
 
-def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer, int]]:
+def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer, int, bool]]:
+    """Yield each batch to send, the offset after it, and whether it is an abort control batch."""
     dropped: BatchHeader | None = None
     for position, header in iter_headers(view):
-        dropped = header if is_aborted and is_aborted(header) else None
-        if is_marker(header):
-            yield control_batch(header, commit=commits(header)), header.next_offset
-        elif dropped is None:
-            yield view[position : position + header.size], header.next_offset
+        dropped = None
+        if header.attributes & CONTROL:
+            commit = commits(header)
+            yield control_batch(header, commit=commit), header.next_offset, not commit
+        elif is_aborted and is_aborted(header):
+            dropped = header
+        else:
+            yield view[position : position + header.size], header.next_offset, False
     if dropped is not None:
         # Without a record at the end, the client would fetch the dropped batches again.
-        yield control_batch(dropped), dropped.next_offset
+        yield control_batch(dropped), dropped.next_offset, True
 
 
-def control_batch(header: BatchHeader, *, commit: bool = False) -> bytearray:
+def control_batch(header: BatchHeader, *, commit: bool = False) -> bytes:
     """Build a Kafka control batch at the last offset of `header`.
 
     Every Kafka client moves past a control record without delivering it, whereas some never move past an empty batch.
     """
-    # Lengths are zigzag varints: 16 bytes of record, 4 of key and 6 of value.
-    batch = bytearray(HEADER_SIZE) + _CONTROL_RECORD.pack(b"\x20\0\0\0", 8, commit, 12)
-    control = header._replace(
-        base_offset=header.last_offset,
-        magic=MAGIC_KAFKA,
-        attributes=TRANSACTIONAL | CONTROL,
-        last_offset_delta=0,
-        base_timestamp=header.max_timestamp,
-        base_sequence=-1,
-        record_count=1,
-    )
-    seal(batch, control, 0)
-    return batch
+    time, producer = header.max_timestamp, (header.producer_id, header.producer_epoch, -1)
+    rest = _pack_after_crc(TRANSACTIONAL | CONTROL, 0, time, time, *producer, 1) + _CONTROL_RECORDS[commit]
+    length = CRC_FROM + len(rest) - PREFIX_SIZE
+    return _pack_through_crc(header.last_offset, length, header.leader_epoch, MAGIC_KAFKA, crc32c(rest)) + rest
 
 
-def _hole(base_offset: int, last: BatchHeader, magic: int) -> bytearray:
-    batch = bytearray(HEADER_SIZE)
-    attributes, delta = HOLE if magic == MAGIC else 0, last.last_offset - base_offset
-    header = BatchHeader(base_offset, 0, last.leader_epoch, magic, 0, attributes, delta, 0, 0, NO_PRODUCER, -1, -1, 0)
-    seal(batch, header, 0)
-    return batch
+def aborted_transactions(data: Buffer) -> list[bytes]:
+    """Return an encoded entry for each abort control batch in `data`, which holds the batches for a Kafka client.
+
+    Some clients fail on an abort marker whose transaction is not listed. Clients drop a producer's batches from the
+    listed offset to its next abort marker. The aborted batches are already gone, so each transaction is listed as
+    starting at its marker, and no client can drop anything for it.
+    """
+    entries = []
+    position, end = 0, len(data)
+    while position < end:
+        length, attributes = _unpack_length_and_attributes(data, position)
+        stop = position + PREFIX_SIZE + length
+        if attributes & CONTROL and data[position + HEADER_SIZE : stop] == _CONTROL_RECORDS[False]:
+            offset, producer_id = _unpack_offset_and_producer(data, position)
+            entries.append(_ABORTED_ENTRY.pack(producer_id, offset))
+        position = stop
+    return entries
+
+
+def _hole(base_offset: int, last: BatchHeader, magic: int) -> bytes:
+    crc, rest = _hole_after_crc(magic, last.last_offset - base_offset)
+    return _pack_through_crc(base_offset, HEADER_SIZE - PREFIX_SIZE, last.leader_epoch, magic, crc) + rest
+
+
+@lru_cache(maxsize=64)
+def _hole_after_crc(magic: int, last_offset_delta: int) -> tuple[int, bytes]:
+    rest = _pack_after_crc(HOLE if magic == MAGIC else 0, last_offset_delta, 0, 0, NO_PRODUCER, -1, -1, 0)
+    return crc32c(rest), rest

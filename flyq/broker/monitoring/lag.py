@@ -17,6 +17,7 @@ from typing import NamedTuple, TypeAlias
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
 from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.read_pacer import ReadPacer
 from flyq.broker.services.visible_reads import Reader, await_read, read_visible
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
@@ -69,6 +70,7 @@ class GroupLag:
         self._skip_cache: dict[tuple[PartitionId, int, int], int] = {}
         """Maps (partition, leader epoch, offset) to the end of a range from that offset with no committed records."""
         self._lock = asyncio.Lock()
+        self._pacer = ReadPacer()
         self._states = GroupStateCache()
         self._fresh_until = 0.0
         self._reads_left = 0
@@ -189,7 +191,8 @@ class GroupLag:
             if attempt:
                 await asyncio.sleep(0)  # let other tasks run during a long aborted transaction
             # Read a single batch at first, without leader epoch checks.
-            result = await await_read(read_visible(partition, reader, offset, _SKIP_BYTES if attempt else 1, -1, -1))
+            size = _SKIP_BYTES if attempt else 1
+            result = await await_read(read_visible(self._pacer, partition, reader, offset, size, -1, -1))
             if not len(result.data):
                 break
             found, offset = await find_first_timestamp(result.data, offset)

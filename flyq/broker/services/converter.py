@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from msgspec.structs import replace
 
 from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.read_pacer import ReadPacer
 from flyq.broker.services.visible_reads import Reader, await_read, read_visible
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
@@ -113,6 +114,7 @@ class Converter:
 
     def __init__(self, response_size_limit: Callable[[], int]) -> None:
         self._response_size_limit = response_size_limit
+        self.pacer = ReadPacer()
         self._cache = ConversionCache()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="flyq-convert")
         self._jobs = asyncio.Semaphore(_MAX_JOBS)
@@ -177,7 +179,7 @@ class Converter:
         last_epoch: int,
     ) -> Read | asyncio.Future[Any]:
         formats = reader.formats
-        result = read_visible(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
+        result = read_visible(self.pacer, partition, reader, offset, max_bytes, leader_epoch, last_epoch)
         if not isinstance(result, asyncio.Future):
             if not needs_conversion(result.data, formats):
                 return result
@@ -187,9 +189,8 @@ class Converter:
                 )
                 if not isinstance(converted, budget.BudgetLock):
                     return converted
-        reread = partial(
-            read_visible, partition, reader, offset, min(max_bytes, RESPONSE_BYTES), leader_epoch, last_epoch
-        )
+        size = min(max_bytes, RESPONSE_BYTES)
+        reread = partial(read_visible, self.pacer, partition, reader, offset, size, leader_epoch, last_epoch)
         work = partial(self._convert_forwards, partition.id, formats, offset)
         return asyncio.create_task(self._read_and_convert(result, reread, work, formats, max_bytes))
 

@@ -131,7 +131,7 @@ class FetchHandler:
             data = result.data
             size = len(data)
             if not (message.max_wait_ms and (not size or size < message.min_bytes)) and not has_no_records(data):
-                success = source.success_result(wanted, partition, reader, size)
+                success = source.success_result(wanted, partition, reader, size, reader.aborted_in(data))
                 return Reply(FetchResponse([success]), (data,) if size else ())
         return self._start(message, SlotSet(reader, message.partitions), max_bytes, (partition, result))
 
@@ -175,7 +175,7 @@ async def _fetch_backwards(
     """
     results: list[FetchResult] = []
     payload: list[Buffer] = []
-    remaining_bytes = max_bytes
+    remaining_bytes, pacer = max_bytes, source.converter.pacer
     for fetch_partition in message.partitions:
         try:
             partition = source.partition(fetch_partition)
@@ -185,7 +185,7 @@ async def _fetch_backwards(
             if remaining_bytes > 0:
                 size_limit = min(remaining_bytes, fetch_partition.max_bytes)
                 batches = await read_visible_backwards(
-                    partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch
+                    pacer, partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch
                 )
                 batches = await source.converter.backwards(
                     partition.id, batches, fetch_partition.offset, size_limit, message.formats

@@ -6,7 +6,7 @@ and will notify the slot of its next change.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from flyq.broker.services.context import ServedPartition
@@ -30,8 +30,8 @@ class Slot:
     """One partition of a fetch or a fetch session: its offset, and what the current fetch has read."""
 
     __slots__ = (
-        "checked", "data", "error", "has_records", "idle", "next_offset", "order", "owner", "partition", "reported",
-        "scanned", "served_to", "size", "wanted",
+        "aborted", "checked", "data", "error", "has_records", "idle", "next_offset", "order", "owner", "partition",
+        "reported", "scanned", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -41,6 +41,8 @@ class Slot:
         self.next_offset = wanted.offset
         self.data: Buffer = b""
         """The result of the latest read. A sleeping fetch drops it."""
+        self.aborted: Sequence[bytes] = ()
+        """The aborted transactions to list with `data`."""
         self.size = 0
         """The bytes that the current fetch has read, including dropped ones."""
         self.has_records = False
@@ -82,7 +84,7 @@ class Slot:
 
     def rewind(self) -> None:
         """Discard what was read."""
-        self.next_offset, self.data, self.size = self.wanted.offset, b"", 0
+        self.next_offset, self.data, self.aborted, self.size = self.wanted.offset, b"", (), 0
         self.has_records = self.scanned = self.idle = False
 
     def release(self) -> None:

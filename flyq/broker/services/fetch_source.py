@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec.structs import astuple
+
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.converter import Converter
@@ -12,7 +16,7 @@ from flyq.broker.services.visible_reads import Reader
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
-from flyq.model.messages.core import FetchPartition, FetchResult, KafkaFetchPartition
+from flyq.model.messages.core import FetchPartition, FetchResult, KafkaFetchPartition, KafkaFetchResult
 
 _API = "fetch"
 EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
@@ -34,19 +38,25 @@ class FetchSource:
         return self._context.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES
 
     def success_result(
-        self, fetch_partition: FetchPartition, partition: ServedPartition, reader: Reader, size: int
+        self,
+        fetch_partition: FetchPartition,
+        partition: ServedPartition,
+        reader: Reader,
+        size: int,
+        aborted: Sequence[bytes] = (),
     ) -> FetchResult:
-        """Build the result of a successful partition read, and update the metrics."""
+        """Build the result of a successful partition read, and update the metrics. See `Reader.aborted_in`."""
         if size:
             self.oversized.remove(fetch_partition)
             self._metrics.topic(partition.topic).sent_bytes.value += size
         stable, watermark = partition.last_stable_offset, partition.high_watermark
         # Positional arguments, for speed. The first three are the error fields.
-        return FetchResult(
+        result = FetchResult(
             0, "", None, fetch_partition.topic_id, fetch_partition.partition, size,
             stable if reader.committed else watermark, partition.log_start_offset, partition.lease_held,
             None if stable == watermark else (stable, watermark),
         )  # fmt: skip
+        return KafkaFetchResult(*astuple(result), aborted=aborted) if aborted else result
 
     def error_result(self, fetch_partition: FetchPartition, error: FlyqError) -> FetchResult:
         """Build the result of a failed partition read, and update the metrics."""

@@ -1,7 +1,8 @@
 """A fetch that may wait or span several partitions.
 
 It has a `Slot` for each partition, and reads the changed ones in turn, using a worker for disk reads. With too little
-data it sleeps, without polling, until a partition changes or the time is up.
+data it sleeps, without polling, until a partition changes or the time is up. Between two slots, it may wait for its
+turn in the `ReadPacer`.
 
 Only the first batch of a response may exceed a limit. A sleeping fetch drops its data and reads it again for the
 response. While unsent responses to slow clients exhaust the response memory budget, new responses carry no records.
@@ -21,10 +22,11 @@ from flyq.broker.services.fetch_scheduler import Deadlines, FetchScheduler
 from flyq.broker.services.fetch_slots import Slot, SlotSet
 from flyq.broker.services.fetch_source import FetchSource
 from flyq.model.errors import FlyqError
-from flyq.model.limits import MIB
+from flyq.model.limits import MAX_READ_BATCHES, MIB
 from flyq.model.messages.core import NO_EPOCH, FetchResponse
 from flyq.model.request import Reply
 from flyq.net.eager_future import EagerFuture
+from flyq.records.visibility import ABORTED_ENTRY_BYTES
 
 _MAX_DISCARDED_BYTES = 4 * MIB
 """A fetch responds once it has read and discarded this many bytes of batches that exceed their partition's limit."""
@@ -151,7 +153,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
     def _read_from(self, start: int) -> None:
         """Read slots in order until the response is full. `_on_read_done` continues after an asynchronous read."""
         self._reading = True
-        slots = self._slots
+        slots, pacer = self._slots, self._source.converter.pacer
         for index in range(start, len(slots)):
             slot = slots[index]
             if slot.idle or slot.error is not None:
@@ -170,6 +172,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
                 continue
             partition = slot.partition
             assert partition is not None  # otherwise the slot has an error
+            if pacer.exhausted and slot.next_offset < self._reader.end(partition):
+                # The whole fetch waits, so that one turn can serve many partitions that have few batches.
+                pacer.defer(partial(self._on_turn, index))
+                return
             partition.watchers[slot] = None
             slot.idle = True
             try:
@@ -188,6 +194,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             return
         self._reading = False
         self._respond_or_sleep()
+
+    def _on_turn(self, index: int) -> None:
+        if not self.done():
+            self._resume_reading(index)
 
     def _add_or_defer(self, index: int, result: Read | asyncio.Future[Any]) -> bool:
         """Add a read's result to slot `index`. Return True if the read is pending; `_on_read_done` then continues."""
@@ -239,10 +249,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         if self._total_bytes and not self._fits(slot, size):
             self._discard(slot, size)
             return
-        slot.data = result.data
+        slot.data, slot.aborted = result.data, self._reader.aborted_in(result.data)
         slot.size += size
         slot.next_offset = result.next_offset
-        self._total_bytes += size
+        self._total_bytes += size + ABORTED_ENTRY_BYTES * len(slot.aborted)
         if isinstance(result, ConvertedRead):
             self._converted_bytes += result.plain_size
             # Respond early, so that this data does not stay in memory during further conversions.
@@ -298,22 +308,22 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
         for slot in self._slots:
             if slot.size:
                 assert slot.partition is not None
-                slot.data = b""
+                slot.data, slot.aborted = b"", ()
                 if self._remaining_bytes(slot) > 0 and self._reader.end(slot.partition) > slot.next_offset:
                     slot.idle = False
                     self.wake()
 
     def _is_skipping(self, slot: Slot) -> bool:
-        """Whether the slot may be short of `min_bytes` only because aborted batches were hidden.
+        """Whether the slot may be short of `min_bytes` only because batches were hidden, or a read was capped.
 
         The fetch must not wait in that case, or the client would skip only one read's aborted batches per
-        `max_wait_ms`.
+        `max_wait_ms`. A response has one read of each partition, so reading beyond `MAX_READ_BATCHES` is wasted.
         """
         partition = slot.partition
         return (
             partition is not None
             and slot.size > 0
-            and partition.log.has_transactions
+            and (partition.log.has_transactions or slot.next_offset - slot.wanted.offset >= MAX_READ_BATCHES)
             and slot.next_offset < self._reader.end(partition)
         )
 
@@ -378,7 +388,7 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
                 results.append(source.error_result(slot.wanted, slot.error))
                 continue
             assert slot.partition is not None
-            results.append(source.success_result(slot.wanted, slot.partition, reader, slot.size))
+            results.append(source.success_result(slot.wanted, slot.partition, reader, slot.size, slot.aborted))
         reply = Reply(self._set.response(slots, results), payload)
         self._clean_up()
         self.settle(reply)

@@ -73,7 +73,9 @@ def fetch(call: Call, reader: Reader) -> Result:
         result = call.execute(request)
     except (e.FetchSessionNotFound, e.InvalidFetchSessionEpoch) as error:
         return _refuse(call, error)
-    return when_replied(call, result, _respond_to_incremental if incremental else partial(_respond, wanted), _refuse)
+    committed = not request.read_uncommitted
+    respond = partial(_respond_to_incremental, committed) if incremental else partial(_respond, wanted, committed)
+    return when_replied(call, result, respond, _refuse)
 
 
 def _read_topic(call: Call, reader: Reader, wanted: list[m.KafkaFetchPartition]) -> str | bytes:
@@ -133,25 +135,26 @@ def _refuse(call: Call, error: e.FlyqError) -> Body:
 
 
 @cache
-def _fixed_fields(version: int, flexible: bool) -> tuple[bytes, bytes, bytes]:
-    """Return the fields between a result's offsets and records, those that end a result without records, and the tags.
+def _fixed_fields(version: int, flexible: bool, committed: bool) -> tuple[bytes, bytes, bytes, bytes]:
+    """Return a list without aborted transactions, the preferred read replica, the end of an empty result, and the tags.
 
-    No partition has a preferred read replica. Its list of aborted transactions is also empty, because the broker itself
-    filters out aborted batches (T10).
+    As in Kafka, the list is null for `read_uncommitted`. No partition has a preferred read replica.
     """
     tags = b"\0" * flexible
-    before_records = pack_length(0, flexible) + INT32.pack(-1) * (version >= 11)
-    return before_records, before_records + pack_length(0, flexible) + tags, tags
+    none_aborted, replica = pack_length(0 if committed else -1, flexible), INT32.pack(-1) * (version >= 11)
+    return none_aborted, replica, none_aborted + replica + pack_length(0, flexible) + tags, tags
 
 
-def _respond_to_incremental(call: Call, reply: Reply[m.FetchResponse]) -> Body:
+def _respond_to_incremental(committed: bool, call: Call, reply: Reply[m.FetchResponse]) -> Body:
     if reply.message.partitions:
-        return _respond((), call, reply)
+        return _respond((), committed, call, reply)
     no_topics = b"\1\0" if call.flexible else b"\0\0\0\0"
     return [_HEAD.pack(call.throttle_ms(), reply.message.session_id) + no_topics]
 
 
-def _respond(wanted: Sequence[m.KafkaFetchPartition], call: Call, reply: Reply[m.FetchResponse]) -> Body:
+def _respond(
+    wanted: Sequence[m.KafkaFetchPartition], committed: bool, call: Call, reply: Reply[m.FetchResponse]
+) -> Body:
     version, flexible, message = call.version, call.flexible, reply.message
     if type(message) is m.KafkaFetchResponse:
         wanted = message.requested
@@ -161,7 +164,7 @@ def _respond(wanted: Sequence[m.KafkaFetchPartition], call: Call, reply: Reply[m
         topics.append((wanted[0].topic, wanted))
     elif message.partitions:
         topics = [(topic, list(partitions)) for topic, partitions in groupby(wanted, _TOPIC)]
-    before_records, no_records, tags = _fixed_fields(version, flexible)
+    none_aborted, replica, no_records, tags = _fixed_fields(version, flexible, committed)
     body: list[Buffer] = []
     out = bytearray(_HEAD.pack(call.throttle_ms(reply.payload), message.session_id))
     if version < _FIRST_SESSION_VERSION:
@@ -187,7 +190,11 @@ def _respond(wanted: Sequence[m.KafkaFetchPartition], call: Call, reply: Reply[m
             if not size:
                 out += no_records
                 continue
-            out += before_records + pack_length(size, flexible)
+            if type(result) is m.KafkaFetchResult:
+                out += pack_length(len(result.aborted), flexible) + tags.join(result.aborted) + tags
+            else:
+                out += none_aborted
+            out += replica + pack_length(size, flexible)
             body.append(out)
             while size:
                 body.append(piece := next(payload))

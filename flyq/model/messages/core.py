@@ -417,6 +417,15 @@ class FetchResult(PartitionResult):
         return self.undecided or (self.high_watermark, self.high_watermark)
 
 
+class KafkaFetchResult(FetchResult):
+    """A result with abort markers, for a Kafka client that reads committed records. Never on the wire.
+
+    `aborted` is the result of `records.visibility.aborted_transactions`.
+    """
+
+    aborted: Sequence[bytes] = ()
+
+
 class FetchResponse(Message):
     """For a full fetch, one result per partition of the request, in its order.
 

@@ -10,7 +10,7 @@ from flyq.model.errors import (
     CorruptLog,
     OffsetOutOfRange,
 )
-from flyq.model.limits import KIB, MIB
+from flyq.model.limits import KIB, MAX_READ_BATCHES, MIB
 from flyq.records.header import BatchHeader
 from flyq.storage.files.log_types import (
     ReadResult,
@@ -36,6 +36,8 @@ _MIN_READ = 4 * KIB
 """Read at least a page, which often holds the first batch."""
 _MAX_READ_AHEAD = 256 * KIB
 """Maximum read-ahead from an index entry to the requested offset; a longer distance takes more reads."""
+_BACKWARDS_CHUNK_BYTES = 128 * KIB
+"""Backward reads parse whole chunks, so a chunk should not hold many more than `MAX_READ_BATCHES` small batches."""
 
 
 class SegmentChanged(Exception):
@@ -55,18 +57,21 @@ class LogReader:
         self.clear_position_cache()
 
     def clear_position_cache(self) -> None:
-        # An entry is (offset, segment, file position), stored at index `offset % POSITION_CACHE_SIZE`.
-        self._position_cache: list[tuple[int, Segment, int] | None] = [None] * POSITION_CACHE_SIZE
+        # An entry is (offset, segment, file position, size), stored at index `offset % POSITION_CACHE_SIZE`. The size
+        # is that of the read which ended there if `MAX_READ_BATCHES` capped it, and otherwise 0.
+        self._position_cache: list[tuple[int, Segment, int, int] | None] = [None] * POSITION_CACHE_SIZE
 
     def read(self, offset: int, max_bytes: int, limit: int, cached_only: bool) -> ReadResult | None:
         """One attempt of `Log.read`. Raises `SegmentChanged` if it must be retried.
 
         Only batches whose last offset is below `limit` are returned. With `cached_only`, return None instead of waiting
-        for the disk.
+        for the disk, or skipping more than `MAX_READ_BATCHES` after an index entry.
         """
         cached = self._position_cache[offset % POSITION_CACHE_SIZE]
         if cached is not None and cached[0] == offset and not cached[1].retired and cached[2] < cached[1].size:
-            _, segment, position = cached
+            _, segment, position, capped_size = cached
+            if capped_size:  # the batches are small here, so most of `max_bytes` would be read in vain
+                max_bytes = min(max_bytes, 2 * capped_size)
             expected_offset, read_ahead = offset, 0
         else:
             segment = self._segment_of(offset)
@@ -125,12 +130,14 @@ class LogReader:
             selection = select(view, position, expected_offset, offset, max_bytes, limit, epochs)
             next_offset = selection.next_offset
             if next_offset > selection.start_offset:
-                self._position_cache[next_offset % POSITION_CACHE_SIZE] = (
-                    next_offset,
-                    segment,
-                    position + selection.stop,
-                )
-                return ReadResult(view[selection.start : selection.stop], selection.start_offset, next_offset)
+                data = view[selection.start : selection.stop]
+                capped_size = len(data) if selection.capped else 0
+                entry = next_offset, segment, position + selection.stop, capped_size
+                self._position_cache[next_offset % POSITION_CACHE_SIZE] = entry
+                # A view of a capped read would keep the much larger buffer in memory.
+                return ReadResult(memoryview(bytes(data)) if capped_size else data, selection.start_offset, next_offset)
+            if selection.capped and cached_only:
+                return None
             if not selection.needed_bytes:
                 return ReadResult(b"", offset, offset)
             position, expected_offset = position + selection.start, next_offset
@@ -196,16 +203,16 @@ class LogReader:
     def read_backwards(self, before: int, max_bytes: int, up_to: int) -> list[Buffer]:
         """Return about `max_bytes` of the last batches that start below the offset `before`, oldest first.
 
-        Only batches whose last offset is below `up_to` count, and at least one is returned if any exists. Runs in a
-        worker and raises like `backwards`.
+        Only batches whose last offset is below `up_to` count, and at least one is returned if any exists. At most
+        `MAX_READ_BATCHES` are returned. Runs in a worker and raises like `backwards`.
         """
         found: list[Buffer] = []
         remaining_bytes = max_bytes
-        for data, fields in self.backwards(before, min(max(max_bytes, 64 * KIB), MIB)):
+        for data, fields in self.backwards(before, min(max(max_bytes, 64 * KIB), _BACKWARDS_CHUNK_BYTES)):
             if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= up_to:
                 continue
             remaining_bytes -= len(data)
-            if found and remaining_bytes < 0:
+            if (found and remaining_bytes < 0) or len(found) == MAX_READ_BATCHES:
                 break
             found.append(data)
         return found[::-1]

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.model.limits import MAX_BATCH_BYTES
+from flyq.model.limits import MAX_BATCH_BYTES, MAX_READ_BATCHES
 from flyq.records.batch_scan import scan_run
-from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE
+from flyq.records.header import CRC_FROM, HEADER, HEADER_SIZE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE, count_batches
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH, LeaderEpochCache
 from flyq.storage.segment.scan import BASE_OFFSET, CRC, EPOCH, F_MAGIC, LAST_OFFSET_DELTA, LENGTH, Damage, Fields
 
@@ -20,7 +20,8 @@ class Selection(NamedTuple):
 
     If no batch was selected and `needed_bytes` is positive, the caller must read at least that many bytes from
     `start`, where the batch at `start_offset` begins, and try again. `needed_bytes` is 0 if that batch extends beyond
-    the `limit` offset given to `select`.
+    the `limit` offset given to `select`. `capped` means that `MAX_READ_BATCHES` ended the selection, or the search for
+    its first batch.
     """
 
     start: int
@@ -28,6 +29,7 @@ class Selection(NamedTuple):
     start_offset: int
     next_offset: int
     needed_bytes: int
+    capped: bool = False
 
 
 def select(
@@ -37,11 +39,11 @@ def select(
 
     `data` was read at the file position `position`, and its first batch must have the base offset `expected`, which is
     at most `offset`. Only batches entirely below the offset `limit` are selected. Raises `Damage` if an invalid batch
-    is found before any was selected.
+    is found before any was selected. At most `MAX_READ_BATCHES` are skipped, and as many selected.
     """
     available, cursor, start, first = len(data), 0, -1, expected
     epoch, epoch_end = UNKNOWN_EPOCH, -1
-    problem = ""
+    problem, skipped, capped = "", 0, False
     while available - cursor >= HEADER_SIZE:
         fields = _unpack(data, cursor)
         size = fields[LENGTH] + PREFIX_SIZE
@@ -50,6 +52,8 @@ def select(
             problem = f"invalid batch header (base offset {fields[BASE_OFFSET]}, {size} bytes)"
             break
         if next_offset <= offset:
+            if (skipped := skipped + 1) > MAX_READ_BATCHES:
+                return Selection(cursor, cursor, expected, expected, HEADER_SIZE, True)
             cursor += size
             expected = next_offset
             continue
@@ -62,6 +66,10 @@ def select(
             break
         if start < 0:
             start, first = cursor, expected
+            if limit - first > MAX_READ_BATCHES and max_bytes > MAX_READ_BATCHES * HEADER_SIZE:
+                count, counted_bytes = count_batches(data[start : start + max_bytes], MAX_READ_BATCHES)
+                if capped := count == MAX_READ_BATCHES and counted_bytes < max_bytes:
+                    max_bytes = counted_bytes
         elif cursor + size - start > max_bytes:
             break
         if cursor + size > available:
@@ -82,7 +90,7 @@ def select(
             )
             cursor += size
     if cursor > start >= 0:
-        return Selection(start, cursor, first, expected, 0)  # the next read reports any damage after these batches
+        return Selection(start, cursor, first, expected, 0, capped)  # the next read reports any later damage
     if problem:
         raise Damage(position + cursor, expected, problem)
     return Selection(cursor, cursor, expected, expected, HEADER_SIZE if available - cursor < HEADER_SIZE else 0)

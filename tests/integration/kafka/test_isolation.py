@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +12,12 @@ import aiokafka
 import confluent_kafka
 import kafka
 import pytest
+from kafka.record.default_records import DefaultRecordBatch
 
 import flyq
 from flyq.app.broker import Broker
 from flyq.kafka.tables import list_offsets as o
+from flyq.kafka.tables.metadata import MetadataRequest, MetadataRequestTopic
 from flyq.records.header import iter_headers
 from flyq.records.markers import is_marker
 from tests.support.backups import back_up, restore
@@ -55,7 +58,6 @@ async def test_fetch_and_list_offsets_follow_the_isolation_level(
         for level, data_offsets, end in ((0, [0, 1, 3, 5, 7, 9, 11, 13], END + 1), (1, [0, 1, 5, 9], END)):
             result = await fetch(raw, level, 0, version=version)
             assert (result.error_code, result.last_stable_offset, result.high_watermark) == (0, END, END + 1)
-            assert not result.aborted_transactions
             headers = [header for _, header in iter_headers(result.records)]
             assert [h.base_offset for h in headers if is_marker(h)] == [6, 8, 10, 12]
             assert [h.base_offset for h in headers if not is_marker(h)] == data_offsets
@@ -65,12 +67,56 @@ async def test_fetch_and_list_offsets_follow_the_isolation_level(
                 assert response.topics[0].partitions[0].offset == offset
 
 
+def assert_abort_markers_are_listed(result: Any) -> int:
+    """Check that exactly the abort markers are listed, each as starting at its marker. Return their number."""
+    view = bytes(result.records)
+    markers = [
+        (header.producer_id, header.base_offset)
+        for at, header in iter_headers(view)
+        if is_marker(header) and next(iter(DefaultRecordBatch(view[at : at + header.size]))).abort
+    ]
+    assert [(entry.producer_id, entry.first_offset) for entry in result.aborted_transactions] == markers
+    return len(markers)
+
+
+async def test_every_version_lists_abort_markers_for_committed_reads(broker: Broker, writer: TransactionWriter) -> None:
+    async with raw_client(broker.kafka_address) as raw:
+        topic_uuid = (await raw.call(MetadataRequest([MetadataRequestTopic(name="t")]), 12)).topics[0].topic_id
+        for version, level, offset in product(range(4, 17), (0, 1), (0, END + 1)):
+            request = fetch_request(fetch_offset=offset, partition_max_bytes=1 << 20)
+            request.isolation_level, request.topics[0].topic_id = level, topic_uuid
+            result = (await raw.call(request, version)).responses[0].partitions[0]
+            assert result.error_code == 0
+            if level:
+                assert assert_abort_markers_are_listed(result) == (0 if offset else 2)
+            else:
+                assert result.aborted_transactions is None
+
+
+@pytest.mark.parametrize("version", [7, 12])
+async def test_a_session_lists_the_abort_markers_of_each_response(
+    broker: Broker, writer: TransactionWriter, version: int
+) -> None:
+    async with raw_client(broker.kafka_address) as raw:
+        session_id, counts = 0, []
+        for epoch, offset in enumerate((0, 9, 3, 5)):
+            request = fetch_request(fetch_offset=offset, partition_max_bytes=1 if epoch > 1 else 1 << 20)
+            request.isolation_level, request.session_id, request.session_epoch = 1, session_id, epoch
+            response = await raw.call(request, version)
+            session_id = response.session_id
+            assert session_id
+            counts.append(assert_abort_markers_are_listed(response.responses[0].partitions[0]))
+        assert counts == [2, 1, 1, 0]  # the third response ends inside an aborted transaction
+
+
 async def assert_every_fetch_ends_with_a_record(broker: Broker, end: int) -> None:
     """KafkaJS and old versions of Sarama continue after the last record that they received."""
     async with raw_client(broker.kafka_address) as raw:
         for offset in range(end):
             for size in (1, 1 << 20):
-                headers = [header for _, header in iter_headers((await fetch(raw, 1, offset, size)).records)]
+                result = await fetch(raw, 1, offset, size)
+                assert_abort_markers_are_listed(result)
+                headers = [header for _, header in iter_headers(result.records)]
                 assert any(header.record_count and header.last_offset >= offset for header in headers), offset
 
 

@@ -122,7 +122,7 @@ class Producer:
 
 
 def delivered(partition: Any) -> str:
-    """Drop markers and aborted batches as a client does. Kafka lists aborted transactions, and FlyQ omits them."""
+    """Drop markers and aborted batches as a client does. FlyQ lists aborted transactions without their batches."""
     starts, values, aborted = {x.first_offset for x in partition.aborted_transactions or ()}, [], False
     for one in MemoryRecords(bytes(partition.records or b"")):
         aborted = not one.is_control_batch and (aborted or one.base_offset in starts)

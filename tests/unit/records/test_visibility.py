@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import struct
+
 import pytest
 from kafka.record.default_records import DefaultRecordBatch
 
@@ -9,7 +11,7 @@ from flyq.host.filesystem import Buffer
 from flyq.records.builder import encode_batch
 from flyq.records.header import HEADER_SIZE, TRANSACTIONAL, BatchHeader, check_batch, iter_headers, parse_header, stamp
 from flyq.records.markers import is_marker, marker_batch
-from flyq.records.visibility import control_batch, with_control_batches, with_holes
+from flyq.records.visibility import aborted_transactions, control_batch, with_control_batches, with_holes
 from tests.support.kafka_batches import changed
 
 GOOD, BAD = 1, 2
@@ -92,6 +94,17 @@ def test_control_batches_stay_within_the_size_limit() -> None:
     result = with_control_batches(markers, is_aborted, len(markers))
     assert len(result.data) <= len(markers)
     assert [first for _, first, _, _ in summary(result.data)] == list(range(result.next_offset))
+
+
+def test_each_abort_control_batch_is_listed_at_its_own_offset() -> None:
+    result = with_control_batches(LOG + data(7, BAD, 2, 1), is_aborted, 1 << 20)
+    assert [struct.unpack(">qq", entry) for entry in aborted_transactions(result.data)] == [(BAD, 5), (BAD, 8)]
+
+
+def test_the_list_of_aborted_transactions_counts_towards_the_size_limit() -> None:
+    markers = b"".join(marker(offset, BAD) for offset in range(100))
+    result = with_control_batches(markers, is_aborted, len(markers))
+    assert len(result.data) + 17 * len(aborted_transactions(result.data)) <= len(markers)
 
 
 @pytest.mark.parametrize("commit", [False, True])
