@@ -14,7 +14,7 @@ import pytest
 
 from flyq.model.errors import NotAvailable
 from tests.compat.deployment import deploy, replace, start
-from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, Version
+from tests.compat.versions import CURRENT, KAFKA_RELEASES, TIMEOUT, TRANSACTION_RELEASES, Version
 from tests.support.cluster import ProcessCluster
 from tests.support.raw_producer import RawProducer
 
@@ -43,7 +43,8 @@ async def assert_healthy(cluster: ProcessCluster) -> None:
     ("release", "kind", "shutdown"),
     [
         *itertools.product(["0.1.0"], ["standalone", "cluster"], ["clean", "kill"]),
-        ("0.2.0", "standalone", "kill"),  # test_stored_state.py and the rolling upgrade cover its clusters
+        # test_stored_state.py and the rolling upgrade cover the clusters of these releases.
+        *itertools.product(KAFKA_RELEASES, ["standalone"], ["kill"]),
     ],
     indirect=["release"],
 )
@@ -106,6 +107,8 @@ async def doctor_on_versions(cluster: ProcessCluster) -> tuple[str, str]:
 async def test_rolling_upgrade_under_load(release: Version, tmp_path: Path) -> None:
     kafka = release.name in KAFKA_RELEASES
     clients = [(release, "application"), (CURRENT, "application"), *[(CURRENT, "kafka_application")] * kafka]
+    if release.name in TRANSACTION_RELEASES:
+        clients += [(release, "transaction_application"), (CURRENT, "transaction_application")]
     async with deploy(release, tmp_path, "cluster", kafka=kafka) as cluster, contextlib.AsyncExitStack() as stack:
         await release.run("application", "populate", tmp_path)
         before = await dump(release, cluster)

@@ -75,10 +75,11 @@ def on_releases(*names: str) -> pytest.MarkDecorator:
 
 
 def extract_release(target: Path, name: str) -> Version:
-    """Extract the released package. Without the commit, skip the test, or fail it in CI."""
+    """Extract the released package and chart. Without the commit, skip the test, or fail it in CI."""
     commit = RELEASES[name]
+    command = ["git", "-C", ROOT, "archive", commit, "flyq", "deploy"]
     try:
-        archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "flyq"], capture_output=True, check=True)
+        archive = subprocess.run(command, capture_output=True, check=True)
     except (FileNotFoundError, subprocess.CalledProcessError) as error:
         detail = error.stderr.decode().strip() if isinstance(error, subprocess.CalledProcessError) else error
         report = pytest.fail if os.environ.get("CI") else pytest.skip

@@ -41,13 +41,13 @@ def run(program: str, *arguments: str, text: str = "") -> subprocess.CompletedPr
     return subprocess.run(command, input=text, env=env, capture_output=True, text=True, timeout=300, check=False)
 
 
-def template(values: dict[str, Any], release: str = "flyq") -> subprocess.CompletedProcess[str]:
-    return run("helm", "template", release, CHART, "--namespace=data", "--values=-", text=json.dumps(values))
+def template(values: dict[str, Any], release: str = "flyq", chart: str = CHART) -> subprocess.CompletedProcess[str]:
+    return run("helm", "template", release, chart, "--namespace=data", "--values=-", text=json.dumps(values))
 
 
-def render(values: dict[str, Any], release: str = "flyq") -> dict[str, Any]:
+def render(values: dict[str, Any], release: str = "flyq", chart: str = CHART) -> dict[str, Any]:
     """Return the objects by `Kind/name`."""
-    rendered = template(values, release)
+    rendered = template(values, release, chart)
     assert rendered.returncode == 0, rendered.stderr
     converted = run("kubectl", "annotate", "--local", "--filename=-", "--output=json", "none-", text=rendered.stdout)
     assert converted.returncode == 0, converted.stderr

@@ -1,0 +1,186 @@
+"""Every value of a released Helm chart is still accepted, and has the same effect."""
+
+from __future__ import annotations
+
+import copy
+import json
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from flyq.app.kubernetes.pod import read_pod
+from flyq.app.kubernetes.run_files import user_settings
+from tests.compat.versions import CURRENT, TRANSACTION_RELEASES, Version, on_releases
+from tests.containers.test_chart import render, template
+
+pytestmark = on_releases(*TRANSACTION_RELEASES)
+
+RESOURCES = {"requests": {"cpu": "2", "memory": "3Gi"}, "limits": {"memory": "4Gi"}}
+ZONE = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a"]}]}
+CHANGED: dict[str, Any] = {
+    "replicas": 6,
+    "voters": 5,
+    "image": {"repository": "example.test/flyq", "tag": "mine", "pullPolicy": "Always", "pullSecrets": ["registry"]},
+    "resources": RESOURCES,
+    "storage": {"size": "20Gi", "className": "fast"},
+    "config": {"log": {"retention_ms": 1000}, "limits": {"max_transaction_timeout_ms": 3_600_000}},
+    "tls": {"existingSecret": "inside"},
+    "external": {
+        "enabled": True,
+        "type": "NodePort",
+        "host": "nodes.example.test",
+        "port": 32100,
+        "kafkaPort": 32200,
+        "existingSecret": "outside",
+        "annotations": {"name": "broker-{ordinal}"},
+    },
+    "metrics": {"enabled": True, "interval": "1m", "alerts": True, "labels": {"release": "prometheus"}},
+    "backup": {
+        "enabled": True,
+        "schedule": "0 * * * *",
+        "location": "/backup/flyq",
+        "keep": 14,
+        "keepFor": "30d",
+        "existingSecret": "bucket",
+        "existingClaim": "backups",
+        "serviceAccountName": "backup",
+        "env": {"AWS_REGION": "eu-west-1"},
+        "resources": RESOURCES,
+    },
+    "apply": {
+        "content": {"users": {"shop": {"password_file": "/secrets/shop/password"}}, "acls": []},
+        "prune": ["users"],
+        "secrets": ["shop"],
+        "resources": RESOURCES,
+    },
+    "spread": "required",
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
+    "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [ZONE]}}},
+    "topologySpreadConstraints": [{"maxSkew": 2, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"}],
+    "priorityClassName": "high",
+    "podLabels": {"team": "payments"},
+    "podAnnotations": {"owner": "payments"},
+    "podSecurityContext": {"runAsUser": 2000, "runAsGroup": 2001, "fsGroup": 2002},
+    "terminationGracePeriodSeconds": 600,
+    "clusterDomain": "example.test",
+    "fullnameOverride": "queue",
+}
+ALTERNATIVES: dict[str, Any] = {
+    "kafka": {"enabled": False},
+    "apply": {"file": "[topics.orders]"},
+    "disruptionBudget": {"enabled": False},
+}
+"""The values that conflict with those in `CHANGED`, or hide their effect."""
+
+
+def chart(version: Version) -> str:
+    return str(version.root / "deploy/helm/flyq")
+
+
+def schema(version: Version) -> dict[str, Any]:
+    return json.loads((version.root / "deploy/helm/flyq/values.schema.json").read_text())
+
+
+def restrictions(old: Any, new: Any, path: str = "") -> Iterator[str]:
+    """Yield the places where the `new` schema may refuse a value that the `old` one accepts."""
+    if not isinstance(old, dict) or not isinstance(new, dict):
+        if old is not False and new is not True and old != new:
+            yield path
+        return
+    for name, rules in old.get("properties", {}).items():
+        found = new.get("properties", {}).get(name, new.get("additionalProperties", True))
+        yield from restrictions(rules, found, f"{path}.{name}")
+    for keyword, rule in new.items():
+        if keyword in ("items", "additionalProperties"):
+            yield from restrictions(old.get(keyword, True), rule, f"{path}.*")
+        elif keyword not in ("properties", "$comment") and not is_as_wide(keyword, old.get(keyword), rule):
+            yield f"{path}: {keyword}"
+
+
+def is_as_wide(keyword: str, old: Any, new: Any) -> bool:
+    if keyword == "required":  # `helm upgrade --reuse-values` does not add the new chart's defaults
+        return set(new) <= set(old or ())
+    if keyword in ("type", "enum") and old is not None:
+        old, new = ([rule] if isinstance(rule, str) else rule for rule in (old, new))
+        return set(old) <= set(new)
+    if keyword == "minimum":
+        return new <= (-math.inf if old is None else old)
+    if keyword == "maximum":
+        return new >= (math.inf if old is None else old)
+    return old == new
+
+
+def test_the_schema_accepts_all_released_values(release: Version) -> None:
+    assert not list(restrictions(schema(release), schema(CURRENT)))
+
+
+def test_a_stricter_schema_is_detected(release: Version) -> None:
+    stricter = schema(release)
+    values = stricter["properties"]
+    del values["config"]["properties"]["log"]["properties"]["flush_ms"]
+    values["replicas"]["maximum"] -= 1
+    values["voters"]["enum"].pop()
+    values["tolerations"]["items"]["required"] = ["key"]
+    assert sorted(restrictions(schema(release), stricter)) == [
+        ".config.log.flush_ms",
+        ".replicas: maximum",
+        ".tolerations.*: required",
+        ".voters: enum",
+    ]
+    assert not list(restrictions(stricter, schema(release)))
+
+
+def contains(new: Any, old: Any) -> bool:
+    """Return whether `new` has all of `old`. Further fields and list items are allowed."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return all(key in new and contains(new[key], value) for key, value in old.items())
+    if isinstance(old, list) and isinstance(new, list):
+        return all(any(contains(candidate, item) for candidate in new) for item in old)
+    if isinstance(old, str) and isinstance(new, str) and old.startswith('{"'):
+        return contains(json.loads(new), json.loads(old))
+    return new == old
+
+
+@pytest.mark.privileged
+@pytest.mark.parametrize(
+    "values", [{}, {"replicas": 1}, CHANGED, ALTERNATIVES], ids=["default", "single", "changed", "alternatives"]
+)
+def test_released_values_render_the_same_objects(release: Version, values: dict[str, Any]) -> None:
+    old = render({"image": {"tag": CURRENT.name}} | values, chart=chart(release))
+    new = render(values)
+    assert new.keys() == old.keys()
+    for name, found in old.items():
+        if found["kind"] == "PrometheusRule":  # the alerts follow the code, not the values
+            del found["spec"]
+        elif found["kind"] == "StatefulSet":  # the API server refuses an upgrade that changes these fields
+            for field in ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"):
+                assert new[name]["spec"][field] == found["spec"][field]
+        assert contains(new[name], found), f"{name}\nreleased: {found}\ncurrent: {new[name]}"
+
+
+@pytest.mark.privileged
+def test_the_compared_values_include_every_released_value(release: Version) -> None:
+    """Each key of the release's values.yaml must affect one of the compared renderings."""
+    released = schema(release)
+    outputs = [(values, template(values, chart=chart(release)).stdout) for values in (CHANGED, ALTERNATIVES)]
+
+    def has_effect(values: dict[str, Any], output: str, section: str, key: str | None) -> bool:
+        without = copy.deepcopy(values)
+        removed = without.get(section, {}).pop(key, None) if key else without.pop(section, None)
+        return removed is not None and template(without, chart=chart(release)).stdout != output
+
+    for section in released["required"]:
+        for key in released["properties"][section].get("required", [None]):
+            assert any(has_effect(values, output, section, key) for values, output in outputs), (section, key)
+
+
+@pytest.mark.privileged
+def test_the_current_image_reads_the_settings_of_the_released_chart(release: Version) -> None:
+    [container] = render(CHANGED, chart=chart(release))["StatefulSet/queue"]["spec"]["template"]["spec"]["containers"]
+    env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
+    pod = read_pod(env | {"POD_NAME": "queue-4"})
+    assert pod.release.host_of(4) == "queue-4.queue-headless.data.svc.example.test" and pod.is_voter
+    assert user_settings(pod) == {"log.retention_ms": 1000, "limits.max_transaction_timeout_ms": 3_600_000}
