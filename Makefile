@@ -11,7 +11,7 @@
 #   make planted          apply deliberate bugs; a simulation must find each     MINUTES=10 SEED=
 #   make fuzz             fuzz the parsers with Atheris                          SECONDS=60 or INPUTS=n
 #   make fuzz-asan        fuzz the compiled modules under AddressSanitizer       SECONDS=60 or INPUTS=n
-#   make chaos            inject faults into three brokers under load            MINUTES=10 SEED=
+#   make chaos            inject faults into three brokers under load            MINUTES=10 SEED= ARGS=--help
 #   make powercut         cut the whole cluster's power repeatedly               CUTS=50
 #   make corrupt          corrupt one broker's files repeatedly                  ROUNDS=50
 #   make bench            compare FlyQ with Kafka and update docs/benchmarks     ARGS=--full

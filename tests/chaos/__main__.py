@@ -1,12 +1,13 @@
 """Inject faults into three real brokers under load, then verify everything that was acknowledged.
 
-Run by `make chaos`, `make powercut` and `make corrupt`.
+Each seed draws a subset of the workloads, faults and settings. Run by `make chaos`, `make powercut` and `make corrupt`.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import logging
 import math
 import secrets
@@ -14,26 +15,41 @@ import shutil
 import signal
 import sys
 import tempfile
+import textwrap
+import traceback
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.campaign import ALL, MIN_ACKNOWLEDGED_PER_MINUTE, UNPRIVILEGED, Outcome, Plan, campaign
+from tests.chaos.campaign import MIN_ACKNOWLEDGED_SHARE, Outcome, Plan, campaign
 from tests.chaos.environment import why_unprivileged
-from tests.chaos.rounds import corruption, power_cuts
+from tests.chaos.rounds import plan_rounds
+from tests.chaos.swarm import NAMES, Choices, Draw, draw
+from tests.chaos.tuning import Tuning
 
-CLUSTER_MINUTES = 12.0
-CLUSTER_ROUNDS = 25
-"""Longer runs use several clusters in turn, because logs only grow and the final check compares every record."""
+CLUSTER_MINUTES = 5.0
+CLUSTER_ROUNDS = 5
+"""Longer runs use several clusters in turn, each with the next seed and so with another draw."""
+_ONLY = {"workloads": "--workloads", "faults": "--kinds", "settings": "--settings"}
+"""The option that replaces each part of the draw."""
 
 
 def make_parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
+    names = "\n\n".join(textwrap.fill(f"{group}: {' '.join(sorted(each))}") for group, each in NAMES.items())
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.chaos", description=__doc__, epilog=names, formatter_class=argparse.RawTextHelpFormatter
+    )
     parser.add_argument("mode", nargs="?", choices=("chaos", "powercut", "corrupt"), default="chaos")
     parser.add_argument("--rounds", type=int, default=50, help="number of powercut or corrupt rounds  [50]")
     parser.add_argument("--minutes", type=float, default=10.0, help="duration of chaos  [10]")
-    parser.add_argument("--seed", type=int, help="seed of the fault schedule  [random]")
-    parser.add_argument("--kinds", nargs="+", choices=sorted(ALL), help="fault kinds for chaos  [all available]")
+    parser.add_argument("--seed", type=int, help="first seed  [random]")
+    features = {"nargs": "+", "metavar": "NAME", "default": [], "choices": sorted(itertools.chain(*NAMES.values()))}
+    parser.add_argument("--with", dest="forced", help="add these to every draw", **features)
+    parser.add_argument("--without", dest="excluded", help="never draw these", **features)
+    for group, option in _ONLY.items():
+        text = f"use exactly these {group}  [drawn]"
+        parser.add_argument(option, dest=group, nargs="*", metavar="NAME", choices=sorted(NAMES[group]), help=text)
+    parser.add_argument("--dry-run", action="store_true", help="only print the draws")
     parser.add_argument("--directory", type=Path, help="put the data here  [temporary]")
     return parser
 
@@ -53,24 +69,34 @@ def summary_line(mode: str, seed: int, outcome: Outcome) -> str:
     return f"{mode}: seed {seed}, {faults}, {outcome.acknowledged} acknowledged, {len(outcome.violations)} violations"
 
 
-def make_plan(args: argparse.Namespace, seed: int, *, privileged: bool) -> Plan:
+def make_draw(args: argparse.Namespace, seed: int, *, privileged: bool) -> Draw:
+    """Draw a seed's features. Raises `ValueError` if the command line arguments cannot be met."""
+    only = {group: getattr(args, group) for group in _ONLY if getattr(args, group) is not None}
+    return draw(args.mode, seed, Choices(args.forced, args.excluded, only), privileged=privileged)
+
+
+def make_plan(args: argparse.Namespace, seed: int, drawn: Draw) -> Plan:
     """Build the plan for the command line arguments."""
-    if args.mode == "powercut":
-        return power_cuts(seed, args.rounds)
-    if args.mode == "corrupt":
-        return corruption(seed, args.rounds)
-    return Plan(seed, args.kinds or sorted(ALL if privileged else UNPRIVILEGED), seconds=60 * args.minutes)
+    plan = Plan(seed, drawn.faults, workloads=drawn.workloads, tuning=Tuning(drawn.settings))
+    return (
+        plan._replace(seconds=60 * args.minutes) if args.mode == "chaos" else plan_rounds(args.mode, plan, args.rounds)
+    )
 
 
 def repeat_command(args: argparse.Namespace, seed: int) -> str:
-    """Return the command that repeats the schedule."""
-    if args.mode != "chaos":
-        return f"make {args.mode} {'CUTS' if args.mode == 'powercut' else 'ROUNDS'}={args.rounds} SEED={seed}"
-    kinds = f" ARGS='--kinds {' '.join(args.kinds)}'" if args.kinds else ""
-    return f"make chaos MINUTES={args.minutes:g} SEED={seed}{kinds}"
+    """Return the command that repeats the draw and the schedule."""
+    length = {
+        "chaos": f"MINUTES={args.minutes:g}",
+        "powercut": f"CUTS={args.rounds}",
+        "corrupt": f"ROUNDS={args.rounds}",
+    }
+    options = {"--with": args.forced or None, "--without": args.excluded or None}
+    options |= {option: getattr(args, group) for group, option in _ONLY.items()}
+    words = " ".join(word for option, names in options.items() if names is not None for word in (option, *names))
+    return f"make {args.mode} {length[args.mode]} SEED={seed}" + (f" ARGS='{words}'" if words else "")
 
 
-def run_cluster(args: argparse.Namespace, seed: int, *, privileged: bool) -> Outcome | None:
+def run_cluster(args: argparse.Namespace, seed: int, drawn: Draw, *, privileged: bool) -> Outcome | None:
     """Run a campaign on a new cluster. Returns None if interrupted. The directory is kept after a failure."""
     directory = Path(tempfile.mkdtemp(prefix=f"flyq-{args.mode}-{seed}-", dir=args.directory))
     logging.basicConfig(
@@ -78,12 +104,16 @@ def run_cluster(args: argparse.Namespace, seed: int, *, privileged: bool) -> Out
     )
     keep_directory = False
     try:
-        plan = make_plan(args, seed, privileged=privileged)
+        plan = make_plan(args, seed, drawn)
         outcome = asyncio.run(_run_cancellable(directory / "cluster", plan, privileged=privileged))
         keep_directory = bool(outcome.violations)
         return outcome
     except (KeyboardInterrupt, asyncio.CancelledError):
         return None
+    except Exception as error:  # The next seed can still run.
+        keep_directory = True
+        traceback.print_exc()
+        return Outcome(Counter(), 0, 0.0, [f"the campaign stopped: {error!r}"])
     except BaseException:
         keep_directory = True
         raise
@@ -96,7 +126,8 @@ def run_cluster(args: argparse.Namespace, seed: int, *, privileged: bool) -> Out
 
 def main(argv: Sequence[str]) -> int:
     """Return 0 only if there are no violations and, in chaos mode, enough records were acknowledged."""
-    args = make_parser().parse_args(argv)
+    parser = make_parser()
+    args = parser.parse_args(argv)
     first_seed = secrets.randbits(31) if args.seed is None else args.seed
     reason = why_unprivileged()
     if reason and args.mode == "powercut":
@@ -104,21 +135,38 @@ def main(argv: Sequence[str]) -> int:
         return 2
     if reason:
         print(f"skipping network and loop device faults: {reason}", file=sys.stderr)
-    clusters = split_across_clusters(args)
-    outcomes: list[Outcome] = []
-    for seed in range(first_seed, first_seed + clusters):
-        outcome = run_cluster(args, seed, privileged=not reason)
-        if outcome is None:
+    seeds = range(first_seed, first_seed + split_across_clusters(args))
+    try:
+        draws = {seed: make_draw(args, seed, privileged=not reason) for seed in seeds}
+    except ValueError as error:
+        parser.error(str(error))
+    outcomes: dict[int, Outcome] = {}
+    for number, (seed, drawn) in enumerate(draws.items(), 1):
+        print(f"seed {seed} draws\n{drawn}", flush=True)
+        if args.dry_run:
+            continue
+        if (outcome := run_cluster(args, seed, drawn, privileged=not reason)) is None:
+            summarize(args, first_seed, draws, outcomes)
             return 130
-        outcomes.append(outcome)
-        if clusters > 1:
-            print(f"cluster {len(outcomes)} of {clusters}: {summary_line(args.mode, seed, outcome)}", flush=True)
-    outcome = combine_outcomes(outcomes)
-    enough = args.mode != "chaos" or outcome.acknowledged >= MIN_ACKNOWLEDGED_PER_MINUTE * outcome.seconds / 60
+        outcomes[seed] = outcome
+        if len(seeds) > 1:
+            print(f"cluster {number} of {len(seeds)}: {summary_line(args.mode, seed, outcome)}", flush=True)
+    return 0 if args.dry_run or summarize(args, first_seed, draws, outcomes) else 1
+
+
+def summarize(args: argparse.Namespace, first_seed: int, draws: dict[int, Draw], outcomes: dict[int, Outcome]) -> bool:
+    """Print each violation with its draw, and the totals. Returns whether the run passed."""
+    for seed, outcome in outcomes.items():
+        if outcome.violations:
+            print(f"FAILED: {repeat_command(args, seed)}\n{draws[seed]}")
+            print("\n".join(f"  violation: {text.splitlines()[0][:400]}" for text in outcome.violations))
+    total = combine_outcomes([*outcomes.values()])
+    print(f"took effect: {', '.join(f'{kind} {count}' for kind, count in sorted(total.faults.items()))}")
+    enough = args.mode != "chaos" or total.acknowledged >= MIN_ACKNOWLEDGED_SHARE * total.offered
     if not enough:
-        print(f"fewer than {MIN_ACKNOWLEDGED_PER_MINUTE} records per minute were acknowledged")
-    print(summary_line(args.mode, first_seed, outcome))
-    return 0 if enough and not outcome.violations else 1
+        print(f"fewer than {MIN_ACKNOWLEDGED_SHARE:.0%} of {total.offered:.0f} records were acknowledged")
+    print(summary_line(args.mode, first_seed, total))
+    return enough and not total.violations
 
 
 def split_across_clusters(args: argparse.Namespace) -> int:
@@ -137,7 +185,7 @@ def combine_outcomes(outcomes: Sequence[Outcome]) -> Outcome:
     return Outcome(
         sum((outcome.faults for outcome in outcomes), Counter()),
         sum(outcome.acknowledged for outcome in outcomes),
-        sum(outcome.seconds for outcome in outcomes),
+        sum(outcome.offered for outcome in outcomes),
         [violation for outcome in outcomes for violation in outcome.violations],
     )
 

@@ -1,6 +1,6 @@
 """A chaos campaign: run a schedule of faults under a workload, let the cluster recover, then run all checks.
 
-Faults that need an idle cluster follow, without the workload.
+The throughput check and the faults that need an idle cluster follow, without the workload.
 """
 
 from __future__ import annotations
@@ -8,66 +8,79 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
-from tests.chaos import damage, disks, network, outages, processes, quiet, scaling
+from tests.chaos import damage, disks, network, outages, ports, processes, quiet, scaling, slowed
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
 from tests.chaos.environment import open_environment
 from tests.chaos.schedule import Step, schedule
-from tests.chaos.transactions.journal import OUTPUT
-from tests.chaos.workload import PROFILES, ProducerProfile, Workload, open_workload
+from tests.chaos.slowdown import slowed_down
+from tests.chaos.transactions import sole_tail
+from tests.chaos.tuning import DEFAULT, Tuning
+from tests.chaos.workload import MIXED, WORKLOADS, Workload, open_workload
 from tests.support.cluster import NodeExited
 
 Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
-    **quiet.FAULTS,
+    **quiet.FAULTS, **sole_tail.FAULTS,
 }  # fmt: skip
-PRIVILEGED: dict[str, Fault] = disks.PRIVILEGED | network.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED
+PRIVILEGED: dict[str, Fault] = (
+    disks.PRIVILEGED | network.PRIVILEGED | ports.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED
+)
 ALL = UNPRIVILEGED | PRIVILEGED
 LONG_OUTAGES = frozenset({*outages.FAULTS, *outages.PRIVILEGED})
 QUIET = frozenset({*outages.QUIET, *outages.QUIET_PRIVILEGED, *quiet.FAULTS})
 """These run after the workload has ended, for `QUIET_SHARE` of the time."""
 QUIET_SHARE = 0.25
-MIN_ACKNOWLEDGED_PER_MINUTE = 10_000
-"""A nearly idle cluster would pass the checks without proving much."""
+MIN_ACKNOWLEDGED_SHARE = 0.36
+"""Of the records that the workload would send without faults. A nearly idle cluster would pass without proving much."""
 
 
 class Plan(NamedTuple):
-    """Inject faults for `seconds`, with at most `steps` per phase. `after` is awaited after each fault under load."""
+    """Inject faults for `seconds`, with at most `steps` per phase. `after` is awaited after each fault under load.
+
+    With `interludes`, one of those faults precedes each step. With `repeats_ineffective`, a step without an effect is
+    made up for, up to `steps` times.
+    """
 
     seed: int
     kinds: Sequence[str]
     seconds: float = float("inf")
     steps: int | None = None
-    profiles: Sequence[ProducerProfile] = PROFILES
-    members: int = 3
+    workloads: Collection[str] = WORKLOADS
+    tuning: Tuning = DEFAULT
     after: Callable[[FaultContext, Workload, Step], Awaitable[None]] | None = None
     limits: Limits = LIMITS
-    transactions: bool = True
+    interludes: Sequence[str] = ()
+    repeats_ineffective: bool = False
 
 
 class Outcome(NamedTuple):
-    """`faults`: how often each kind took effect; `seconds`: how long the cluster was under faults and load."""
+    """`faults`: how often each kind took effect; `offered`: the records that a run without faults would acknowledge."""
 
     faults: Counter[str]
     acknowledged: int
-    seconds: float
+    offered: float
     violations: list[str]
 
 
 async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
     """Run the plan in a new directory. After a violation, it keeps the history and all brokers' logs and data."""
-    async with open_environment(directory, privileged=privileged) as env:
+    async with open_environment(directory, privileged=privileged, settings=plan.tuning.broker) as env:
         context = FaultContext(env, 1 + plan.seed % len(env.cluster.nodes), plan.limits)
+        context.has_sole_replicas = plan.tuning.replicas == 1
         loaded, without_load = phases(plan)
         outcome = Outcome(Counter(), 0, 0.0, context.violations)
         if loaded.kinds:
             outcome = await _under_load(context, loaded)
-        if without_load.kinds and not (loaded.kinds and context.violations):  # Keep the data as the violation left it.
+        is_intact = not context.violations  # Otherwise keep the data as the violation left it.
+        if is_intact and (names := _slowed(plan)):
+            outcome.faults.update(await slowed.check_throughput(context, names, plan.tuning))
+        if is_intact and without_load.kinds:
             context.log("no workload from now on")
             await scaling.retried(context, lambda admin: admin.create_topics(["idle"], raise_errors=False))
             outcome.faults.update(await _inject_faults(context, None, without_load))
@@ -79,8 +92,14 @@ async def campaign(directory: Path, plan: Plan, *, privileged: bool) -> Outcome:
         return outcome
 
 
+def _slowed(plan: Plan) -> list[str]:
+    return [name for name in plan.workloads if name in slowed.WORKLOADS]
+
+
 def phases(plan: Plan) -> tuple[Plan, Plan]:
     """Split a plan into the faults under load and those that follow without a workload."""
+    if _slowed(plan):
+        plan = plan._replace(seconds=max(plan.seconds - slowed.SECONDS, plan.seconds / 2))
     loaded = [kind for kind in plan.kinds if kind not in QUIET]
     others = [kind for kind in plan.kinds if kind in QUIET]
     if not loaded or not others:
@@ -92,47 +111,64 @@ def phases(plan: Plan) -> tuple[Plan, Plan]:
 
 
 async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
-    seed = plan.seed if plan.transactions else None
-    async with open_workload(context.cluster, plan.profiles, members=plan.members, transaction_seed=seed) as workload:
+    async with open_workload(context.cluster, plan.workloads, plan.tuning, seed=plan.seed) as workload:
         begin = time.monotonic()
-        faults = await _inject_faults(context, workload, plan)
-        seconds = time.monotonic() - begin
+        async with slowed_down(context, plan.tuning):
+            faults = await _inject_faults(context, workload, plan)
+        offered = workload.rate * (time.monotonic() - begin)
         context.log("no faults from now on")
         if workload.transactions is not None:
             workload.transactions.stop_faults()
         try:
-            await _recover(context, {OUTPUT, *(profile.topic for profile in plan.profiles)})
+            await _recover(context, {*damage.TOPICS, MIXED.topic})
         except (TimeoutError, NodeExited, FlyqError) as error:
             context.violation(f"no recovery: {error}")
         else:
             for text in await workload.final_check(RECOVERY_SECONDS):
                 context.violation(text)
-        return Outcome(faults, workload.acknowledged, seconds, context.violations)
+        return Outcome(faults, workload.acknowledged, offered, context.violations)
 
 
 async def _inject_faults(context: FaultContext, workload: Workload | None, plan: Plan) -> Counter[str]:
     counts: Counter[str] = Counter()
     end = time.monotonic() + plan.seconds
-    steps: Iterator[Step] = schedule(plan.seed, plan.kinds)
-    for step in steps:
-        if time.monotonic() > end or (plan.steps is not None and step.number > plan.steps):
+    interludes = schedule(plan.seed + 1, plan.interludes)
+    for step in schedule(plan.seed, plan.kinds):
+        if time.monotonic() > end or _has_enough_steps(plan, step.number - 1, counts):
             break
-        context.log(str(step))
-        try:
-            await ALL[step.kind](context, step)
-            counts[step.kind] += 1
-        except (NoEffect, NodeExited) as reason:
-            context.log(f"not counted: {str(reason).splitlines()[0]}")
-        except TimeoutError as error:
-            context.violation(f"{step}: {error}")
-        await context.restart_stopped_brokers()
-        if plan.after is not None and workload is not None:
+        if plan.interludes:
+            await _inject(context, next(interludes), counts)
+        took_effect = await _inject(context, step, counts)
+        if plan.after is not None and workload is not None and (took_effect or not plan.repeats_ineffective):
             try:
                 await plan.after(context, workload, step)
             except TimeoutError as error:
                 context.violation(f"{step}, afterwards: {error}")
         await asyncio.sleep(step.rest)
     return counts
+
+
+def _has_enough_steps(plan: Plan, tried: int, counts: Counter[str]) -> bool:
+    if plan.steps is None:
+        return False
+    if plan.repeats_ineffective:
+        return sum(counts[kind] for kind in plan.kinds) >= plan.steps or tried >= 2 * plan.steps
+    return tried >= plan.steps
+
+
+async def _inject(context: FaultContext, step: Step, counts: Counter[str]) -> bool:
+    """Run one fault and restart the stopped brokers. Returns whether it took effect."""
+    context.log(str(step))
+    before = counts[step.kind]
+    try:
+        await ALL[step.kind](context, step)
+        counts[step.kind] += 1
+    except (NoEffect, NodeExited) as reason:
+        context.log(f"not counted: {str(reason).splitlines()[0]}")
+    except TimeoutError as error:
+        context.violation(f"{step}: {error}")
+    await context.restart_stopped_brokers()
+    return counts[step.kind] > before
 
 
 async def _recover(context: FaultContext, topics: Collection[str]) -> None:

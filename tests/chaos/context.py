@@ -44,6 +44,7 @@ class FaultContext:
         self.corruption_target = self.cluster.nodes[corruption_target]
         self.violations: list[str] = []
         self.kills_during_moves = 0
+        self.has_sole_replicas = False
         self._begin = time.monotonic()
 
     @property

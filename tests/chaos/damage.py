@@ -18,7 +18,7 @@ from tests.chaos.schedule import Step
 from tests.chaos.transactions.journal import OUTPUT
 from tests.support.cluster import Node
 
-_TOPICS = ("exact", "plain", "quick", OUTPUT)
+TOPICS = ("exact", "plain", "quick", OUTPUT)
 _START_SECONDS = 60.0
 
 
@@ -82,7 +82,7 @@ async def _directories(context: FaultContext) -> list[Path]:
     return [
         corruption_target.data / str(tp)
         for tp, state in found.items()
-        if tp.topic in _TOPICS and state.replicas[0] == corruption_target.node_id
+        if tp.topic in TOPICS and state.replicas[0] == corruption_target.node_id
     ]
 
 

@@ -9,12 +9,15 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
+import flyq
+from flyq.model.errors import FlyqError
 from tests.chaos.context import FaultContext, NoEffect, log_tail
 from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 from tests.support.loop_disk import LoopDisk
 
 _EXIT_SECONDS = 60.0
+_REPLAYING_READERS = 8
 
 
 async def _inject_and_wait(context: FaultContext, node: Node, fault: str) -> None:
@@ -34,6 +37,40 @@ async def slow_flushes(context: FaultContext, step: Step) -> None:
         await asyncio.sleep(2 * step.hold)
     finally:
         node.inject_disk_fault()
+
+
+async def _replay(context: FaultContext) -> None:
+    """Read a topic from its start again and again, until cancelled."""
+    while True:
+        with contextlib.suppress(FlyqError):
+            async with (
+                flyq.connect(context.cluster.bootstrap, client_id="replay", close_timeout_ms=100) as client,
+                client.consumer("exact", auto_offset_reset="earliest", max_partition_fetch_bytes=4096) as consumer,
+            ):
+                while await consumer.getmany(timeout_ms=5000):  # noqa: ASYNC110
+                    await asyncio.sleep(0.2)
+        await asyncio.sleep(0.2)
+
+
+@contextlib.asynccontextmanager
+async def reading_slowly(context: FaultContext, node: Node, seconds: float) -> AsyncIterator[None]:
+    """Each read of a log takes `seconds`, while several consumers replay a topic."""
+    readers = [asyncio.create_task(_replay(context)) for _ in range(_REPLAYING_READERS)]
+    try:
+        await _inject_and_wait(context, node, f"read {seconds:.2f}")
+        yield
+    finally:
+        node.inject_disk_fault()
+        for reader in readers:
+            reader.cancel()
+        await asyncio.gather(*readers, return_exceptions=True)
+
+
+async def slow_reads(context: FaultContext, step: Step) -> None:
+    """Each read of a log takes up to a second."""
+    rng = step.random()
+    async with reading_slowly(context, rng.choice(context.nodes), rng.uniform(0.05, 1.0)):
+        await asyncio.sleep(2 * step.hold)
 
 
 async def _expect_exit_on_fault(context: FaultContext, node: Node, fault: str) -> None:
@@ -158,6 +195,9 @@ def _remount(disk: LoopDisk) -> None:
 
 async def cut_power(context: FaultContext, nodes: list[Node], step: Step) -> None:
     """Cut the power of these brokers, which lose their unflushed data, then restart them."""
+    if context.has_sole_replicas:  # A broker that outlived its disk would report the failed reads to its clients.
+        for node in nodes:
+            node.pause()
     for node in nodes:
         node.expect_running = False
         context.env.disks[node.node_id].cut_power()
@@ -183,6 +223,7 @@ async def power_cut_all(context: FaultContext, step: Step) -> None:
 
 FAULTS = {
     "slow-flushes": slow_flushes,
+    "slow-reads": slow_reads,
     "failing-flush": failing_flush,
     "failing-write": failing_write,
     "no-space": no_space,

@@ -58,14 +58,16 @@ class ChaosEnvironment:
 
 
 @contextlib.asynccontextmanager
-async def open_environment(directory: Path, *, privileged: bool) -> AsyncIterator[ChaosEnvironment]:
+async def open_environment(
+    directory: Path, *, privileged: bool, settings: dict[str, str] | None = None
+) -> AsyncIterator[ChaosEnvironment]:
     """Yield a running cluster. Processes, namespaces, mounts and loop devices are always removed afterwards."""
     if not privileged:
-        async with ProcessCluster(directory, kafka=True) as cluster:
+        async with ProcessCluster(directory, settings=settings, kafka=True) as cluster:
             yield ChaosEnvironment(cluster, None, {})
         return
     with contextlib.ExitStack() as stack, Network(3) as network, network.entered():
-        cluster = NetnsCluster(directory, network, kafka=True)
+        cluster = NetnsCluster(directory, network, settings, kafka=True)
         disks = {}
         for node in cluster.nodes.values():
             disks[node.node_id] = disk = LoopDisk(node.directory, DISK_MIB)

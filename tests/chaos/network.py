@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 import subprocess
+from collections.abc import AsyncIterator
 
+from tests.chaos import shaping
 from tests.chaos.context import FaultContext, NoEffect
 from tests.chaos.schedule import Step
 from tests.support.cluster import Node
 
-_LOSS = ("INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3", "-j", "DROP")
 _DROPPED = re.compile(r"^\s*(\d+)\s+\d+ DROP", re.MULTILINE)
-_OVER_LIMIT = re.compile(r"overlimits (\d+)")
 
 
 async def _run_in_namespace(node: Node, *command: str) -> str:
@@ -95,32 +96,33 @@ async def flapping(context: FaultContext, step: Step) -> None:
         raise NoEffect(f"{node!r} always responded")
 
 
-async def loss(context: FaultContext, step: Step) -> None:
-    """Drop 30% of a broker's incoming packets."""
-    node = step.random().choice(context.nodes)
-    await _run_in_namespace(node, "iptables", "-A", *_LOSS)
+@contextlib.asynccontextmanager
+async def dropping(node: Node, chain: str, *match: str) -> AsyncIterator[None]:
+    """Drop the packets that an iptables rule matches. Raises `NoEffect` on exit if there were none."""
+    await _run_in_namespace(node, "iptables", "-A", chain, *match, "-j", "DROP")
     try:
-        await asyncio.sleep(2 * step.hold)
-        found = _DROPPED.search(await _run_in_namespace(node, "iptables", "-nvxL", "INPUT"))
+        yield
+        found = _DROPPED.search(await _run_in_namespace(node, "iptables", "-nvxL", chain))
     finally:
-        await _run_in_namespace(node, "iptables", "-D", *_LOSS)
+        await _run_in_namespace(node, "iptables", "-D", chain, *match, "-j", "DROP")
     if found is None or not int(found[1]):
         raise NoEffect("no packet was dropped")
 
 
-async def slow_link(context: FaultContext, step: Step) -> None:
-    """Limit a broker's outgoing traffic to 400 kbit/s. Packets that would queue for over 0.4 s are dropped."""
+async def loss(context: FaultContext, step: Step) -> None:
+    """Drop 30% of a broker's incoming packets."""
     node = step.random().choice(context.nodes)
-    await _run_in_namespace(
-        node, "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "400kbit", "burst", "4k", "latency", "400ms"
-    )  # fmt: skip
-    try:
+    async with dropping(node, "INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3"):
         await asyncio.sleep(2 * step.hold)
-        found = _OVER_LIMIT.search(await _run_in_namespace(node, "tc", "-s", "qdisc", "show", "dev", "eth0"))
-    finally:
-        await _run_in_namespace(node, "tc", "qdisc", "del", "dev", "eth0", "root")
-    if found is None or not int(found[1]):
-        raise NoEffect("no packet was delayed")
+
+
+async def slow_link(context: FaultContext, step: Step) -> None:
+    """Limit a broker's outgoing traffic to 400 kbit/s."""
+    node = step.random().choice(context.nodes)
+    async with shaping.limited(context.network.names[node.node_id], "eth0", 50_000) as has_delayed:
+        await asyncio.sleep(2 * step.hold)
+        if not has_delayed():
+            raise NoEffect("no packet was delayed")
 
 
 PRIVILEGED = {

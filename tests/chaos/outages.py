@@ -10,12 +10,13 @@ import contextlib
 import time
 from functools import partial
 
-from tests.chaos import disks, reports
+from tests.chaos import disks, ports, reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.quiet import expect_idle
 from tests.chaos.service import open_probe
 
 SLOW_FLUSH_SECONDS = 5.0
+SLOW_READ_SECONDS = 2.0
 _ROUND_PAUSE_SECONDS = 1.0
 
 
@@ -126,6 +127,29 @@ async def outage(impair, context, step, *, quiet=False):
         await reports.expect_cleared(context, step, node)
 
 
+async def degradation(impair, context, step):
+    """Impair a part of one broker. Service must continue, but the reports need not name the broker."""
+    await context.wait_until_healthy()
+    async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
+        node = await _choose_broker(context, step, probe)
+        async with impair(context, node, step.random()):
+            end = time.monotonic() + context.limits.hold
+            while not (late := await probe.run_round(context.limits.service)) and time.monotonic() < end:  # noqa: ASYNC110
+                await asyncio.sleep(_ROUND_PAUSE_SECONDS)
+            for text in late:
+                context.violation(f"{step}: no service: {text}")
+        await context.wait_until_healthy()
+
+
+def _slow_reads(context, node, rng):
+    return disks.reading_slowly(context, node, SLOW_READ_SECONDS)
+
+
+def _peer_port_cut(context, node, rng):
+    rng.random()  # The first number chose the broker.
+    return ports.cut(context, node, rng, ("replication", "raft"))
+
+
 _UNPRIVILEGED = {
     "dead": dead,
     "slow": partial(_impair_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
@@ -135,5 +159,7 @@ _PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
 
 FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
+FAULTS["held-slow-reads"] = partial(degradation, _slow_reads)
+PRIVILEGED["held-port-cut"] = partial(degradation, _peer_port_cut)
 QUIET = {f"quiet-{name}": partial(outage, _UNPRIVILEGED[name], quiet=True) for name in ("dead", "hung")}
 QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

@@ -89,6 +89,13 @@ async def pause_two(context: FaultContext, step: Step) -> None:
     await _pause(context, step.random().sample(context.nodes, 2), step)
 
 
+async def pause_briefly(context: FaultContext, step: Step) -> None:
+    """SIGSTOP each broker twice for 0.4 s, which is too short for a failover."""
+    for node in 2 * step.random().sample(context.nodes, len(context.nodes)):
+        await _pause(context, [node], step._replace(hold=0.2))
+        await asyncio.sleep(step.rest)
+
+
 async def stall(context: FaultContext, step: Step) -> None:
     """Block a broker's event loop for a second while its other threads keep running."""
     node = step.random().choice(context.nodes)
@@ -166,6 +173,7 @@ FAULTS = {
     "pause": pause,
     "pause-leader": pause_leader,
     "pause-two": pause_two,
+    "pause-briefly": pause_briefly,
     "stall": stall,
     "clock-jump": jump_clock,
     "rolling-restart": rolling_restart,

@@ -14,7 +14,7 @@ from tests.chaos import reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.scaling import retried
 from tests.chaos.service import repeated
-from tests.chaos.transactions.journal import STATE
+from tests.chaos.transactions.journal import COMPACTED
 from tests.chaos.transactions.loss import across_loss
 from tests.support.replica_logs import difference
 
@@ -77,7 +77,7 @@ async def _divergence(context, emptied):
         same = len(ranges) == len({partition for partition, _, _ in ranges})
         return "" if same else f"replicas of {emptied} differ in (partition, start, end): {sorted(ranges)}"
     data_dirs = {number: node.data for number, node in context.cluster.brokers.items()}
-    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted=[STATE])
+    return difference(data_dirs, {str(tp): state.replicas for tp, state in partitions.items()}, compacted=COMPACTED)
 
 
 async def _create_topic(context, step, replication_factor):

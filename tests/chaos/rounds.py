@@ -1,32 +1,45 @@
-"""Campaigns that repeat one fault and check every round: cluster-wide power cuts, or corruption of a minority."""
+"""Campaigns that repeat one fault and check every round: cluster-wide power cuts, or corrupt files."""
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import re
 import time
 from pathlib import Path
 
-from flyq.client.api import Client
 from flyq.model.errors import UnknownPartition
 from flyq.storage.segment.scan import Damage
 from tests.chaos import damage
 from tests.chaos.campaign import Plan
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext
 from tests.chaos.schedule import Step
-from tests.chaos.workload import EXACT, Workload
+from tests.chaos.transactions import sole_tail
+from tests.chaos.transactions.reading import read_to_end
+from tests.chaos.workload import Workload
 from tests.support.cluster import Node
 from tests.support.replica_logs import read_log
 
 READY_SECONDS = 10.0
-"""Maximum time from power on until every broker is ready."""
+"""Maximum time from power on until every broker is ready, without the time that a broker waits for a CPU."""
 _ACKS_BETWEEN_CUTS = 30
+MAIN = {
+    "powercut": ("power-cut-all",),
+    "corrupt": (*(kind for kind in damage.FAULTS if kind != "new-disk"), *sole_tail.FAULTS),
+}
+"""The faults that count as a round of each campaign."""
+INTERLUDES = (
+    "kill-one", "pause", "pause-briefly", "slow-flushes", "slow-reads", "cut-off", "slow-link", "port-cut",
+    "port-delay", "power-cut",
+)  # fmt: skip
+"""Short faults that can precede a round, so that it finds the cluster in another state."""
 
 
-def power_cuts(seed: int, cuts: int) -> Plan:
-    """Plan `cuts` power cuts of the whole cluster under acks=all producers and transactional workers."""
-    return Plan(seed, ["power-cut-all"], steps=cuts, profiles=[EXACT], members=0, after=_check_recovery)
+def plan_rounds(mode: str, plan: Plan, rounds: int) -> Plan:
+    """Turn a plan into `rounds` rounds of its main faults, with the others as interludes."""
+    kinds = [kind for kind in plan.kinds if kind in MAIN[mode]]
+    interludes = [kind for kind in plan.kinds if kind not in kinds]
+    after = _check_recovery if mode == "powercut" else _RepairCheck().check
+    return plan._replace(kinds=kinds, interludes=interludes, steps=rounds, after=after, repeats_ineffective=True)
 
 
 async def _check_recovery(context: FaultContext, workload: Workload, step: Step) -> None:
@@ -37,7 +50,7 @@ async def _check_recovery(context: FaultContext, workload: Workload, step: Step)
     waited = max(_run_queue_seconds(node) for node in context.nodes)
     text = f"ready after {seconds:.1f} s (a broker waited {waited:.1f} s for a CPU)"
     context.log(text)
-    if seconds > READY_SECONDS:
+    if seconds - waited > READY_SECONDS:
         context.violation(f"{step}: {text}, the limit is {READY_SECONDS:.0f} s")
     await workload.traffics[0][1].acknowledged(_ACKS_BETWEEN_CUTS, RECOVERY_SECONDS)
     if workload.transactions is not None:
@@ -52,12 +65,6 @@ def _run_queue_seconds(node: Node) -> float:
         return 0.0
 
 
-def corruption(seed: int, rounds: int) -> Plan:
-    """Plan `rounds` rounds that corrupt the files of one broker out of three."""
-    kinds = [kind for kind in damage.FAULTS if kind != "new-disk"]
-    return Plan(seed, kinds, steps=rounds, profiles=[EXACT], members=0, after=_RepairCheck().check, transactions=False)
-
-
 class _RepairCheck:
     """The check after each corruption round. Remembers the broker's previous count of damaged replicas."""
 
@@ -69,7 +76,7 @@ class _RepairCheck:
 
         The metrics are the only evidence of such corruption.
         """
-        await _wait_for_repair(context, workload)
+        await _wait_for_repair(context)
         (pid, before), now = (
             self._previous_count,
             (context.corruption_target.pid, await _damaged_replicas(context.corruption_target)),
@@ -77,11 +84,11 @@ class _RepairCheck:
         self._previous_count = now
         if step.kind == "damaged-segment-in-use" and now[1] <= (before if now[0] == pid else 0):
             context.violation(f"{step}: {context.corruption_target!r} does not report the damage in its metrics")
-        await context.cluster.until(
-            lambda: _is_healthy(context.corruption_target),
-            f"{context.corruption_target!r} is healthy again",
-            RECOVERY_SECONDS,
-        )
+        node = context.corruption_target
+        try:
+            await context.cluster.until(lambda: _is_healthy(node), f"{node!r} is healthy again", RECOVERY_SECONDS)
+        except TimeoutError:
+            context.violation(f"{step}: {node!r} stays unhealthy: {(await node.get('/healthz', timeout=10))[1]}")
 
 
 async def _damaged_replicas(node: Node) -> float:
@@ -95,26 +102,21 @@ async def _is_healthy(node: Node) -> bool:
     return (await node.get("/healthz"))[0] == 200
 
 
-async def _wait_for_repair(context: FaultContext, workload: Workload) -> None:
+async def _wait_for_repair(context: FaultContext) -> None:
     """Elect the preferred leaders, read every record, and wait until the corruption target's logs are intact."""
     await context.wait_until_healthy()
     client = await context.cluster.client()
-    partitions = workload.traffics[0][1].tps
+    partitions = [tp for tp in await context.cluster.partitions() if tp.topic in damage.TOPICS]
     await context.elect_preferred_leaders(partitions)
-    await _read_all(client, workload)
+    options = {"auto_offset_reset": "earliest", "isolation_level": "read_uncommitted"}
+    async with client.consumer(partitions=partitions, **options) as consumer:
+        await read_to_end(consumer, partitions, RECOVERY_SECONDS)
     await context.wait_until_healthy()
-    for tp in partitions:
+    for tp, state in (await context.cluster.partitions()).items():
+        if tp not in partitions or context.corruption_target.node_id not in state.replicas:
+            continue
         is_intact = functools.partial(_has_no_damage, context, str(tp))
         await context.cluster.until(is_intact, f"{tp} is repaired", RECOVERY_SECONDS)
-
-
-async def _read_all(client: Client, workload: Workload) -> None:
-    traffic = workload.traffics[0][1]
-    async with client.consumer(traffic.topic, auto_offset_reset="earliest") as consumer:
-        ends = await consumer.end_offsets(traffic.tps)
-        async with asyncio.timeout(RECOVERY_SECONDS):
-            while any([await consumer.position(tp) < end for tp, end in ends.items()]):
-                await consumer.getmany(timeout_ms=100)
 
 
 def _has_no_damage(context: FaultContext, name: str) -> bool:

@@ -1,4 +1,4 @@
-"""A short chaos run on real brokers; `make chaos` does the full run."""
+"""Short campaigns on real brokers, with fixed draws; `make chaos` does the full run."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.campaign import ALL, LONG_OUTAGES, MIN_ACKNOWLEDGED_PER_MINUTE, QUIET, UNPRIVILEGED, Plan, campaign
+from tests.chaos.campaign import ALL, LONG_OUTAGES, QUIET, UNPRIVILEGED, Plan, campaign
 from tests.chaos.context import FaultContext, Limits
 from tests.chaos.environment import why_unprivileged
 from tests.chaos.schedule import Step
-from tests.chaos.workload import Workload
+from tests.chaos.workload import WORKLOADS, Workload
 from tests.support.seed import SEED
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
 KINDS = 14
-ACKNOWLEDGED_PER_STEP = MIN_ACKNOWLEDGED_PER_MINUTE // 12
+ACKNOWLEDGED_PER_STEP = 833
 
 
 async def wait_for_progress(context: FaultContext, workload: Workload, step: Step) -> None:
@@ -29,8 +29,8 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    kinds = sorted({*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET)
-    plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)
+    kinds = sorted({*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail"})
+    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {"takeover"}, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = STEPS * 2 // 3  # Some faults find nothing to act on.

@@ -12,7 +12,9 @@ async def test_three_to_six_to_four_brokers(tmp_path):
     steps = schedule(SEED, ["scaling"])
     async with (
         open_environment(tmp_path / "cluster", privileged=False) as env,
-        open_workload(env.cluster, [EXACT, MIXED], members=2) as workload,
+        open_workload(
+            env.cluster, [EXACT.topic, MIXED.topic, "group", "admin", "topic-changes"], members=2
+        ) as workload,
     ):
         context, cluster = FaultContext(env, corruption_target=1), env.cluster
 

@@ -95,14 +95,18 @@ def test_the_summary_line_and_the_repeat_command() -> None:
     )  # fmt: skip
     args = make_parser().parse_args(["--minutes", "2.5", "--kinds", "pause", "loss"])
     assert repeat_command(args, 5) == "make chaos MINUTES=2.5 SEED=5 ARGS='--kinds pause loss'"
+    args = make_parser().parse_args(["powercut", "--with", "backlog", "--without", "group", "admin", "--settings"])
+    assert (
+        repeat_command(args, 5) == "make powercut CUTS=50 SEED=5 ARGS='--with backlog --without group admin --settings'"
+    )
     assert repeat_command(make_parser().parse_args(["corrupt", "--rounds", "7"]), 5) == "make corrupt ROUNDS=7 SEED=5"
 
 
 @pytest.mark.parametrize(
     ("args", "share", "last"),
     [
-        ("chaos --minutes 30", 10, "chaos: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
-        ("corrupt --rounds 60", 20, "corrupt: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
+        ("chaos --minutes 15", 5, "chaos: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
+        ("corrupt --rounds 14", 5, "corrupt: seed 5, 6 faults of 2 kinds, 900000 acknowledged, 0 violations"),
     ],
 )
 def test_a_long_run_uses_several_clusters(
@@ -110,7 +114,7 @@ def test_a_long_run_uses_several_clusters(
 ) -> None:
     seeds = []
 
-    def run_cluster(args: argparse.Namespace, seed: int, **_: object) -> Outcome:
+    def run_cluster(args: argparse.Namespace, seed: int, drawn: object, **_: object) -> Outcome:
         assert share in (args.minutes, args.rounds)
         seeds.append(seed)
         return Outcome(Counter({"pause": 1, "loss": 1}), 300_000, 600.0, ["lost"] if seed == 13 else [])
@@ -120,3 +124,12 @@ def test_a_long_run_uses_several_clusters(
     assert seeds == [5, 6, 7]
     assert capsys.readouterr().out.splitlines()[-1] == last
     assert main([*args.split(), "--seed", "12"]) == 1
+    assert seeds[3:] == [12, 13, 14]
+    summary = capsys.readouterr().out.partition("FAILED: ")[2].splitlines()
+    assert summary[0].endswith("SEED=13")
+    assert [line.partition(":")[0].strip() for line in summary[1:5]] == ["workloads", "faults", "settings", "violation"]
+
+
+def test_a_nearly_idle_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "run_cluster", lambda *_, **__: Outcome(Counter({"pause": 1}), 3_000, 10_000, []))
+    assert main(["chaos", "--minutes", "1"]) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 import flyq
@@ -13,8 +13,11 @@ from flyq.model.errors import FlyqError
 from tests.chaos.context import RECOVERY_SECONDS
 from tests.chaos.kafka_traffic import MixedTraffic
 from tests.chaos.topic_changes import TopicChanges
-from tests.chaos.transactions.journal import STATE
+from tests.chaos.transactions.journal import COMPACTED
+from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
+from tests.chaos.transactions.worker import KINDS
 from tests.chaos.transactions.workload import TransactionWorkload, open_transactions
+from tests.chaos.tuning import DEFAULT, Tuning
 from tests.support.cluster import NodeExited, ProcessCluster
 from tests.support.group_workload import GroupWorkload
 from tests.support.history import AnyEvent, Info, Ok
@@ -49,6 +52,9 @@ PROFILES = (
     ProducerProfile("quick", 1, 20.0, {"acks": 1}, frozenset({"duplicate"}), keeps_acknowledged=False),
     MIXED,
 )
+WORKLOADS = (*(profile.topic for profile in PROFILES), "group", "admin", "topic-changes", *KINDS, "takeover")
+"""`exact` is part of every run, because faults choose brokers and files by its partitions."""
+_GROUP_RATE = 40.0
 
 
 def without_acknowledgements(events: Iterable[AnyEvent]) -> Iterator[AnyEvent]:
@@ -118,6 +124,7 @@ class Workload:
         self.administrator = Administrator(cluster)
         self.topic_changes: TopicChanges | None = None
         self.transactions: TransactionWorkload | None = None
+        self.takeovers: TakeoverWorkload | None = None
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -125,6 +132,12 @@ class Workload:
         """The number of records acknowledged so far."""
         total = sum(sum(traffic.acked.values()) for _, traffic in self.traffics)
         return total + (len(self.group.acked) if self.group is not None else 0)
+
+    @property
+    def rate(self) -> float:
+        """The records per second that would be acknowledged without faults."""
+        total = sum(profile.senders * profile.rate * len(traffic.tps) for profile, traffic in self.traffics)
+        return total + (_GROUP_RATE if self.group is not None else 0)
 
     def start_administrator(self) -> None:
         """Start creating and deleting topics."""
@@ -145,8 +158,7 @@ class Workload:
         steps = [self._check_traffic(profile, traffic, timeout) for profile, traffic in self.traffics]
         steps.append(self._check_topic_changes(timeout))
         steps.append(self._check_group(timeout))
-        if self.transactions is not None:
-            steps.append(self.transactions.final_check(timeout))
+        steps += [each.final_check(timeout) for each in (self.takeovers, self.transactions) if each is not None]
         for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
             try:
                 found += await step
@@ -183,33 +195,38 @@ class Workload:
     async def _check_replicas(self, timeout: float) -> list[str]:
         partitions = await self.cluster.partitions()
         replicas = {str(tp): state.replicas for tp, state in partitions.items()}
-        await self.traffics[0][1].identical(timeout, replicas, compacted=[STATE])
+        await self.traffics[0][1].identical(timeout, replicas, compacted=COMPACTED)
         return []
 
 
 @contextlib.asynccontextmanager
 async def open_workload(
-    cluster: ProcessCluster, profiles: Iterable[ProducerProfile], *, members: int, transaction_seed: int | None = None
+    cluster: ProcessCluster, names: Collection[str], tuning: Tuning = DEFAULT, *, seed: int = 0, members: int = 3
 ) -> AsyncIterator[Workload]:
-    """Yield a running workload with `members` group members. With 0, there is no group and no topic changes.
-
-    Transactional workers run if there is a `transaction_seed`.
-    """
+    """Yield the named `WORKLOADS`, running. `seed` determines the faults of the transactional workers."""
     async with contextlib.AsyncExitStack() as stack:
-        traffics = []
-        for p in profiles:
-            traffic = p.traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **p.settings)  # type: ignore[arg-type]
-            traffics.append((p, await stack.enter_async_context(traffic)))
-        group = await stack.enter_async_context(GroupWorkload(cluster, 4, rate=40.0)) if members else None
+        enter, traffics, group = stack.enter_async_context, [], None
+        options = {"replicas": tuning.replicas, "client": tuning.client, "consumer": tuning.consumer, **tuning.producer}
+        for p in PROFILES:
+            if p.topic in names:
+                traffic = p.traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **options, **p.settings)
+                traffics.append((p, await enter(traffic)))
+        if "group" in names:
+            group = await enter(GroupWorkload(cluster, 4, rate=_GROUP_RATE, replicas=tuning.replicas))
         workload = Workload(cluster, traffics, group)
-        if transaction_seed is not None:
-            workload.transactions = await stack.enter_async_context(open_transactions(cluster, transaction_seed))
+        if kinds := [kind for kind in KINDS if kind in names]:
+            workload.transactions = await enter(open_transactions(cluster, kinds, seed, tuning))
         if group is not None:
+            await group.fill(tuning.backlog)
             await group.start(members)
             await group.progress(10)
+        if "takeover" in names:
+            workload.takeovers = await enter(open_takeovers(cluster, tuning))
+        if "admin" in names:
             workload.start_administrator()
             stack.callback(workload.stop_administrator)
-            workload.topic_changes = await stack.enter_async_context(TopicChanges(cluster.bootstrap))
+        if "topic-changes" in names:
+            workload.topic_changes = await enter(TopicChanges(cluster.bootstrap))
         if workload.transactions is not None:
             await workload.transactions.progress(RECOVERY_SECONDS)
         yield workload

@@ -62,7 +62,13 @@ class GroupWorkload:
     """An async context manager that creates a topic and produces to it. `start` adds group members."""
 
     def __init__(
-        self, cluster: ProcessCluster, partitions: int = 12, *, rate: float = 600.0, heartbeat_ms: int = 0
+        self,
+        cluster: ProcessCluster,
+        partitions: int = 12,
+        *,
+        rate: float = 600.0,
+        heartbeat_ms: int = 0,
+        replicas: int = 0,
     ) -> None:
         self.cluster = cluster
         self.partitions = partitions
@@ -71,6 +77,7 @@ class GroupWorkload:
         self.offset_decreases: list[str] = []
         self.offset_polls = 0
         self._rate = rate
+        self._replicas = replicas or len(cluster.nodes)
         self._heartbeat_ms = heartbeat_ms
         """The members' heartbeat interval; 0 keeps the group's default."""
         self._numbers = itertools.count(1)
@@ -81,7 +88,7 @@ class GroupWorkload:
     async def __aenter__(self) -> GroupWorkload:
         await self._client.start()
         await self._client.admin.create_topics(
-            {"work": {"num_partitions": self.partitions, "replication_factor": len(self.cluster.nodes)}}
+            {"work": {"num_partitions": self.partitions, "replication_factor": self._replicas}}
         )
         if self._heartbeat_ms:  # A group without members can be configured only once it has a committed offset.
             await self._client.admin.reset_group_offsets("crew", {TopicPartition("work", 0): 0})
@@ -111,6 +118,13 @@ class GroupWorkload:
             new.append(MemberProcess(path, WarmProcess(command, environment(), log)))
         self.members += new
         return new
+
+    async def fill(self, records: int) -> None:
+        """Write a backlog of `records`."""
+        async with self._client.producer() as producer:
+            for number in range(records):
+                delivery = await producer.send("work", b"backlog", partition=number % self.partitions)
+                delivery.add_done_callback(self._delivered)
 
     def _bootstrap(self) -> list[str]:
         found = self.cluster.bootstrap

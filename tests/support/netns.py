@@ -20,7 +20,7 @@ from tests.support.cluster import Node, ProcessCluster
 
 _NUMBERS = itertools.count()
 _CLONE_NEWNET = 0x40000000
-_HUB = 254
+HUB_HOST = "10.77.0.254"
 _DROP = "10"
 """Priority of the drop rules. They are evaluated before the rule for local delivery."""
 
@@ -67,15 +67,10 @@ class Network:
         try:
             self._make(self.hub)
             ip("-n", self.hub, "link", "add", "br0", "type", "bridge")
-            ip("-n", self.hub, "addr", "add", f"10.77.0.{_HUB}/24", "dev", "br0")
+            ip("-n", self.hub, "addr", "add", f"{HUB_HOST}/24", "dev", "br0")
             ip("-n", self.hub, "link", "set", "br0", "up")
             for number, name in self.names.items():
-                self._make(name)
-                port = f"port{number}"
-                ip("link", "add", "eth0", "netns", name, "type", "veth", "peer", "name", port, "netns", self.hub)
-                ip("-n", self.hub, "link", "set", port, "master", "br0", "up")
-                ip("-n", name, "addr", "add", f"{self.hosts[number]}/24", "dev", "eth0")
-                ip("-n", name, "link", "set", "eth0", "up")
+                self._attach(name, number)
         except BaseException:
             self.close()
             raise
@@ -97,6 +92,24 @@ class Network:
             ["ip", "netns", "exec", name, "sh", "-c", "echo 0 > /proc/sys/net/ipv4/ip_early_demux"], check=True
         )
 
+    def _attach(self, name: str, number: int) -> None:
+        self._make(name)
+        port = f"port{number}"
+        ip("link", "add", "eth0", "netns", name, "type", "veth", "peer", "name", port, "netns", self.hub)
+        ip("-n", self.hub, "link", "set", port, "master", "br0", "up")
+        ip("-n", name, "addr", "add", f"10.77.0.{number}/24", "dev", "eth0")
+        ip("-n", name, "link", "set", "eth0", "up")
+
+    @contextlib.contextmanager
+    def extra_host(self, number: int) -> Iterator[str]:
+        """Yield the name of a new namespace, for a client that needs its own link. Partitions do not affect it."""
+        name = f"{self.prefix}-{number}"
+        try:
+            self._attach(name, number)
+            yield name
+        finally:
+            ip("netns", "del", name, check=False)
+
     def close(self) -> None:
         """Delete the namespaces. Processes still running in them lose their network."""
         for name in (*self.names.values(), self.hub):
@@ -114,7 +127,7 @@ class Network:
             return
         self._dropped.add((source, target))
         name = self.hub if target == 0 else self.names[target]
-        host = f"10.77.0.{_HUB}" if source == 0 else self.hosts[source]
+        host = HUB_HOST if source == 0 else self.hosts[source]
         device = "br0" if target == 0 else "eth0"
         ip("-n", name, "rule", "add", "pref", _DROP, "iif", device, "from", host, "blackhole")
 

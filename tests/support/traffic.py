@@ -45,6 +45,8 @@ class Traffic:
         send_to: Sequence[int] | None = None,
         configs: dict[str, Any] | None = None,
         client: dict[str, Any] | None = None,
+        consumer: dict[str, Any] | None = None,
+        replicas: int = 0,
         **settings: Any,
     ) -> None:
         self.cluster = cluster
@@ -60,6 +62,7 @@ class Traffic:
         self.history = History(Path(cluster.directory) / f"history-{next(_NAMES)}.jsonl")
         self._senders, self._rate = senders, rate
         self._configs, self._settings = configs or {}, settings
+        self._consumer, self._replicas = consumer or {}, replicas
         self._client = flyq.connect(cluster.bootstrap, client_id="traffic", **(client or {}))
         self._stopping = asyncio.Event()
         self._progress = asyncio.Event()
@@ -71,7 +74,7 @@ class Traffic:
 
     async def __aenter__(self) -> Traffic:
         await self._client.start()
-        spec = {"num_partitions": len(self.tps), "replication_factor": 0, "configs": self._configs}
+        spec = {"num_partitions": len(self.tps), "replication_factor": self._replicas, "configs": self._configs}
         await self._client.admin.create_topics({self.topic: spec})
         self._reader = asyncio.ensure_future(self._follow())
         for number in range(self._senders):
@@ -180,7 +183,7 @@ class Traffic:
 
     async def _follow(self) -> None:
         """Read throughout the run, until the end offsets in `_ends` are known and reached."""
-        async with self._client.consumer(self.topic, auto_offset_reset="earliest") as consumer:
+        async with self._client.consumer(self.topic, auto_offset_reset="earliest", **self._consumer) as consumer:
             await self._read("reader", consumer)
 
     async def _read(self, name: str, consumer: Consumer) -> None:

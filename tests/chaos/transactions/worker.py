@@ -1,8 +1,8 @@
 """A transactional worker in its own process, so that it can be killed or paused. It runs until its client gives up.
 
-    python -m tests.chaos.transactions.worker KIND BOOTSTRAP TRANSACTIONAL_ID JOURNAL
+    python -m tests.chaos.transactions.worker KIND BOOTSTRAP TRANSACTIONAL_ID JOURNAL [SETTING ...]
 
-The kind is also the worker's group.
+The kind is also the worker's group and client id.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ import flyq
 from flyq.model import errors
 from tests.chaos.transactions.check import Attempt
 from tests.chaos.transactions.journal import INPUT, Journal
+from tests.chaos.tuning import Tuning
 
 NATIVE_KINDS = ("native-blocks", "native-run")
-KINDS = (*NATIVE_KINDS, "kafka")
+KAFKA_KIND = "kafka-transactions"
+KINDS = (*NATIVE_KINDS, KAFKA_KIND)
 SESSION_MS = 6000
 GAVE_UP = 3
 """The exit code after an error that faults can cause, such as fencing. Any other exit is a violation."""
-TRANSACTION_TIMEOUT_MS = 10_000
 _ABORT_EVERY = 5
 _FIRST_ABORT = 2
-_MAX_INPUTS = 200
 _OPEN_SECONDS = 0.3
 """How long a transaction stays open after its writes, so that most faults find one. It also limits the load."""
 _EXPECTED = (errors.FencedProducer, errors.OutcomeUnknown)
@@ -49,10 +49,10 @@ async def _send(producer: flyq.Producer, attempt: Attempt) -> None:
         await producer.send(topic, value.encode(), key=key and key.encode(), partition=partition)
 
 
-async def _blocks(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journal) -> None:
+async def _blocks(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journal, max_inputs: int) -> None:
     """Process each poll in a `producer.transaction()` block."""
     for number in itertools.count(1):
-        while not (polled := await consumer.getmany(timeout_ms=1000, max_records=_MAX_INPUTS)):
+        while not (polled := await consumer.getmany(timeout_ms=1000, max_records=max_inputs)):
             pass
         inputs = [(record.partition, record.offset) for records in polled.values() for record in records]
         attempt = journal.begin(inputs, aborts=number % _ABORT_EVERY == _FIRST_ABORT)
@@ -88,10 +88,10 @@ async def _run(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journa
     await consumer.run(handle, ordering="partition", retry=retry, exactly_once=producer)
 
 
-async def _connect(bootstrap: str, client_id: str) -> flyq.Client:
+async def _connect(bootstrap: str, client_id: str, tuning: Tuning) -> flyq.Client:
     """Wait for the brokers. Restarting the process instead would take CPU time from their recovery."""
     while True:
-        client = flyq.connect(bootstrap, client_id=client_id)
+        client = flyq.connect(bootstrap, client_id=client_id, **tuning.client)
         try:
             await client.start()
         except errors.BrokerUnreachable:
@@ -101,13 +101,18 @@ async def _connect(bootstrap: str, client_id: str) -> flyq.Client:
             return client
 
 
-async def _native(kind: str, bootstrap: str, transactional_id: str, journal: Journal) -> None:
+async def _native(kind: str, bootstrap: str, transactional_id: str, journal: Journal, tuning: Tuning) -> None:
+    producing = {"transaction_timeout_ms": tuning.transaction_timeout_ms, **tuning.producer}
+    consuming = {"auto_offset_reset": "earliest", "enable_auto_commit": False, **tuning.consumer}
     async with (
-        contextlib.aclosing(await _connect(bootstrap, transactional_id)) as client,
-        client.producer(transactional_id=transactional_id, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS) as producer,
-        client.consumer(INPUT, group_id=kind, auto_offset_reset="earliest", enable_auto_commit=False) as consumer,
+        contextlib.aclosing(await _connect(bootstrap, kind, tuning)) as client,
+        client.producer(transactional_id=transactional_id, **producing) as producer,
+        client.consumer(INPUT, group_id=kind, **consuming) as consumer,
     ):
-        await (_run if kind == "native-run" else _blocks)(consumer, producer, journal)
+        if kind == "native-run":
+            await _run(consumer, producer, journal)
+        else:
+            await _blocks(consumer, producer, journal, tuning.transaction_inputs)
 
 
 def _retried(call: Callable[[], None]) -> None:
@@ -127,13 +132,14 @@ def _retried(call: Callable[[], None]) -> None:
 class KafkaWorker:
     """The consume-transform-produce loop of confluent-kafka, which uses the original protocol."""
 
-    def __init__(self, group: str, bootstrap: str, transactional_id: str, journal: Journal) -> None:
-        common = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000}
-        producer = {"transactional.id": transactional_id, "transaction.timeout.ms": TRANSACTION_TIMEOUT_MS}
+    def __init__(self, group: str, bootstrap: str, transactional_id: str, journal: Journal, tuning: Tuning) -> None:
+        common = {"client.id": group, "bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000}
+        producer = {"transactional.id": transactional_id, "transaction.timeout.ms": tuning.transaction_timeout_ms}
         consumer = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False}
         self._producer = Producer(common | producer)
         self._consumer = Consumer(common | consumer | {"session.timeout.ms": SESSION_MS, "heartbeat.interval.ms": 1000})
         self._journal = journal
+        self._max_inputs = tuning.transaction_inputs
         self._inputs: list[tuple[int, int]] = []
         self._membership = b""
 
@@ -154,7 +160,7 @@ class KafkaWorker:
 
     def _poll(self) -> None:
         self._inputs = []
-        while len(self._inputs) < _MAX_INPUTS:
+        while len(self._inputs) < self._max_inputs:
             record = self._consumer.poll(0 if self._inputs else 1)
             if record is None:
                 if self._inputs:
@@ -197,16 +203,16 @@ class KafkaWorker:
             self._consumer.seek(position)
 
 
-def main(kind: str, bootstrap: str, transactional_id: str, path: str) -> None:
+def main(kind: str, bootstrap: str, transactional_id: str, path: str, *settings: str) -> None:
     """Run the worker. Exits without closing a Kafka client, which could wait for the brokers."""
     faulthandler.enable()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    journal = Journal(Path(path), kind)
+    journal, tuning = Journal(Path(path), kind), Tuning(settings)
     try:
-        if kind == "kafka":
-            KafkaWorker(kind, bootstrap, transactional_id, journal).run()
+        if kind == KAFKA_KIND:
+            KafkaWorker(kind, bootstrap, transactional_id, journal, tuning).run()
         else:
-            asyncio.run(_native(kind, bootstrap, transactional_id, journal))
+            asyncio.run(_native(kind, bootstrap, transactional_id, journal, tuning))
     except (KafkaException, errors.FlyqError) as error:
         if isinstance(error, errors.FlyqError) and not (error.retriable or isinstance(error, _EXPECTED)):
             raise

@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from tests.chaos.transactions.check import Attempt
 from tests.chaos.transactions.journal import read_journal
-from tests.chaos.transactions.worker import GAVE_UP
+from tests.chaos.transactions.worker import GAVE_UP, KAFKA_KIND
+from tests.chaos.tuning import Tuning
 from tests.support.cluster import ProcessCluster
 from tests.support.commands import environment
 from tests.support.warm_process import WarmProcess
@@ -40,8 +41,9 @@ class Worker(NamedTuple):
 class Workers:
     """The workers of one kind, which form a group. One is current; another may be paused or have just returned."""
 
-    def __init__(self, cluster: ProcessCluster, kind: str, seed: int) -> None:
+    def __init__(self, cluster: ProcessCluster, kind: str, seed: int, tuning: Tuning) -> None:
         self.kind = kind
+        self._tuning = tuning
         self.faults: Counter[str] = Counter()
         self._cluster = cluster
         self._rng = random.Random(f"{seed} {kind}")
@@ -51,10 +53,10 @@ class Workers:
     def _start(self, transactional_id: str) -> Worker:
         journal = self._cluster.directory / f"{self.kind}-{len(self._all)}.jsonl"
         journal.touch()
-        servers = self._cluster.kafka_bootstrap if self.kind == "kafka" else self._cluster.bootstrap
+        servers = self._cluster.kafka_bootstrap if self.kind == KAFKA_KIND else self._cluster.bootstrap
         bootstrap = servers if isinstance(servers, str) else ",".join(servers)
         command = ["tests.chaos.transactions.worker", self.kind, bootstrap, transactional_id, str(journal)]
-        process = WarmProcess(command, environment(), journal.with_suffix(".log"))
+        process = WarmProcess([*command, *self._tuning], environment(), journal.with_suffix(".log"))
         self._all.append(Worker(transactional_id, journal, process))
         return self._all[-1]
 

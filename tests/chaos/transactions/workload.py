@@ -1,4 +1,4 @@
-"""The transactional part of the chaos workload: an input topic, three groups of workers, and readers of the output."""
+"""The transactional part of the chaos workload: an input topic, groups of workers, and readers of the output."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 import confluent_kafka
 
@@ -19,20 +19,12 @@ from flyq.model.messages.transaction import DescribeTransactionsRequest, Describ
 from flyq.protocol import apis
 from tests.chaos.transactions.check import History, Partition, Read, Write, check, last_offsets
 from tests.chaos.transactions.journal import INPUT, OUTPUT, PARTITIONS, STATE
-from tests.chaos.transactions.worker import KINDS, NATIVE_KINDS, SESSION_MS
+from tests.chaos.transactions.reading import read_to_end
+from tests.chaos.transactions.worker import NATIVE_KINDS, SESSION_MS
 from tests.chaos.transactions.workers import Workers
+from tests.chaos.tuning import Tuning
 from tests.support.cluster import ProcessCluster
 
-_CONFIGS = {
-    INPUT: {},
-    OUTPUT: {"segment.bytes": "64KiB"},
-    STATE: {
-        "cleanup.policy": "compact",
-        "segment.ms": 10_000,
-        "min.cleanable.dirty.ratio": 0.1,
-        "delete.retention.ms": 20_000,  # Markers expire during the run (T9).
-    },
-}
 _INPUTS = [TopicPartition(INPUT, number) for number in range(PARTITIONS[INPUT])]
 _OUTPUTS = [TopicPartition(topic, number) for topic in (OUTPUT, STATE) for number in range(PARTITIONS[topic])]
 _INPUT_SECONDS = 0.5
@@ -65,12 +57,14 @@ async def _wait(done: Callable[[], Awaitable[bool]], timeout: float) -> bool:
 class TransactionWorkload:
     """Create one with `open_transactions`, and call `final_check` after the faults."""
 
-    def __init__(self, cluster: ProcessCluster, client: Client, seed: int) -> None:
+    def __init__(
+        self, cluster: ProcessCluster, client: Client, kinds: Sequence[str], seed: int, tuning: Tuning
+    ) -> None:
         self._cluster, self._client = cluster, client
-        self._groups = [Workers(cluster, kind, seed) for kind in KINDS]
+        self._groups = [Workers(cluster, kind, seed, tuning) for kind in kinds]
         self._readers: dict[str, list[Read]] = {"the native reader": [], "the Kafka reader": []}
         self._stopping = False
-        self._committed: dict[str, dict[int, int]] = {kind: {} for kind in KINDS}
+        self._committed: dict[str, dict[int, int]] = {kind: {} for kind in kinds}
         self._active: list[str] = ["the description of transactions"]
         self._unstable: list[Partition] = []
         self._feeder = asyncio.create_task(self._feed())
@@ -118,11 +112,12 @@ class TransactionWorkload:
             await asyncio.to_thread(consumer.close)
 
     async def progress(self, timeout: float) -> None:
-        """Wait until workers of two kinds have begun or ended an attempt. The third may be waiting for a timeout."""
+        """Wait until workers have begun or ended an attempt. One of several kinds may be waiting for a timeout."""
         before = [group.journal_bytes() for group in self._groups]
 
         def progressed() -> bool:
-            return sum(group.journal_bytes() > size for group, size in zip(self._groups, before, strict=True)) >= 2
+            count = sum(group.journal_bytes() > size for group, size in zip(self._groups, before, strict=True))
+            return count >= max(len(self._groups) - 1, 1)
 
         await self._cluster.until(progressed, "transactional workers make progress", timeout)
 
@@ -167,7 +162,7 @@ class TransactionWorkload:
         async def all_processed() -> bool:
             ends = await client.admin.list_offsets(dict.fromkeys(_INPUTS, "latest"))
             input_ends.update((tp.partition, end.offset) for tp, end in ends.items())
-            for kind in KINDS:
+            for kind in self._committed:
                 offsets = await client.admin.group_offsets(kind)
                 self._committed[kind] = {tp.partition: committed.offset for tp, committed in offsets.items()}
             return all(
@@ -210,12 +205,9 @@ async def _end_offsets(client: Client, isolation_level: str) -> dict[TopicPartit
 
 
 async def _read_all(client: Client, timeout: float) -> list[Read]:
-    reads: list[Read] = []
-    async with client.consumer(OUTPUT, STATE, auto_offset_reset="earliest") as consumer, asyncio.timeout(timeout):
-        ends = await consumer.end_offsets(_OUTPUTS)
-        while any([await consumer.position(tp) < end for tp, end in ends.items()]):
-            reads += await _poll(consumer)
-    return reads
+    async with client.consumer(OUTPUT, STATE, auto_offset_reset="earliest") as consumer:
+        records = await read_to_end(consumer, _OUTPUTS, timeout)
+    return [_as_read(r.topic, r.partition, r.offset, r.key, r.value) for r in records]
 
 
 async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
@@ -225,13 +217,22 @@ async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
 
 
 @contextlib.asynccontextmanager
-async def open_transactions(cluster: ProcessCluster, seed: int) -> AsyncIterator[TransactionWorkload]:
+async def open_transactions(
+    cluster: ProcessCluster, kinds: Sequence[str], seed: int, tuning: Tuning
+) -> AsyncIterator[TransactionWorkload]:
     """Create the topics and yield the running workload. `seed` determines the order of the workers' faults."""
     async with flyq.connect(cluster.bootstrap, client_id="transactions") as client:
-        specs = {topic: {"num_partitions": count, "configs": _CONFIGS[topic]} for topic, count in PARTITIONS.items()}
+        configs = {INPUT: {}, OUTPUT: {"segment.bytes": "64KiB"}, STATE: tuning.keyed_topic}
+        specs = {
+            topic: {"num_partitions": count, "replication_factor": tuning.replicas, "configs": configs[topic]}
+            for topic, count in PARTITIONS.items()
+        }
         await client.admin.create_topics(specs)
+        async with client.producer() as producer:
+            for number in range(tuning.backlog):
+                await producer.send(INPUT, b"input", partition=number % len(_INPUTS))
         for kind in NATIVE_KINDS:  # A group without members can be configured only once it has a committed offset.
             await client.admin.reset_group_offsets(kind, {_INPUTS[0]: 0})
             await client.admin.alter_group(kind, {"session.timeout.ms": SESSION_MS, "heartbeat.interval.ms": 1000})
-        async with contextlib.aclosing(TransactionWorkload(cluster, client, seed)) as workload:
+        async with contextlib.aclosing(TransactionWorkload(cluster, client, kinds, seed, tuning)) as workload:
             yield workload

@@ -3,14 +3,15 @@
 If the file SHIM_CLOCK_FILE exists, `time.time` and `time.time_ns` are offset by the number of seconds in it. Monotonic
 clocks are unaffected. If the file SHIM_DISK_FILE exists, it names a disk fault: `slow SECONDS` delays each flush,
 `hang` blocks flushes until the file is removed, `sync ERRNO` fails flushes, and `write ERRNO` fails writes to a
-partition's log. When a fault takes effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for
-SHIM_STALL_SECONDS.
+partition's log. `read SECONDS` delays each read of a log, as if it were not in the page cache. When a fault takes
+effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for SHIM_STALL_SECONDS.
 
 The interpreter imports this module at startup; `warm_process` loads it into a forked process.
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import sys
@@ -66,8 +67,12 @@ def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]
         if fault == operation and (
             operation == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(".log")
         ):
+            if operation == "read" and len(arguments) > 3:  # RWF_NOWAIT
+                raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
             _mark_seen(_disk)
-            raise OSError(int(value), os.strerror(int(value)))
+            if operation != "read":
+                raise OSError(int(value), os.strerror(int(value)))
+            _sleep(float(value))
         if fault == "slow" and operation == "sync":
             _mark_seen(_disk)
             _sleep(float(value))
@@ -85,6 +90,7 @@ if _clock:
     signal.signal(signal.SIGUSR2, _on_stall)
 if _disk:
     os.fsync, os.writev = _with_faults(os.fsync, "sync"), _with_faults(os.writev, "write")
+    os.preadv = _with_faults(os.preadv, "read")
     if hasattr(os, "fdatasync"):
         os.fdatasync = _with_faults(os.fdatasync, "sync")
         if files := sys.modules.get("flyq.host.os_filesystem"):  # Once imported, it holds the original function.
