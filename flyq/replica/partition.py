@@ -9,6 +9,7 @@ All methods run on the event loop and hand blocking disk work to worker threads.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 
@@ -349,7 +350,7 @@ class Partition:
         return outcome.base_offset
 
     async def housekeeping(self) -> bool:
-        """Apply retention (on the leader, L10), roll by age, unlink deleted segments and reindex.
+        """Apply retention (on the leader, L10), roll by age, checkpoint, unlink deleted segments and reindex.
 
         Each of these is a short job in a worker thread. Return True if retention has more to delete right away.
         """
@@ -367,6 +368,7 @@ class Partition:
                 self._driver.execute_outputs()
                 await self._driver.runner.idle(self.id)
                 more = await self._apply_retention(now.wall_ms)
+        await self._checkpoint()
         if log.has_deleted_segments and not log.closed:
             await context.run(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
@@ -375,6 +377,17 @@ class Partition:
             if context.clock.monotonic() >= until:
                 break
         return more and log.log_start_offset > start
+
+    async def _checkpoint(self) -> None:
+        """Save the state that a restart would otherwise rebuild from many batches (S4)."""
+        # If the first pass saves a snapshot that had waited for the high watermark, the second takes the next one.
+        for _ in range(2):
+            if self.replica.store.busy is not None or self._close_reason is not None:
+                return
+            if not self.log.prepare_checkpoint():
+                return
+            with contextlib.suppress(StorageFull, LogClosed):  # a full disk only makes recovery slower
+                await self._context.run(self.log.checkpoint)
 
     async def _apply_retention(self, wall_ms: int) -> bool:
         """Delete some of the data that retention has expired. Return whether more remains to be deleted.

@@ -46,6 +46,7 @@ from tests.sim.compaction_model import (
     duplicate_key_problem,
     producer_recovery_problem,
 )
+from tests.sim.crashing_log import take_snapshot
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
@@ -245,6 +246,7 @@ class CompactionSim:
             self.log.expire_producers()
 
     def checkpoint(self) -> None:
+        take_snapshot(self.log)
         self.log.checkpoint()
 
     def purge(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from unittest.mock import patch
 
 from flyq.model.errors import StorageFull
 from flyq.storage.files.file_cache import FileCache
@@ -18,6 +19,13 @@ from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 
 DIRECTORY = "/data/orders-0"
 IDENTITY = PartitionIdentity("c1", 5, "orders", 0)
+
+
+def take_snapshot(log: Log) -> None:
+    """Prepare a checkpoint, however few batches the log has."""
+    due = -len(log.producers) + 1
+    with patch.multiple("flyq.storage.log.log", SNAPSHOT_BATCHES=due, SNAPSHOT_BATCHES_WITHOUT_FLUSHES=due):
+        log.prepare_checkpoint()
 
 
 class CrashingLog:

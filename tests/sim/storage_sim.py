@@ -21,7 +21,7 @@ from flyq.storage.log.log import Log
 from flyq.storage.producers import snapshot
 from flyq.storage.producers import state as producer_state
 from flyq.storage.segment.retention import segments_to_delete
-from tests.sim.crashing_log import DIRECTORY, IDENTITY, CrashingLog
+from tests.sim.crashing_log import DIRECTORY, IDENTITY, CrashingLog, take_snapshot
 from tests.sim.log_checks import check_reads
 from tests.sim.log_model import LogModel, ModelBatch, Outcome, Producers, expected_validation, replay_producers
 from tests.support.sim_filesystem import SimulatedCrash
@@ -252,6 +252,7 @@ class StorageSim(CrashingLog):
 
     def checkpoint(self) -> None:
         """Write a checkpoint. A restart may use any recovery point that was valid when it was recorded."""
+        take_snapshot(self.log)
         self.tolerate_full(self.log.checkpoint)
         self.recovery_points.append(self.log.recovery_point)
 

@@ -53,9 +53,11 @@ def map_aborted_keys(self: CompactionPass, header: Any, batch: memoryview) -> bo
     return _map_batch(self, header._replace(attributes=header.attributes & 7), batch)
 
 
-def save_without_state(self: Log) -> None:
+def save_without_state(self: Log, snapshot: Any) -> None:
     if self.has_transactions:
-        self._transactions.save(self._fs, self._segments.active, self.leader_epochs)
+        self._transactions.save(
+            self._fs, self._segments.active, self.leader_epochs, snapshot.offset, snapshot.open_transactions
+        )
     self._transactions_from = -1
 
 
@@ -71,7 +73,7 @@ MUTANTS: dict[str, tuple[str, Any, int]] = {
     "the LSO is the high watermark": (f"{_LOG}.last_stable_offset", Log.high_watermark, 0),
     "markers have sequence numbers": (f"{_LOG}._fold", lambda log, h, at: _fold(log, h, at) or is_marker(h), 0),
     "the state file omits transactions": (f"{_LOG}._save_transactions", save_without_state, 1),
-    "the flushed end is not saved": ("flyq.storage.log.flushed_end.FlushedEndWriter.write", no_op, 0),
+    "the flushed end is not saved": ("flyq.storage.log.flushed_end.FlushedEndWriter.write", no_op, 6),
     "lost files are not rebuilt": (f"{_FILES}.TransactionLoader._replay", no_op, 0),
     "open transactions are not restored": (f"{_FILES}.LogTransactions.resume", no_op, 1),
     "an abort is dropped with its first batch": (f"{_FILES}.LogTransactions.forget_below", forget_by_first_offset, 9),
@@ -92,7 +94,7 @@ MUTANTS: dict[str, tuple[str, Any, int]] = {
         lambda self, header, batch: self._extend_hole(header),
         7,
     ),
-    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 25),
+    "markers do not raise the horizon": (f"{_FILTER}.CompactionFilter._filter_marker", marker_without_horizon, 144),
 }
 """What each mutant replaces, its replacement, and a seed that is known to detect it."""
 

@@ -16,8 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from unittest.mock import patch
 
 from flyq.model.errors import CorruptLog, NotReady, StorageFull
+from flyq.records.aborted_ranges import RANGE_BYTES
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, BatchHeader, parse_header, seal
 from flyq.records.markers import is_marker, is_transactional_data, marker_batch
@@ -54,8 +56,16 @@ class TransactionLogSim(CompactionSim):
         self.compacts = self.rng.random() < 0.7
         self.first_transaction_at = self.rng.choice((0, 0, 150))
 
+    def run(self, steps: int) -> None:
+        with (
+            patch("flyq.storage.log.transactions.RANGES_PER_FILE", self.rng.choice((1, 1, 3, 1000))),
+            patch("flyq.records.aborted_ranges._BLOCK_BYTES", self.rng.choice((1, 3, 1000)) * RANGE_BYTES),
+        ):
+            super().run(steps)
+
     def operations(self) -> list[tuple[int, Callable[[], None]]]:
         extra = [(5, self.damage_transaction_files), (3, self.fill_disk), (3, self.restart), (4, self.truncate)]
+        extra += [(8, self.checkpoint)]
         return [*super().operations(), *extra, (3, self.roll), (2, self.roll_and_truncate), (2, self.lose_flushed_tail)]
 
     def compact(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from flyq.host.filesystem import FileSystem, write_new
 from flyq.records.header import CONTROL
-from flyq.storage.producers.snapshot import snapshot_offsets, snapshot_path
+from flyq.storage.producers.snapshot import drop_snapshots_between
 from flyq.storage.segment.index_format import OFFSETS, TIMES
 from flyq.storage.segment.scan import ATTRIBUTES, BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, scan
 from flyq.storage.segment.segment import LOG_SUFFIX, SEGMENT_SUFFIXES, stem_of
@@ -43,13 +43,10 @@ def complete_swap(fs: FileSystem, directory: str, base: int, end: int) -> None:
             if fs.exists(stem + suffix + SWAP_SUFFIX):
                 fs.rename(stem + suffix + SWAP_SUFFIX, stem + suffix)
         fs.sync_dir(directory)
-    names = fs.list_dir(directory)
-    for name in names:
+    for name in fs.list_dir(directory):
         if name.endswith(SEGMENT_SUFFIXES) and base < _offset_of(name) < end:
             fs.unlink(f"{directory}/{name}")
-    for offset in snapshot_offsets(names):
-        if base < offset < end:
-            fs.unlink(snapshot_path(directory, offset))
+    drop_snapshots_between(fs, directory, base, end)
     fs.sync_dir(directory)
 
 

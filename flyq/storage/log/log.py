@@ -21,6 +21,7 @@ import contextlib
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -39,8 +40,9 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.topic_config import FOREVER, TopicConfig
+from flyq.records.aborted_ranges import AbortedRange
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
-from flyq.records.transactions import AbortedRange, OpenTransaction
+from flyq.records.transactions import OpenTransaction
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
@@ -83,12 +85,13 @@ from flyq.storage.log.reader import READ_ATTEMPTS, LogReader, SegmentChanged
 from flyq.storage.log.recovery import Recovered, Recovery
 from flyq.storage.log.segments import LogSegments, OffsetRange, drop_files, finish_reset
 from flyq.storage.log.status import LogStatus
-from flyq.storage.log.transactions import LogTransactions, TransactionLoader
+from flyq.storage.log.transactions import LogTransactions, TransactionLoader, drop_transaction_files
 from flyq.storage.producers.sequence_check import check_sequences, limit_problem
 from flyq.storage.producers.snapshot import (
     RESET_FILE,
     ProducerRows,
     drop_snapshots,
+    drop_snapshots_between,
     finish_reset_snapshot,
     prepare_reset,
     restore,
@@ -127,6 +130,18 @@ _MIN_INDEX_ENTRIES_PER_WRITE = 512
 """`sync` writes new index entries to the index files only once there are this many (about one memory page)."""
 _MAX_OFFSETS_PER_SEGMENT = MAX_RELATIVE // 2
 """A segment is rolled before its relative offsets can exceed 32 bits."""
+SNAPSHOT_BATCHES = 2_000
+"""A snapshot is due after this many batches, and one more for each producer. Replaying fewer is as quick as saving."""
+SNAPSHOT_BATCHES_WITHOUT_FLUSHES = 100_000
+"""The same under flush.policy=os, where a snapshot causes an fsync that would not otherwise happen."""
+
+
+class _Snapshot(NamedTuple):
+    """The state that is derived from a log's batches, as of `offset`."""
+
+    offset: int
+    producers: ProducerRows
+    open_transactions: Mapping[int, OpenTransaction]
 
 
 class Log:
@@ -163,6 +178,9 @@ class Log:
         records (S7). `_trim_declined_at` is the log start offset when it last found too few deleted records."""
         self._snapshots_dropped_below = -1
         """No producer snapshot remains below this offset."""
+        self._unsaved_batches = self.producers.replayed_batches
+        """The number of batches after the newest snapshot, whether that is saved or still waits in `_snapshot`."""
+        self._snapshot: _Snapshot | None = None
         self._state = state = recovered.state
         self._range = OffsetRange(state.log_start_offset, recovered.segments[-1].next_offset)
         self._flushed = self._range.end
@@ -305,9 +323,10 @@ class Log:
     def _save_producers(self) -> None:
         """Snapshot the producer state, so that the next startup need not replay the log. A full disk is ignored."""
         try:
-            self._save_transactions()
-            if not self._fs.exists(snapshot_path(self.directory, self._range.end)):
-                self._write_producers()
+            snapshot = self._current_snapshot()
+            self._save_transactions(snapshot)
+            if not self._fs.exists(snapshot_path(self.directory, snapshot.offset)):
+                self._write_producers(snapshot)
         except OSError as error:
             if not is_full(error):
                 self._status.fail(error, "writing the producer snapshot")
@@ -504,7 +523,7 @@ class Log:
         return msgspec.structs.replace(
             self._state,
             log_start_offset=self._range.start,
-            recovery_offset=self._flushed,
+            recovery_offset=max(self._flushed, self._state.recovery_offset),  # `checkpoint` flushes on its own
             high_watermark=self._high_watermark,
             high_watermark_epoch=self._high_watermark_epoch,
             active_base=self._segments.active.base_offset,
@@ -588,8 +607,10 @@ class Log:
         old = self._segments.active
         self._sync_active(always=True)
         index = old.seal_index()
-        self._save_transactions()
-        self._write_producers()
+        snapshot = self._current_snapshot()
+        self._save_transactions(snapshot)
+        self._write_producers(snapshot)
+        self._snapshot, self._unsaved_batches = None, 0
         new = self._new_segment(old.next_offset)
         new.create_file()
         try:
@@ -610,8 +631,11 @@ class Log:
             drop_snapshots(self._fs, self.directory, below=first)
             self._snapshots_dropped_below = first
 
-    def _save_transactions(self) -> None:
-        """Save the transaction state of the active segment (T8). The segment must be flushed. Raises `OSError`.
+    def _current_snapshot(self) -> _Snapshot:
+        return _Snapshot(self._range.end, self.producers.rows(self._now_ms()), dict(self._transactions.open))
+
+    def _save_transactions(self, snapshot: _Snapshot) -> None:
+        """Save the transaction state of the active segment (T8). Its batches must be flushed. Raises `OSError`.
 
         Call this before writing any producer snapshot. Recovery learns that a log has transactions only from the state
         file, or from the batches after the newest snapshot.
@@ -620,16 +644,13 @@ class Log:
             return
         if self._state.transactions_from == NO_TRANSACTIONS:
             self._save_state(self._current_state())
-        self._transactions.save(self._fs, self._segments.active, self.leader_epochs)
-
-    def _write_producers(self) -> None:
-        """Snapshot the producers at the log end offset, which must be flushed (P2). Raises `OSError`."""
-        write_snapshot(
-            self._fs,
-            snapshot_path(self.directory, self._range.end),
-            self._range.end,
-            self.producers.rows(self._now_ms()),
+        self._transactions.save(
+            self._fs, self._segments.active, self.leader_epochs, snapshot.offset, snapshot.open_transactions
         )
+
+    def _write_producers(self, snapshot: _Snapshot) -> None:
+        """Save the producer state (P2). Its batches must be flushed. Raises `OSError`."""
+        write_snapshot(self._fs, snapshot_path(self.directory, snapshot.offset), snapshot.offset, snapshot.producers)
 
     def check_sequences(self, batches: Sequence[tuple[int, BatchHeader]], may_evict: bool = False) -> list[int] | None:
         """Validate sequence numbers just before a leader appends (P3). See `sequence_check.check_sequences`.
@@ -755,6 +776,7 @@ class Log:
                 newest = header.max_timestamp
             offset += header.last_offset_delta + 1
         size = len(data)
+        self._unsaved_batches += len(batches)
         active.grow(size, end)
         self._range.end = end
         return tuple.__new__(AppendResult, (base, end, size, newest))  # faster than the Python-level constructor
@@ -921,7 +943,7 @@ class Log:
                 )
                 transactions = loader.load(remaining, end)
                 producers = restore(self._fs, self.directory, remaining, end, self._now_ms(), [], transactions.open)
-                self._truncate(kept, dropped, truncated, producers, transactions)
+                self._truncate(kept, dropped, truncated, producers, transactions, loader.valid_files)
             except OSError as error:
                 self._status.fail(error, "truncating the log", fatal=True)
 
@@ -944,6 +966,7 @@ class Log:
         truncated: Segment,
         producers: ProducerTable,
         transactions: LogTransactions,
+        transaction_files: set[int],
     ) -> None:
         offset = truncated.next_offset
         # The log start offset moves back only if it lies inside the first batch that is removed (L10).
@@ -965,13 +988,14 @@ class Log:
         )
         self._commit_truncation(state, offset, "truncating the log")
         self._range.start, self._range.end = start, offset
-        self.producers = producers
+        self.producers, self._snapshot, self._unsaved_batches = producers, None, producers.replayed_batches
         self._segments.replace((*kept, truncated))
         self._transactions, self._transactions_from = transactions, state.transactions_from
         for segment in dropped:
             segment.retire()
         self._reader.clear_position_cache()
         drop_snapshots(self._fs, self.directory, above=offset)
+        self._drop_transaction_files(transaction_files.__contains__)
         drop_files(self._fs, self.directory, [segment.stem for segment in dropped[1:]], [truncated.stem])
         file = truncated.truncate_and_open(truncated.size)
         file.sync()
@@ -981,6 +1005,11 @@ class Log:
             self.leader_epochs.forget_beyond(offset)
         with _ignore_disk_full():
             self._finish_truncation()
+        self._indexes.write_journal(_MIN_INDEX_ENTRIES_PER_WRITE)  # without it, recovery would scan the whole segment
+
+    def _drop_transaction_files(self, keep: Callable[[int], bool]) -> None:
+        if self.has_transactions:
+            drop_transaction_files(self._fs, self.directory, self._fs.list_dir(self.directory), keep)
 
     def reset_to(
         self,
@@ -1042,7 +1071,7 @@ class Log:
         self._reader.clear_position_cache()
         self._transactions, self._transactions_from = LogTransactions(offset), NO_TRANSACTIONS
         producers.in_transaction = self._transactions.open
-        self.producers = producers
+        self.producers, self._snapshot, self._unsaved_batches = producers, None, 0
         finish_reset(self._fs, self.directory)
         with _ignore_disk_full():
             self.leader_epochs.replace(reset_epochs(state))
@@ -1164,6 +1193,7 @@ class Log:
                 if kept[0].base_offset > self._range.start:
                     self._save_log_start(kept[0].base_offset, max(self.leader_epochs.latest, 0))
                 self._segments.delete_oldest(count, self._clock.wall_ms())
+                self._drop_transaction_files(lambda offset: offset >= kept[0].base_offset)
                 self._fs.sync_dir(self.directory)
             except OSError as error:
                 self._status.fail(error, "deleting segments")
@@ -1592,19 +1622,42 @@ class Log:
         sparse_below = sys.maxsize if self.has_transactions else self._state.compacted_to
         return {s.base_offset: details_of(self._fs, s, sparse_below, has_time) for s in self._segments.all}
 
-    def checkpoint(self) -> None:
-        """Write pending index entries, and durably save the state and its recovery point if they changed.
+    def prepare_checkpoint(self) -> bool:
+        """Take a snapshot of the producers and transactions if one is due. Return whether `checkpoint` can save one.
 
-        Runs in a worker. Raises `StorageFull`, `StorageFailed`.
+        Call this on the thread that appends, and not while a worker changes the log. A snapshot waits until the high
+        watermark reaches it, so that a truncation does not invalidate the only one in the segment.
+        """
+        due = SNAPSHOT_BATCHES_WITHOUT_FLUSHES if self.config.flush_policy == "os" else SNAPSHOT_BATCHES
+        snapshot = self._snapshot
+        if snapshot is None and self._unsaved_batches >= due + len(self.producers):
+            snapshot = self._snapshot = self._current_snapshot()
+            self._unsaved_batches = 0
+        return snapshot is not None and snapshot.offset <= self._high_watermark
+
+    def checkpoint(self) -> None:
+        """Save new index entries, the recovery point and the snapshot from `prepare_checkpoint`, to shorten recovery.
+
+        Runs in a worker, also during appends. Raises `StorageFull`, `StorageFailed`, `LogClosed`.
         """
         with self._lock:
             self._status.check_usable()
+            snapshot = self._snapshot
+            if snapshot is not None and snapshot.offset > self._high_watermark:
+                snapshot = None
+            # `_flushed` is left to the owner, which may be raising it at this moment.
+            flushed = self.sync() if snapshot is not None and snapshot.offset > self._flushed else 0
             self._indexes.write_journal(1)
             state = self._current_state()
-            if state == self._state:
-                return
+            state = msgspec.structs.replace(state, recovery_offset=max(state.recovery_offset, flushed))
             try:
-                self._save_state(state)
+                if state != self._state:
+                    self._save_state(state)
+                if snapshot is not None:
+                    self._save_transactions(snapshot)
+                    self._write_producers(snapshot)
+                    self._snapshot = None
+                    drop_snapshots_between(self._fs, self.directory, state.active_base, snapshot.offset)
             except OSError as error:
                 self._status.fail(error, "writing a checkpoint")
 

@@ -8,7 +8,7 @@ Missing or invalid indexes are rebuilt, and interrupted truncations, resets and 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import pairwise
 
 import msgspec
@@ -33,8 +33,15 @@ from flyq.storage.log.log_state import (
     write_state,
 )
 from flyq.storage.log.segments import drop_files, finish_reset, mark_deleted, segment_bases
-from flyq.storage.log.transactions import LogTransactions, TransactionLoader, any_transactional
-from flyq.storage.producers.snapshot import RESET_FILE, drop_snapshots, finish_reset_snapshot, restore, snapshot_offsets
+from flyq.storage.log.transactions import LogTransactions, TransactionLoader, any_transactional, drop_transaction_files
+from flyq.storage.producers.snapshot import (
+    RESET_FILE,
+    UnexpectedTransaction,
+    drop_snapshots,
+    finish_reset_snapshot,
+    restore,
+    snapshot_offsets,
+)
 from flyq.storage.producers.state import ProducerTable
 from flyq.storage.segment.active_index import ActiveIndex
 from flyq.storage.segment.epochs import NO_END, EpochEntry, LeaderEpochCache, epoch_check
@@ -45,9 +52,8 @@ from flyq.storage.segment.scan import BASE_OFFSET, EPOCH, Damage, scan
 from flyq.storage.segment.sealed_index import read_footer
 from flyq.storage.segment.segment import (
     DELETED_SUFFIX,
+    INDEX_SUFFIXES,
     LOG_SUFFIX,
-    SEGMENT_SUFFIXES,
-    TRANSACTIONS_SUFFIX,
     Segment,
     corrupt,
     stem_of,
@@ -134,12 +140,13 @@ class Recovery:
             segment.recover_last_append_ms(self._clock.wall_ms())
         start = self._transactions_from(state, segments)
         transactions = self._restore_transactions(segments, epochs, start, state)
-        producers = self._restore_producers(segments, end, transactions)
-        if start == NO_TRANSACTIONS and producers.replayed_transactions:
-            # The first transaction began after the last roll, which would have saved `transactions_from`.
+        try:
+            producers = self._restore_producers(segments, end, None if start == NO_TRANSACTIONS else transactions.open)
+        except UnexpectedTransaction:
+            # The first transaction began after the last snapshot, which would have saved `transactions_from`.
             start = active.base_offset
             transactions = self._restore_transactions(segments, epochs, start, state)
-            producers = self._restore_producers(segments, end, transactions)
+            producers = self._restore_producers(segments, end, transactions.open)
         state = self._recovered_state(state, active, start)
         self._report.recovery_offset = recovery_offset
         return Recovered(state, epochs, segments, self._report, producers, transactions, start)
@@ -340,25 +347,27 @@ class Recovery:
         if not self._state_lost:
             return min(state.transactions_from, segments[-1].next_offset)
         # Without the state file, it is unknown which `.txn` files compaction has made obsolete, so remove them all.
-        names = [name for name in self._file_names if name.endswith(TRANSACTIONS_SUFFIX)]
-        for name in names:
-            self._fs.unlink(f"{self._directory}/{name}")
-        if names:
+        had_files = self._drop_transaction_files(keep=())
+        return segments[0].base_offset if had_files or any_transactional(segments) else NO_TRANSACTIONS
+
+    def _drop_transaction_files(self, keep: Container[int]) -> bool:
+        if dropped := drop_transaction_files(self._fs, self._directory, self._file_names, keep.__contains__):
             self._fs.sync_dir(self._directory)
-        return segments[0].base_offset if names or any_transactional(segments) else NO_TRANSACTIONS
+        return dropped
 
     def _restore_transactions(
         self, segments: tuple[Segment, ...], epochs: LeaderEpochCache, start: int, state: LogState
     ) -> LogTransactions:
         loader = TransactionLoader(self._fs, epochs, start, state.log_start_offset)
         transactions = loader.load(segments, segments[-1].next_offset, repair=True)
+        self._drop_transaction_files(keep=loader.valid_files)
         self._report.rebuilt += loader.rebuilt
         return transactions
 
     # -- Producers --------------------------------------------------------------------------------------------
 
     def _restore_producers(
-        self, segments: tuple[Segment, ...], end: int, transactions: LogTransactions
+        self, segments: tuple[Segment, ...], end: int, in_transaction: Container[int] | None
     ) -> ProducerTable:
         """Restore the producer state (P2).
 
@@ -370,9 +379,7 @@ class Recovery:
             drop_snapshots(self._fs, self._directory, above=end)
             drop_snapshots(self._fs, self._directory, below=first)
             self._fs.sync_dir(self._directory)
-        return restore(
-            self._fs, self._directory, segments, end, self._now_ms(), self._report.rebuilt, transactions.open
-        )
+        return restore(self._fs, self._directory, segments, end, self._now_ms(), self._report.rebuilt, in_transaction)
 
     def _now_ms(self) -> int:
         return int(self._clock.monotonic() * 1000)
@@ -383,7 +390,7 @@ class Recovery:
         """Unlink the leftovers of interrupted operations: temporary files, deleted segments and orphaned indexes."""
         stems = {stem_of("", base)[1:] for base in bases}
         for name in self._fs.list_dir(self._directory):
-            orphan = name.endswith(SEGMENT_SUFFIXES[1:]) and name.partition(".")[0] not in stems
+            orphan = name.endswith(INDEX_SUFFIXES) and name.partition(".")[0] not in stems
             if name.endswith((".tmp", DELETED_SUFFIX, SWAP_SUFFIX)) or orphan or name == RESET_FILE:
                 self._fs.unlink(f"{self._directory}/{name}")
                 self._report.removed.append(name)

@@ -13,6 +13,7 @@ from flyq.storage.producers.snapshot import (
 )
 from flyq.storage.segment.segment import (
     DELETED_SUFFIX,
+    INDEX_SUFFIXES,
     LOG_SUFFIX,
     SEGMENT_SUFFIXES,
     Segment,
@@ -100,7 +101,7 @@ def drop_files(fs: FileSystem, directory: str, segments: list[str], indexes: lis
         for suffix in SEGMENT_SUFFIXES:
             fs.unlink(stem + suffix)
     for stem in indexes:
-        for suffix in SEGMENT_SUFFIXES[1:]:
+        for suffix in INDEX_SUFFIXES:
             fs.unlink(stem + suffix)
     fs.sync_dir(directory)
 

@@ -1,20 +1,24 @@
-"""The transaction state of a log (T7, T8), and the `<base offset>.txn` files that avoid a log scan at startup.
+"""The transaction state of a log (T7, T8), and the `<offset>.txn` files that avoid a log scan at startup.
 
-Each file covers a prefix of its segment, and is written after that prefix is flushed. It lists the transactions aborted
-in the prefix and those still open at its end. Recovery replays the batches that no valid file covers, so losing a file
-only slows startup. Replay starts at `LogState.transactions_from`, and is skipped if the log never had a transaction.
+A file covers a range of one segment, and is written after that range is flushed. It lists the transactions aborted in
+the range and those still open at its end. A segment's first file starts at its base offset, and is rewritten as the
+segment grows. Once it is large, the next file starts where it ends.
+
+Recovery replays the batches that no valid file covers, so losing a file only slows startup. Replay starts at
+`LogState.transactions_from`, and is skipped if the log never had a transaction.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import CorruptState, NotReady
 from flyq.model.limits import MIB
+from flyq.records.aborted_ranges import RANGE_BYTES
 from flyq.records.header import TRANSACTIONAL, BatchHeader
 from flyq.records.markers import is_transactional_data
 from flyq.records.transactions import OpenTransaction, TransactionFold
@@ -23,23 +27,25 @@ from flyq.storage.files.failures import is_full
 from flyq.storage.log.log_state import NO_TRANSACTIONS
 from flyq.storage.segment.epochs import LeaderEpochCache
 from flyq.storage.segment.scan import ATTRIBUTES, BASE_OFFSET, Damage, scan
-from flyq.storage.segment.segment import TRANSACTIONS_SUFFIX, Segment, corrupt
+from flyq.storage.segment.segment import TRANSACTIONS_SUFFIX, Segment, corrupt, stem_of
 
 _KIND = b"FQTX"
 _MAX_READ_BYTES = 1024 * MIB
 """Enough for the largest segment, even if it holds nothing but the smallest aborted transactions."""
+RANGES_PER_FILE = 32_768
+"""A file with this many aborted ranges (1 MiB) is not rewritten, so that each save takes a short time."""
 
 
 class SavedTransactions(msgspec.Struct, forbid_unknown_fields=True):
     """The contents of a `.txn` file.
 
     Attributes:
-        base_offset: The base offset of the segment.
-        end_offset: The end of the prefix that the file covers.
-        leader_epoch: The leader epoch of the last offset in the prefix. If the log now has a different epoch at that
+        base_offset: The start of the range that the file covers.
+        end_offset: The end of that range.
+        leader_epoch: The leader epoch of the last offset in the range. If the log now has a different epoch at that
             offset, it was truncated and rewritten, and the file is stale.
         open: (producer id, first offset, producer epoch, leader epoch) of each transaction open at `end_offset`.
-        aborted: The encoded offset ranges of the aborted transactions whose marker is in the prefix.
+        aborted: The encoded offset ranges of the aborted transactions whose marker is in the range.
     """
 
     base_offset: int
@@ -70,6 +76,22 @@ def read_transactions(fs: FileSystem, path: str, base_offset: int, next_offset: 
     return saved
 
 
+def drop_transaction_files(fs: FileSystem, directory: str, names: Iterable[str], keep: Callable[[int], bool]) -> bool:
+    """Unlink the `.txn` files among `names` unless `keep` accepts their offset. Return whether there were any.
+
+    The caller syncs the directory. Raises `OSError`.
+    """
+    stems = [name.removesuffix(TRANSACTIONS_SUFFIX) for name in names if name.endswith(TRANSACTIONS_SUFFIX)]
+    dropped = [stem for stem in stems if not (stem.isdecimal() and keep(int(stem)))]
+    for stem in dropped:
+        fs.unlink(f"{directory}/{stem}{TRANSACTIONS_SUFFIX}")
+    return bool(dropped)
+
+
+def _path_of(segment: Segment, offset: int) -> str:
+    return stem_of(segment.stem.rpartition("/")[0], offset) + TRANSACTIONS_SUFFIX
+
+
 class LogTransactions(TransactionFold):
     """A log's open and aborted transactions. The appending thread updates them; any thread may call `forget_below`."""
 
@@ -77,6 +99,8 @@ class LogTransactions(TransactionFold):
         super().__init__()
         self.known_from = known_from
         """Aborted transactions below this offset are forgotten, because their batches were deleted or compacted."""
+        self.next_file_start = 0
+        """Where the file that is written next starts, unless its segment starts later."""
 
     def is_aborted(self, header: BatchHeader, log_end: int) -> bool:
         """See `Log.is_aborted`."""
@@ -98,21 +122,36 @@ class LogTransactions(TransactionFold):
             self.known_from = offset
             self.aborted.forget_below(offset)
 
-    def save(self, fs: FileSystem, segment: Segment, epochs: LeaderEpochCache) -> None:
-        """Write the `.txn` file of a flushed segment. This object must hold the state as of the end of that segment.
+    def save(
+        self,
+        fs: FileSystem,
+        segment: Segment,
+        epochs: LeaderEpochCache,
+        end: int,
+        open_at_end: Mapping[int, OpenTransaction],
+    ) -> int | None:
+        """Save the state of a segment that is flushed up to the offset `end`, and return the offset of the file.
 
-        A full disk is ignored. Raises `OSError`.
+        Returns None if there is nothing to save, or the disk is full. Raises `OSError`.
         """
-        base, end = segment.base_offset, segment.next_offset
-        if base == end:
-            return
-        rows = [(producer_id, *transaction) for producer_id, transaction in self.open.items()]
-        saved = SavedTransactions(base, end, epochs.epoch_at(end - 1), rows, self.aborted.packed(base, end))
+        start = max(self.next_file_start, segment.base_offset)
+        if start >= end:
+            return None
+        rows = [(producer_id, *transaction) for producer_id, transaction in open_at_end.items()]
+        saved = SavedTransactions(start, end, epochs.epoch_at(end - 1), rows, self.aborted.packed(start, end))
         try:
-            write_durably(fs, segment.stem + TRANSACTIONS_SUFFIX, encode_transactions(saved))
+            write_durably(fs, _path_of(segment, start), encode_transactions(saved))
         except OSError as error:
             if not is_full(error):
                 raise
+            return None
+        self.continue_after(saved)
+        return start
+
+    def continue_after(self, saved: SavedTransactions) -> None:
+        """Decide whether the next `save` rewrites the file with these contents, or starts another."""
+        is_large = len(saved.aborted) >= RANGES_PER_FILE * RANGE_BYTES
+        self.next_file_start = saved.end_offset if is_large else saved.base_offset
 
 
 class TransactionLoader:
@@ -130,31 +169,43 @@ class TransactionLoader:
         self._state = LogTransactions()
         self.rebuilt: list[str] = []
         """Describes the files that `load` repaired."""
+        self.valid_files: set[int] = set()
+        """The offsets of the files that `load` used or wrote. The caller must durably remove all others before it
+        appends, because new batches could make them look valid."""
 
     def load(self, segments: Sequence[Segment], end: int, *, repair: bool = False) -> LogTransactions:
         """Return the state at the batch boundary `end`. Call this once.
 
-        With `repair`, `end` must be the log end offset. Invalid files are then durably removed, because new batches
-        could make them look valid. Missing or incomplete files of sealed segments are written again.
+        With `repair`, `end` must be the log end offset, and the log must be flushed. Missing or incomplete files of
+        sealed segments are then written again.
         """
         for segment in segments if self._from != NO_TRANSACTIONS else ():
             stop = min(segment.next_offset, end)
-            start, problem = self._load_file(segment, stop) if stop >= self._from else (stop, "")
-            if repair and (problem or stop < self._from) and self._fs.exists(segment.stem + TRANSACTIONS_SUFFIX):
-                self._fs.unlink(segment.stem + TRANSACTIONS_SUFFIX)
-                self._fs.sync_dir(segment.stem.rpartition("/")[0])
+            start, problem = self._load_files(segment, stop) if stop >= self._from else (stop, "")
             start = max(start, self._from)
             if start < stop:
-                self._replay(segment, start, stop)
+                if start < self._log_start:  # trimming may have removed the markers of the open transactions (S7)
+                    self._state.resume(())
+                self._replay(segment, start, stop, repair)
                 if repair and segment.sealed:
-                    self._state.save(self._fs, segment, self._epochs)
+                    self._save(segment, stop)
                     self.rebuilt.append(f"transactions of segment {segment.base_offset}: {problem or 'no whole file'}")
         self._state.forget_below(max(self._from, self._log_start))
         return self._state
 
-    def _load_file(self, segment: Segment, stop: int) -> tuple[int, str]:
-        """Load a segment's `.txn` file. Return the offset to replay from, and the reason if the file is invalid."""
-        base, path = segment.base_offset, segment.stem + TRANSACTIONS_SUFFIX
+    def _load_files(self, segment: Segment, stop: int) -> tuple[int, str]:
+        """Load a segment's `.txn` files. Return the offset to replay from, and the reason if a file is invalid."""
+        start = segment.base_offset
+        while start < stop:
+            end, problem = self._load_file(_path_of(segment, start), start, stop)
+            if end == start:
+                return start, problem
+            self.valid_files.add(start)
+            start = end
+        return start, ""
+
+    def _load_file(self, path: str, base: int, stop: int) -> tuple[int, str]:
+        """Load the file that starts at `base`. Return the offset that it reaches, and the reason if it is invalid."""
         try:
             saved = read_transactions(self._fs, path, base, stop)
             end = saved.end_offset
@@ -173,17 +224,31 @@ class TransactionLoader:
         except (CorruptState, ValueError) as error:
             return base, str(getattr(error, "message", error))
         self._state.resume((row[0], OpenTransaction(*row[1:])) for row in saved.open)
+        self._state.continue_after(saved)
         return end, ""
 
-    def _replay(self, segment: Segment, start: int, stop: int) -> None:
+    def _replay(self, segment: Segment, start: int, stop: int, repair: bool) -> None:
+        """Apply the batches in [start, stop). With `repair`, save each file as soon as it is large."""
+        apply, aborted = self._state.apply, self._state.aborted
+        saved_ranges, check_at = len(aborted), start
         try:
             for _, fields, _ in segment.scan(segment.locate(start)):
-                if fields[BASE_OFFSET] >= stop:
+                offset = fields[BASE_OFFSET]
+                if offset >= stop:
                     break
-                if fields[ATTRIBUTES] & TRANSACTIONAL and fields[BASE_OFFSET] >= start:
-                    self._state.apply(BatchHeader(*fields))
+                if offset >= check_at:
+                    if repair and len(aborted) - saved_ranges >= RANGES_PER_FILE:
+                        self._save(segment, offset)
+                        saved_ranges = len(aborted)
+                    check_at = offset + RANGES_PER_FILE // 4
+                if offset >= start:
+                    apply(fields)
         except Damage as damage:
             raise corrupt(segment, damage.offset, str(damage)) from None
+
+    def _save(self, segment: Segment, end: int) -> None:
+        if (start := self._state.save(self._fs, segment, self._epochs, end, self._state.open)) is not None:
+            self.valid_files.add(start)
 
 
 def any_transactional(segments: Iterable[Segment]) -> bool:

@@ -1,6 +1,6 @@
 """Producer snapshots: `<offset>.psnap` holds the producer state at that log end offset (P2).
 
-A snapshot is written when a segment rolls and when the log is closed cleanly, after the data it covers is durable.
+A snapshot is written at a roll, a checkpoint and a clean close, after the data it covers is durable.
 State is restored from the latest usable snapshot by replaying later batches. One snapshot is kept per segment, because
 a follower may need the state at the log start offset (F6), which can be in any segment.
 
@@ -40,6 +40,10 @@ _MAX_READ_BYTES = 64 * MIB
 
 ProducerRows = Sequence[tuple[int, int, int, bytes]]
 """Snapshot rows: (producer id, epoch, idle time in ms, packed recent batches). See `ProducerTable.rows`."""
+
+
+class UnexpectedTransaction(Exception):
+    """A transactional batch or marker was replayed in a log that was thought to have none."""
 
 
 class _Content(msgspec.Struct, forbid_unknown_fields=True):
@@ -94,14 +98,24 @@ def restore(
     end: int,
     now_ms: int,
     notes: list[str],
-    in_transaction: Container[int] = (),
+    in_transaction: Container[int] | None = (),
 ) -> ProducerTable:
     """Return the producer state at the batch boundary `end`, from the latest usable snapshot and the later batches.
 
     Damaged snapshots are skipped and reported in `notes`. `in_transaction` holds the ids of the producers with an open
-    transaction, which the table never expires or evicts. Raises `OSError`, or `CorruptLog` for a corrupt batch.
+    transaction, which the table never expires or evicts. If it is None, a transactional batch raises
+    `UnexpectedTransaction`. Raises `OSError`, or `CorruptLog` for a corrupt batch.
     """
-    first = segments[0].base_offset
+    table, start = _latest_snapshot(fs, directory, segments[0].base_offset, end, now_ms, notes)
+    table.in_transaction = () if in_transaction is None else in_transaction
+    replay_batches(table, segments, start, end, now_ms, in_transaction is not None)
+    return table
+
+
+def _latest_snapshot(
+    fs: FileSystem, directory: str, first: int, end: int, now_ms: int, notes: list[str]
+) -> tuple[ProducerTable, int]:
+    """Return the latest valid snapshot in [first, end] and its offset, or an empty table and `first`."""
     for offset in reversed(snapshot_offsets(fs.list_dir(directory))):
         if not first <= offset <= end:
             continue
@@ -111,17 +125,14 @@ def restore(
         except (CorruptState, ValueError) as error:
             notes.append(f"producer snapshot {path}: {getattr(error, 'message', error)}")
             continue
-        table.in_transaction = in_transaction
-        replay_batches(table, segments, offset, end, now_ms)
-        return table
-    table = ProducerTable()
-    table.in_transaction = in_transaction
-    replay_batches(table, segments, first, end, now_ms)
-    return table
+        return table, offset
+    return ProducerTable(), first
 
 
-def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int) -> None:
-    """Replay the batches in [start, end) into `table`. Raises `OSError`, `CorruptLog`."""
+def replay_batches(
+    table: ProducerTable, segments: Sequence[Segment], start: int, end: int, now_ms: int, has_transactions: bool
+) -> None:
+    """Replay the batches in [start, end) into `table`. Raises `OSError`, `CorruptLog`, `UnexpectedTransaction`."""
     for segment in segments:
         if segment.next_offset <= start or segment.base_offset >= end:
             continue
@@ -131,11 +142,12 @@ def replay_batches(table: ProducerTable, segments: Sequence[Segment], start: int
                 base = fields[BASE_OFFSET]
                 if base >= end:
                     break
-                if fields[PRODUCER_ID] < 0 or base < start:
+                if base < start:
                     continue
-                if fields[ATTRIBUTES] & TRANSACTIONAL:
-                    table.replayed_transactions = True
-                if not fields[ATTRIBUTES] & CONTROL:  # a transaction marker has no sequence number (T8)
+                table.replayed_batches += 1
+                if not has_transactions and fields[ATTRIBUTES] & TRANSACTIONAL:
+                    raise UnexpectedTransaction
+                if fields[PRODUCER_ID] >= 0 and not fields[ATTRIBUTES] & CONTROL:  # a marker has no sequence (T8)
                     table.appended(
                         fields[PRODUCER_ID],
                         fields[PRODUCER_EPOCH],
@@ -158,6 +170,13 @@ def drop_snapshots(fs: FileSystem, directory: str, *, above: int = -1, below: in
     for offset in found:
         fs.unlink(snapshot_path(directory, offset))
     return bool(found)
+
+
+def drop_snapshots_between(fs: FileSystem, directory: str, start: int, end: int) -> None:
+    """Delete the snapshots strictly between two offsets, not durably. Raises `OSError`."""
+    for offset in snapshot_offsets(fs.list_dir(directory)):
+        if start < offset < end:
+            fs.unlink(snapshot_path(directory, offset))
 
 
 def prepare_reset(fs: FileSystem, directory: str, offset: int, rows: ProducerRows) -> None:

@@ -69,8 +69,8 @@ class ProducerTable:
         """The ids of the producers that were evicted because the table was full."""
         self.in_transaction: Container[int] = ()
         """The ids of the producers with an open transaction in the log. They neither expire nor are evicted (T8)."""
-        self.replayed_transactions = False
-        """Whether any batch that was replayed to restore the table was transactional or a transaction marker."""
+        self.replayed_batches = 0
+        """The number of batches after the snapshot from which the table was restored."""
         self._states: OrderedDict[int, ProducerState] = OrderedDict()
 
     def __len__(self) -> int:

@@ -10,6 +10,7 @@ import struct
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -140,8 +141,10 @@ class ActiveIndex:
     def time_bytes(self, start: int) -> bytes:
         """Encode the time entries from index `start` on."""
         count = len(self._times)
-        pairs = zip(self._times[start:count], self._time_offsets[start:count], strict=True)
-        return b"".join([TIME_ENTRY.pack(*pair) for pair in pairs])
+        encoded = bytearray()
+        for timestamp, relative in zip(self._times[start:count], self._time_offsets[start:count], strict=True):
+            encoded += TIME_ENTRY.pack(timestamp, relative)
+        return bytes(encoded)
 
     def drop_from(self, position: int) -> None:
         """Drop the entries at or after a file position, for a truncation. Not safe during concurrent searches."""
@@ -159,17 +162,16 @@ class ActiveIndex:
 
         Returns False and loads nothing unless the offsets, positions and timestamps all strictly increase.
         """
-        pairs = list(OFFSET_ENTRY.iter_unpack(offsets))
-        time_entries = list(TIME_ENTRY.iter_unpack(times))
-        if not _strictly_increasing(pairs) or not _strictly_increasing(time_entries):
+        # The entries are unpacked twice, because building a list of them would hold the GIL for too long.
+        if not all(map(_strictly_increasing, (OFFSET_ENTRY.iter_unpack(offsets), TIME_ENTRY.iter_unpack(times)))):
             return False
-        for relative, position in pairs:
+        for relative, position in OFFSET_ENTRY.iter_unpack(offsets):
             if relative > below:
                 break
             self._positions.append(position)
             self._relative_offsets.append(relative)
             self._last_position, self._last_relative = position, relative
-        for timestamp, relative in time_entries:
+        for timestamp, relative in TIME_ENTRY.iter_unpack(times):
             if relative > below:
                 break
             self._time_offsets.append(relative)
@@ -265,7 +267,7 @@ class _JournalFile:
         self.written = 0
 
 
-def _strictly_increasing(pairs: list[tuple[int, ...]]) -> bool:
+def _strictly_increasing(pairs: Iterable[tuple[int, ...]]) -> bool:
     return all(a[0] < b[0] and a[1] < b[1] for a, b in pairwise(pairs))
 
 

@@ -148,14 +148,11 @@ def decode_journal(kind: IndexKind, data: Buffer, seed: int, time_crcs: Sequence
         if first.unpack_from(view, position)[0] != kind.check_marker:
             continue
         stored, entries_crc = kind.entry.unpack_from(view, position)[1], crc32c(view[block:position], crcs[-1])
-        found = [
-            n
-            for n in range(time_blocks, len(time_crcs))
-            if crc32c(time_crcs[n].to_bytes(4, "little"), entries_crc) == stored
-        ]
-        if not found:
+        candidates = range(time_blocks, len(time_crcs))
+        found = next((n for n in candidates if crc32c(time_crcs[n].to_bytes(4, "little"), entries_crc) == stored), None)
+        if found is None:
             break
-        time_blocks = found[0]
+        time_blocks = found
         entries += view[block:position]
         crcs.append(stored)
         counts.append(len(entries) // width)

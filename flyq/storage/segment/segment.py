@@ -24,7 +24,8 @@ from flyq.storage.segment.sealed_index import IndexDamaged, SealedIndex, write_s
 LOG_SUFFIX = ".log"
 DELETED_SUFFIX = ".deleted"
 TRANSACTIONS_SUFFIX = ".txn"
-SEGMENT_SUFFIXES = (LOG_SUFFIX, OFFSETS.suffix, TIMES.suffix, TRANSACTIONS_SUFFIX)
+INDEX_SUFFIXES = (OFFSETS.suffix, TIMES.suffix)
+SEGMENT_SUFFIXES = (LOG_SUFFIX, *INDEX_SUFFIXES, TRANSACTIONS_SUFFIX)
 _CLOCK_SKEW_MS = 60_000
 """How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
 

@@ -24,6 +24,7 @@ from flyq.metadata.commands.commands import (
 from flyq.metadata.image.image import PartitionState
 from flyq.model.errors import StorageFull
 from flyq.model.ids import PartitionId
+from tests.sim.crashing_log import take_snapshot
 from tests.sim.replication.node import DOWN, UP, Node
 from tests.sim.replication.replica_views import ReplicaView
 from tests.sim.replication.world import World
@@ -284,6 +285,7 @@ class Faults:
         if (node := self.any_node()) and node.manager is not None:
             with self.world.attempt(node), suppress(StorageFull):
                 for log in node.manager.logs.values():
+                    take_snapshot(log)
                     log.checkpoint()
                 node.manager.checkpoint()
 

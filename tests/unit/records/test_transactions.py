@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import random
-from unittest.mock import Mock
 
 import pytest
 
-from flyq.records import transactions
+from flyq.records import aborted_ranges
+from flyq.records.aborted_ranges import RANGE_BYTES, AbortedRange, AbortedRanges
 from flyq.records.header import TRANSACTIONAL, BatchHeader, check_batch, parse_header
 from flyq.records.markers import marker_batch, without_transaction
 from flyq.records.reader import read_records
-from flyq.records.transactions import NONE_OPEN, AbortedRange, AbortedRanges, OpenTransaction, TransactionFold
+from flyq.records.transactions import NONE_OPEN, OpenTransaction, TransactionFold
 from tests.unit.storage.log_helpers import transactional
 
 
@@ -44,7 +44,9 @@ def test_records_whose_marker_was_lost_do_not_join_the_commit_of_a_later_epoch()
     assert (fold.aborted.covers(7, 0), fold.aborted.covers(7, 1), fold.open) == (True, False, {})
 
 
-def test_lookups_agree_with_a_search_of_all_ranges() -> None:
+@pytest.mark.parametrize("block", [1, 2, 7, 2048])
+def test_lookups_agree_with_a_search_of_all_ranges(monkeypatch: pytest.MonkeyPatch, block: int) -> None:
+    monkeypatch.setattr(aborted_ranges, "_BLOCK_BYTES", block * RANGE_BYTES)
     rng, fold, expected = random.Random(1), TransactionFold(), []
     for offset in range(400):
         producer_id, commit = rng.randrange(6), rng.random() < 0.5
@@ -52,6 +54,8 @@ def test_lookups_agree_with_a_search_of_all_ranges() -> None:
         ended = fold.apply(marker(offset, producer_id, commit=commit) if ends else data(offset, producer_id))
         if ended is not None and not commit:
             expected.append(AbortedRange(producer_id, ended.first_offset, offset))
+            assert fold.aborted.covers(producer_id, ended.first_offset)  # later ranges are added to an indexed block
+        assert fold.first_open_offset == min((t.first_offset for t in fold.open.values()), default=NONE_OPEN)
     assert len(fold.aborted) == len(expected) > 10
     for start in range(400):
         for end in (start + 1, start + 30):
@@ -67,19 +71,19 @@ def test_lookups_agree_with_a_search_of_all_ranges() -> None:
         covered = {(producer_id, offset) for producer_id, first, end in wanted for offset in range(first, end)}
         assert {(p, offset) for p in range(6) for offset in range(400) if ranges.covers(p, offset)} == covered
     copy.forget_below(400)
-    assert not copy._bounds
+    assert not copy._blocks and not len(copy)
 
 
 def test_a_lookup_does_not_visit_the_aborts_behind_a_long_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(aborted_ranges, "_BLOCK_BYTES", 10 * RANGE_BYTES)
     fold = TransactionFold()
     fold.apply(data(0, 1))
     for offset in range(1, 2001, 2):
         fold.apply(data(offset, 2))
         fold.apply(marker(offset + 1, 2, commit=False))
-    entry = Mock(wraps=transactions._ENTRY, size=transactions._ENTRY.size)
-    monkeypatch.setattr(transactions, "_ENTRY", entry)
-    assert fold.aborted.covers(2, 1) and not fold.aborted.covers(1, 0)
-    assert len(entry.mock_calls) < 50
+    fold.apply(marker(2001, 1, commit=False))
+    assert fold.aborted.covers(2, 1) and fold.aborted.covers(1, 0) and not fold.aborted.covers(3, 0)
+    assert sum(block._producers is not None for block in fold.aborted._blocks) == 2
 
 
 def test_adjacent_ranges_of_one_producer_cover_their_common_bound() -> None:

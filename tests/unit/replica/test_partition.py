@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import Sequence
 
@@ -33,6 +34,7 @@ from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.state import Limits
 from flyq.replica.partition import Partition
+from flyq.storage.producers.snapshot import snapshot_offsets
 from tests.unit.replica.conftest import Bench
 
 ALL = -1
@@ -256,6 +258,15 @@ async def test_retention_by_time_rolls_and_deletes(bench: Bench) -> None:
     await partition.housekeeping()
     assert partition.log_start_offset == 10
     assert len(partition.log.segments) == 1
+
+
+async def test_housekeeping_checkpoints_a_log_with_many_batches(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.storage.log.log.SNAPSHOT_BATCHES", 3)
+    partition = await bench.partition()
+    for _ in range(7):
+        await outcome(produce(partition, [b"a"]))
+        await partition.housekeeping()
+    assert snapshot_offsets(os.listdir(partition.log.directory)) == [6]
 
 
 async def test_retention_does_not_wait_for_segment_ms(bench: Bench) -> None:
