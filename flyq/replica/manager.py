@@ -380,9 +380,10 @@ class PartitionManager:
                 for state in topic.partitions:
                     self.driver.configure(state.id, self._config(topic))
         for change in local_delta.changed:
-            partition = self.directory.online.get(change.after.id)
-            if partition is not None and change.after.leader_epoch != change.before.leader_epoch:
-                partition.watchers.changed()
+            if (partition := self.directory.online.get(change.after.id)) is not None:
+                partition.clear_repaired_damage()
+                if change.after.leader_epoch != change.before.leader_epoch:
+                    partition.watchers.changed()
         if local_delta.created or local_delta.deleted or local_delta.changed:
             self._changes.put(local_delta)
         # The metadata index is stored so that the next startup can detect that the metadata was rolled back. It is

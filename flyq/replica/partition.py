@@ -74,9 +74,13 @@ class Partition:
         """A description of the replica's corruption; empty if none was found or replication has repaired it."""
         if self.replica.damage is not None:
             return self.replica.damage.message
-        if self._damage and self.replica.is_in_sync_follower:
-            self._damage = ""
+        self.clear_repaired_damage()
         return self._damage
+
+    def clear_repaired_damage(self) -> None:
+        """Forget the damage once replication has repaired it. Call after each state change, as a leader cannot tell."""
+        if self.replica.damage is None and self.replica.is_in_sync_follower:
+            self._damage = ""
 
     @property
     def producer_limit_problem(self) -> str:

@@ -70,6 +70,24 @@ async def test_damage_in_flushed_data_of_a_killed_follower_is_found_at_startup(c
         await is_healthy(cluster, follower)
 
 
+async def test_a_repaired_replica_that_leads_again_is_healthy(cluster: ProcessCluster) -> None:
+    """No health check runs between the repair and the election."""
+    async with Traffic(cluster, partitions=1) as traffic:
+        node = await cluster.leader(traffic.topic)
+        await traffic.acknowledged(50)
+        await node.kill()
+        await cluster.leader(traffic.topic, excluding=[node])
+        flip_a_byte(first_segment(node), 100)
+        await node.launch()
+        await cluster.in_sync()
+        await (await cluster.client()).admin.elect_leaders(traffic.tps)
+        await cluster.leader(traffic.topic, excluding=cluster.others(node))
+        await traffic.verify()
+        await node.ready()
+        assert "the intact batches are kept" in node.log.read_text()
+        assert "damaged-data" not in (await node.get("/healthz", timeout=30))[1]
+
+
 async def test_damage_in_unread_data_is_found_and_refetched(cluster: ProcessCluster) -> None:
     """S5: in a sealed segment of a follower, by the scrub alone."""
     async with Traffic(cluster, partitions=1, configs={"segment.bytes": "64KiB"}) as traffic:
