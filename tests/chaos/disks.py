@@ -54,7 +54,7 @@ async def _replay(context: FaultContext) -> None:
 
 @contextlib.asynccontextmanager
 async def reading_slowly(context: FaultContext, node: Node, seconds: float) -> AsyncIterator[None]:
-    """Each read of a log takes `seconds`, while several consumers replay a topic."""
+    """Each read of older records takes `seconds`, while several consumers replay a topic."""
     readers = [asyncio.create_task(_replay(context)) for _ in range(_REPLAYING_READERS)]
     try:
         await _inject_and_wait(context, node, f"read {seconds:.2f}")
@@ -67,7 +67,7 @@ async def reading_slowly(context: FaultContext, node: Node, seconds: float) -> A
 
 
 async def slow_reads(context: FaultContext, step: Step) -> None:
-    """Each read of a log takes up to a second."""
+    """Each read of older records takes up to a second."""
     rng = step.random()
     async with reading_slowly(context, rng.choice(context.nodes), rng.uniform(0.05, 1.0)):
         await asyncio.sleep(2 * step.hold)

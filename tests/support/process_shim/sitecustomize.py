@@ -3,8 +3,8 @@
 If the file SHIM_CLOCK_FILE exists, `time.time` and `time.time_ns` are offset by the number of seconds in it. Monotonic
 clocks are unaffected. If the file SHIM_DISK_FILE exists, it names a disk fault: `slow SECONDS` delays each flush,
 `hang` blocks flushes until the file is removed, `sync ERRNO` fails flushes, and `write ERRNO` fails writes to a
-partition's log. `read SECONDS` delays each read of a log, as if it were not in the page cache. When a fault takes
-effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for SHIM_STALL_SECONDS.
+partition's log. `read SECONDS` delays each read of a log, as if only its last 8 KiB were in the page cache. When a
+fault takes effect, a byte is appended to FILE.seen. SIGUSR2 blocks the main thread for SHIM_STALL_SECONDS.
 
 The interpreter imports this module at startup; `warm_process` loads it into a forked process.
 """
@@ -25,6 +25,7 @@ _disk = os.environ.get("SHIM_DISK_FILE", "")
 _stall = float(os.environ.get("SHIM_STALL_SECONDS", "1.0"))
 _time_ns, _sleep = time.time_ns, time.sleep
 _last_offset_text = ""
+_CACHED_BYTES = 8192
 
 
 def _mark_seen(path: str) -> None:
@@ -57,6 +58,15 @@ def _on_stall(number: int, frame: FrameType | None) -> None:
     _sleep(_stall)
 
 
+def _delay_read(seconds: float, fd: int, buffers: object, offset: int, flags: int = 0) -> None:
+    if os.fstat(fd).st_size - offset <= _CACHED_BYTES:
+        return
+    if flags:  # RWF_NOWAIT
+        raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+    _mark_seen(_disk)
+    _sleep(seconds)
+
+
 def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]:
     def wrapper(*arguments: Any) -> Any:
         try:
@@ -67,12 +77,10 @@ def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]
         if fault == operation and (
             operation == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(".log")
         ):
-            if operation == "read" and len(arguments) > 3:  # RWF_NOWAIT
-                raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN))
-            _mark_seen(_disk)
             if operation != "read":
+                _mark_seen(_disk)
                 raise OSError(int(value), os.strerror(int(value)))
-            _sleep(float(value))
+            _delay_read(float(value), *arguments)
         if fault == "slow" and operation == "sync":
             _mark_seen(_disk)
             _sleep(float(value))
