@@ -55,6 +55,8 @@ class Link(asyncio.BufferedProtocol):
         self._send_queue = SendQueue(self._loop, self._pipe)
         self._trusted = False
         self._closing = False
+        self._delivery_seconds = 0.0  # since the link last yielded to the event loop
+        self._yielding = False
         self._hello: asyncio.Future[Hello] = self._loop.create_future()
         self._ping_waiter: asyncio.Future[None] | None = None
         self._on_message: Callable[[Any], None] | None = None
@@ -246,10 +248,12 @@ class Link(asyncio.BufferedProtocol):
 
     def _can_parse(self) -> bool:
         """Return whether the next frame may be parsed: the hello after `trust`, and later frames after `open`."""
-        return self._trusted and not self._closing and (self._on_message is not None or not self._hello.done())
+        if self._closing or self._yielding:
+            return False
+        return self._trusted and (self._on_message is not None or not self._hello.done())
 
     def _process_buffered(self) -> None:
-        """Process the data that arrived while the owner was validating the peer."""
+        """Process the data that arrived while the owner was validating the peer, or before the link yielded."""
         self._deliver()
         if self._pipe is not None:
             try:
@@ -291,11 +295,28 @@ class Link(asyncio.BufferedProtocol):
             # Pause reading until the owner has validated the hello.
             self._set_reading(False)
         elif frame.kind == KIND_MESSAGE:
+            started = self._loop.time()
             self._on_message(frame.body if self._settings.zero_copy else bytes(frame.body))
+            self._delivery_seconds += self._loop.time() - started
+            if self._delivery_seconds >= self._settings.delivery_seconds:
+                # A follower that catches up on small batches could otherwise block the loop for most of a second.
+                self._delivery_seconds, self._yielding = 0.0, True
+                self._set_reading(False)
+                self._loop.call_soon(self._resume_delivery)
         elif frame.kind == KIND_PING:
             self._write(encode_frame(KIND_PONG))
         elif frame.kind == KIND_HELLO:
             raise InvalidRequest("unexpected second hello")
+
+    def _resume_delivery(self) -> None:
+        self._yielding = False
+        try:
+            self._process_buffered()
+        except Exception:
+            self.abort()  # as the transport does if `buffer_updated` raises
+            raise
+        if not self._yielding:
+            self._set_reading(True)
 
     def _protocol_error(self, error: FlyqError) -> None:
         if self._on_protocol_error is not None:

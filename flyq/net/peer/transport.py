@@ -177,6 +177,8 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The size of a link's receive buffer for small frames."""
     zero_copy: bool = False
     """Whether large messages are delivered as memoryviews of their own buffer instead of being copied to bytes."""
+    delivery_seconds: float = float("inf")
+    """Once handling its messages has taken this long, a link stops reading until the next event loop iteration."""
 
 
 RAFT = LinkSettings(name="Raft", protocol=PROTOCOL_VERSION, max_frame=MAX_RAFT_FRAME, max_unsent=MAX_RAFT_UNSENT)

@@ -54,6 +54,7 @@ PEER = LinkSettings(
     max_backoff=0.25,
     receive_buffer=256 * 1024,
     zero_copy=True,
+    delivery_seconds=0.005,
 )
 STOP_SECONDS = 0.5
 """How long `stop` waits for the incoming calls that it cancelled to send their error responses."""
