@@ -47,7 +47,7 @@ class Row(NamedTuple):
     isolation: str
 
     def __str__(self) -> str:
-        return "/".join(self)
+        return "-".join(self)
 
 
 ROWS = (

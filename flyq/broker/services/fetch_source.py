@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import astuple
+from msgspec.structs import asdict
 
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, ServedPartition
@@ -56,7 +56,7 @@ class FetchSource:
             stable if reader.committed else watermark, partition.log_start_offset, partition.lease_held,
             None if stable == watermark else (stable, watermark),
         )  # fmt: skip
-        return KafkaFetchResult(*astuple(result), aborted=aborted) if aborted else result
+        return KafkaFetchResult(**asdict(result), aborted=aborted) if aborted else result
 
     def error_result(self, fetch_partition: FetchPartition, error: FlyqError) -> FetchResult:
         """Build the result of a failed partition read, and update the metrics."""
