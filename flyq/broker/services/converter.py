@@ -39,6 +39,8 @@ from flyq.secondary.search import Query, SearchResult
 RESPONSE_BYTES = 4 * MIB if accelerator.ENABLED else MIB
 """Conversion for one response stops after about this many uncompressed bytes."""
 CACHE_BYTES = 16 * MIB
+CACHE_BATCHES = 4096
+"""`CACHE_BYTES` could hold over 20,000 small batches, whose objects would lengthen garbage collection pauses."""
 _MAX_SHARED_BYTES = 4 * MIB
 """The total size of the reads that `sharing_reads` keeps. A single read may exceed it."""
 _CACHED_PART_OVERHEAD = 600
@@ -67,7 +69,7 @@ class ConvertedRead(NamedTuple):
 
 
 class ConversionCache:
-    """A thread-safe LRU cache that is bounded in bytes."""
+    """A thread-safe LRU cache that is bounded in bytes and in batches."""
 
     def __init__(self, limit: int = CACHE_BYTES) -> None:
         self.size = 0
@@ -101,7 +103,7 @@ class ConversionCache:
             if size <= self._limit and key not in self._entries:
                 self._entries[key] = parts, size
                 self.size += size
-                while self.size > self._limit:
+                while self.size > self._limit or len(self._entries) > CACHE_BATCHES:
                     self.size -= self._entries.popitem(last=False)[1][1]
         return parts
 

@@ -174,3 +174,14 @@ async def test_a_batch_is_converted_in_bounded_runs(handler, monkeypatch, descen
     parts = handler.converter._parts(PartitionId(1, 0), [(header, data)], (3,), 4, descending=descending)
     found = [record.offset for part in parts for record in read_records(part.data)]
     assert found == ([4, 3, 2, 1, 0] if descending else [4, 5, 6, 7, 8])
+
+
+def test_the_cache_holds_a_limited_number_of_small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(converter, "CACHE_BATCHES", 2)
+    cache, batches = converter.ConversionCache(), [encode_batch([0], None, [b"v"], base_offset=n) for n in range(3)]
+
+    def parts(batch: bytearray) -> object:
+        return cache.convert(PartitionId(1, 0), batch, parse_header(batch), 2)
+
+    oldest, _, newest = map(parts, batches)
+    assert parts(batches[2]) is newest and parts(batches[0]) is not oldest
