@@ -132,15 +132,22 @@ class KafkaConnection(BaseServerConnection):
             return
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
         peer.host, peer.port = local[:2]
+        if (groups := session.broker.image.groups) is not None:
+            session.coordinator_epochs = [partition.leader_epoch for partition in groups.partitions]
         encrypted = transport.get_extra_info("sslcontext") is not None
         session.confidential = encrypted or ipaddress.ip_address(remote[0]).is_loopback
         if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):
             peer.set_session(login)
             self._registry.set_limits(self._assembler, peer)
 
+    def eof_received(self) -> bool:
+        self._session.disconnected = True
+        return super().eof_received()
+
     def connection_lost(self, exc: Exception | None) -> None:
         self._counts.open -= 1
         self._session.disconnect = None
+        self._session.disconnected = True
         super().connection_lost(exc)
 
     def check_deadlines(self, now: float) -> None:

@@ -15,6 +15,7 @@ from flyq.broker.lifecycle import BrokerCore
 from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.kafka.lost_brokers import LostBrokers
+from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS
@@ -119,6 +120,8 @@ class Session(msgspec.Struct):
         is_librdkafka: The client's software name in ApiVersions is that of librdkafka or a common binding.
         disconnect: Closes the connection after the responses in flight. None once the connection is closed.
         stall_check: The timer of `stalled_offsets`, while it waits for the offsets of a transaction.
+        disconnected: The client has closed its side of the connection, or the connection is lost.
+        coordinator_epochs: The leader epoch of each offsets partition when the connection was accepted.
     """
 
     broker: KafkaBroker
@@ -133,11 +136,18 @@ class Session(msgspec.Struct):
     is_librdkafka: bool = False
     disconnect: Callable[[], None] | None = None
     stall_check: asyncio.TimerHandle | None = None
+    disconnected: bool = False
+    coordinator_epochs: Sequence[int] = ()
 
     def cancel_stall_check(self) -> None:
         if self.stall_check is not None:
             self.stall_check.cancel()
             self.stall_check = None
+
+    def coordinator_has_changed(self, partition: OffsetsPartition) -> bool:
+        """Return whether the partition has had a new coordinator since the connection was accepted."""
+        epochs = self.coordinator_epochs
+        return partition.leader_epoch > (epochs[partition.number] if epochs else FIRST_COORDINATOR_EPOCH)
 
 
 class Call(msgspec.Struct):

@@ -37,8 +37,10 @@ TRANSACTIONS_LEVEL = 7
 """Transactional ids in the metadata, and transactional batches and markers in logs."""
 BACKUP_LEVEL = 8
 """The time of the last backup, and replacing a topic with a restored one."""
+TRANSACTION_HISTORY_LEVEL = 9
+"""The positions of transaction markers, and the last producers of expired and evicted transactional ids."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""
-HIGHEST_LEVEL = 8
+HIGHEST_LEVEL = 9
 """The highest level that this version supports."""

@@ -247,6 +247,10 @@ MAX_TRANSACTIONAL_ID = 1_024
 """Bytes of a transactional id. Kafka Streams and Flink derive ids from application and task names."""
 MAX_TRANSACTIONAL_IDS = 50_000
 """Transactional ids in the metadata, which every broker keeps in memory. A new id replaces the oldest idle one."""
+MAX_DROPPED_TRANSACTIONAL_IDS = 50_000
+"""Expired or evicted ids whose last producer is remembered, so that it can continue. Up to twice as many are kept."""
+MAX_ABORTS_PER_PARTITION = 16
+"""Abort markers whose producer the metadata remembers. A log that loses more has only uncertain open transactions."""
 MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
 """Transactional ids that one request can name, and that one page of a listing holds."""
 MAX_TRANSACTION_TIMEOUT_MS = 900_000

@@ -250,12 +250,12 @@ class ReplicationDriver:
             self._announce(swept)
 
     def _announce(self, swept: SweptTransaction) -> None:
-        self._context.swept_transactions += 1
+        self._context.swept_transactions += not swept.commit
         state = self.shared.image.topic_by_id(swept.partition.topic_id)
         if state is not None:
             text = (
-                f"aborting the transaction of producer {swept.producer_id} at offset {swept.first_offset:,} of "
-                f"{state.name}-{swept.partition.partition}: {swept.reason}"
+                f"{'committing' if swept.commit else 'aborting'} the transaction of producer {swept.producer_id} at "
+                f"offset {swept.first_offset:,} of {state.name}-{swept.partition.partition}: {swept.reason}"
             )
             _log.warning("%s", text, extra={"fields": {"event": "transaction_swept"}})
             self._on_event(text, state.name)

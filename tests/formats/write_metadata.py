@@ -320,6 +320,32 @@ def backup_machine() -> MetadataMachine:
     return made
 
 
+LEVEL_9_COMMANDS: dict[str, Command] = {
+    "report_marker_at": transactions.ChangeTransactions(
+        [
+            transactions.ReportMarkerAt(b"billing", 3, 0, 5, (2, 40)),
+            transactions.InitProducer(b"billing", 3, 60_000, owner=b"ann"),
+            transactions.ReportMarkerAt(b"billing", 3, 1, 5, (1, 7)),
+            transactions.ExpireTransactionalId(b"other", 9_000),
+            transactions.InitProducer(b"third", 4, 1_000),
+            transactions.AddToTransaction(b"third", 4, 0, [(3, 1)]),
+            transactions.EndTransaction(b"third", 4, 0, False),
+            transactions.ReportMarkerAt(b"third", 3, 1, 8, (1, 9)),
+        ],
+        2_000,
+    )
+}
+
+
+def history_machine() -> MetadataMachine:
+    """`transactions_machine` with reported markers and an expired id, at feature level 9."""
+    made = transactions_machine()
+    register = RegisterBroker(1, 8, bytes(16), {}, tried=[(7, bytes(range(16)))], level=9)
+    for index, command in enumerate([register, SetFeatureLevel(9), *LEVEL_9_COMMANDS.values()], 6):
+        made.apply(index, encode_command(command)).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
@@ -329,6 +355,8 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_6_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_8_COMMANDS.items()}
+    found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_9_COMMANDS.items()}
+    found["metadata_snapshot_v9"] = history_machine().snapshot()
     found["metadata_snapshot_v8"] = backup_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()

@@ -12,6 +12,7 @@ from flyq.metadata.commands.transaction_commands import (
     InitProducer,
     OperationResult,
     ReportMarker,
+    ReportMarkerAt,
     TransactionOperation,
     operation_results,
 )
@@ -19,7 +20,7 @@ from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.transaction_image import TransactionState
 from flyq.model import cbor
 from flyq.model.errors import FlyqError
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from tests.support.metadata_cluster import MetadataCluster
 
 Producer = tuple[bytes, int, int]
@@ -29,11 +30,11 @@ Producer = tuple[bytes, int, int]
 class TransactionCluster(MetadataCluster):
     """Has `__consumer_offsets` and the topic `orders`, whose three partitions are `keys`."""
 
-    def __init__(self, count: int = 3) -> None:
+    def __init__(self, count: int = 3, level: int = TRANSACTIONS_LEVEL) -> None:
         super().__init__(0)
         for broker in range(1, count + 1):
-            self.register(broker, level=TRANSACTIONS_LEVEL)
-        self.machine.image = self.image.with_feature_level(self.index, TRANSACTIONS_LEVEL)
+            self.register(broker, level=level)
+        self.machine.image = self.image.with_feature_level(self.index, level)
         self.do(CreateOffsetsTopic(2))
         self.topic_id = self.create("orders", 3).topic_id
         self.keys = [(self.topic_id, partition) for partition in range(3)]
@@ -84,7 +85,14 @@ class TransactionCluster(MetadataCluster):
 
     def report(self, name: bytes = b"t") -> None:
         """Report every marker that the id lacks."""
-        self.run(*(ReportMarker(name, *key, d.index) for key, d in self.transaction(name).unmarked.items()))
+        self.run(*self.reports(self.transaction(name)))
+
+    def reports(self, state: TransactionState) -> list[ReportMarker]:
+        """Return a report for every marker that the id lacks, in the form of the cluster's feature level."""
+        fields = [(state.transactional_id, *key, decision.index) for key, decision in state.unmarked.items()]
+        if self.image.feature_level < TRANSACTION_HISTORY_LEVEL:
+            return [ReportMarker(*row) for row in fields]
+        return [ReportMarkerAt(*row, (1, self.index)) for row in fields]
 
     def transaction(self, name: bytes = b"t") -> TransactionState:
         """Return the state of an id, which must exist."""

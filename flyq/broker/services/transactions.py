@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from flyq.broker.cluster.producer_owners import owner_of, producer_id_for
@@ -20,8 +21,10 @@ from flyq.broker.services.proposer import Proposer
 from flyq.broker.transactions import decisions
 from flyq.broker.transactions.manager import Transactions
 from flyq.metadata.commands.transaction_commands import OperationResult, TransactionOperation
-from flyq.model.errors import OutcomeUnknown, TransactionNotReady, UnknownTransactionalId
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.metadata.image.group_image import PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionNotReady, UnknownTransactionalId
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.messages import transaction as t
 from flyq.model.messages.core import Message
 from flyq.model.messages.kafka_group import NamedOffsetsResponse
@@ -35,7 +38,8 @@ R = TypeVar("R", bound=Message)
 TIMEOUT_MS = 15_000
 """For requests that carry no timeout. Kafka clients wait at least 30 seconds for a response."""
 MARKER_WAIT_SECONDS = 5.0
-"""How long `add_partitions` waits for the previous transaction's markers before it tells the client to retry (T5)."""
+"""How long a request waits for the previous transaction's markers before it tells the client to retry (T2, T5)."""
+_NAMED_PARTITIONS = 5
 
 
 class TransactionHandlers:
@@ -69,6 +73,7 @@ class TransactionHandlers:
                 raise OutcomeUnknown("the request was not confirmed in time; repeat it") from None
             finally:
                 request.peer.seen_index = self._context.image().index
+                request.peer.transactional_id = getattr(request.message, "transactional_id", b"")
 
         # Read the index now: by the time `run` starts, another response may already have advanced it.
         return lambda request: run(request, request.peer.seen_index)
@@ -80,13 +85,23 @@ class TransactionHandlers:
         return Reply(await self._directory.find_coordinator(request.message.transactional_id, request))
 
     async def init(self, request: ServiceRequest[t.InitTransactionsRequest], seen: int) -> t.TransactionResponse:
-        """Start a new epoch (T2), increasing the feature level first if needed. Raises `NotAvailable` if that fails."""
+        """Start a new epoch, and wait for the markers of a new producer's predecessors (T2).
+
+        Increases the feature level first if needed, and raises `NotAvailable` if that fails.
+        """
         message = request.message
         decisions.check_producer(message.producer_id, message.producer_epoch)
         decisions.check_timeout(message.transaction_timeout_ms, self._context.max_transaction_timeout_ms)
+        with suppress(FlyqError):  # transactions also work without this level
+            deadline = asyncio.get_running_loop().time() + TIMEOUT_MS / 1000
+            await self._proposer.raise_feature_level(TRANSACTION_HISTORY_LEVEL, deadline)
         await self._level.activate()
         await self._directory.groups()  # the offsets topic determines the coordinators
-        return _response(await self.apply(decisions.init_operation(message, seen, await self._spare_id(request))))
+        result = await self.apply(decisions.init_operation(message, seen, await self._spare_id(request)))
+        await self._wait_for_markers(
+            message.transactional_id, lambda image: decisions.inherited_markers(image, message, result.index)
+        )
+        return _response(result)
 
     async def add_partitions(
         self, request: ServiceRequest[t.AddPartitionsToTransactionRequest], seen: int
@@ -96,14 +111,24 @@ class TransactionHandlers:
         operation = decisions.add_operation(message, seen, [(p.topic_id, p.partition) for p in message.partitions])
         result = await self.apply(operation)
         request.peer.added_index = result.index
+        await self._wait_for_markers(
+            message.transactional_id, lambda image: decisions.awaited_markers(image, operation)
+        )
+        return _response(result)
+
+    async def _wait_for_markers(
+        self, transactional_id: bytes, missing: Callable[[MetadataImage], list[PartitionKey]]
+    ) -> None:
+        """Wait until `missing` returns no partition. Raises `TransactionNotReady`."""
         deadline = asyncio.get_running_loop().time() + MARKER_WAIT_SECONDS
-        while awaited := decisions.awaited_markers(self._context.image(), operation):
-            if not await self._transactions.changes.wait(message.transactional_id, deadline):
+        while awaited := missing(image := self._context.image()):
+            if not await self._transactions.changes.wait(transactional_id, deadline):
+                names = [f"{image.topics_by_id[key[0]].name}-{key[1]}" for key in awaited[:_NAMED_PARTITIONS]]
                 raise TransactionNotReady(
-                    f"the previous transaction has not completed in {len(awaited)} of the partitions; retry",
+                    f"the previous transaction has not completed in {len(awaited)} of the partitions, such as "
+                    f"{', '.join(names)}; retry, and check that they have a leader",
                     {"unmarked": len(awaited)},
                 )
-        return _response(result)
 
     async def add_group(
         self, request: ServiceRequest[t.AddGroupToTransactionRequest], seen: int

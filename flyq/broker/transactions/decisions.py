@@ -104,6 +104,18 @@ def is_open(image: MetadataImage, request: t.TransactionRequest) -> bool:
     )
 
 
+def inherited_markers(image: MetadataImage, request: t.InitTransactionsRequest, index: int) -> list[PartitionKey]:
+    """Return the partitions that lack a marker of a new producer's predecessors. `index` is that of its `init`.
+
+    The response waits until there are none, so that the producer can then read all that its predecessors committed
+    (T2). A producer that only asks for a new epoch does not wait, and so can still use the other partitions.
+    """
+    state = image.transactions.get(request.transactional_id)
+    if state is None or request.producer_id != NO_ID:
+        return []
+    return sorted(key for key, decision in state.unmarked.items() if decision.index <= index)
+
+
 def awaited_markers(image: MetadataImage, operation: AddToTransaction) -> list[PartitionKey]:
     """Return the added partitions in which the previous transaction's marker is not yet known to be replicated.
 

@@ -9,12 +9,12 @@ from flyq.model import errors as e
 from flyq.model.limits import MAX_TRANSACTIONAL_ID
 from flyq.model.security import Operation, ResourceKind, resource_name
 
-_RETRY = Code.COORDINATOR_LOAD_IN_PROGRESS
+RETRY = Code.COORDINATOR_LOAD_IN_PROGRESS
 """The code for temporary failures. Every client retries it in every transaction API, and keeps its connection. The
 connection matters because the broker detects delayed duplicates by what each connection has seen (T1)."""
 _ERRORS: Overrides = {
-    **{kind: _RETRY if code is Code.COORDINATOR_NOT_AVAILABLE else code for kind, code in GROUP_ERRORS.items()},
-    e.QuotaExceeded: _RETRY,
+    **{kind: RETRY if code is Code.COORDINATOR_NOT_AVAILABLE else code for kind, code in GROUP_ERRORS.items()},
+    e.QuotaExceeded: RETRY,
     e.FencedProducer: Code.PRODUCER_FENCED,
 }
 _DENIALS: dict[object, Code] = {
@@ -44,6 +44,6 @@ def transaction_code(call: Call, error: e.FlyqError, *, knows_producer_fenced: b
     code = kafka_code(error, _ERRORS)
     if code is Code.PRODUCER_FENCED and not knows_producer_fenced:
         return Code.INVALID_PRODUCER_EPOCH
-    if code is _RETRY and call.broker.is_isolated():
+    if code is RETRY and call.broker.is_isolated():
         return Code.NOT_COORDINATOR  # otherwise the client would never look for another broker
     return code

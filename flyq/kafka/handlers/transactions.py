@@ -12,6 +12,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.handlers.group_common import by_topic, group_id, optional_bytes
 from flyq.kafka.handlers.group_offsets import commit_results, named_offsets
 from flyq.kafka.handlers.transaction_common import may_use, transaction_code, transactional_id
+from flyq.kafka.handlers.transaction_retries import run_with_retries
 from flyq.kafka.session import Call
 from flyq.kafka.tables import transactions as t
 from flyq.kafka.tables.produce import InitProducerIdRequest, InitProducerIdResponse
@@ -48,6 +49,8 @@ async def init_producer_id(call: Call, request: InitProducerIdRequest) -> InitPr
         )
         issued = await call.run(message, m.TransactionResponse)
     except e.FlyqError as error:
+        if "unmarked" in error.details:
+            return InitProducerIdResponse(0, Code.CONCURRENT_TRANSACTIONS)
         return InitProducerIdResponse(0, transaction_code(call, error, knows_producer_fenced=call.version >= 4))
     return InitProducerIdResponse(0, 0, issued.producer_id, issued.producer_epoch)
 
@@ -111,7 +114,7 @@ def _producer(request: t.AddOffsetsToTxnRequest | t.TxnOffsetCommitRequest | t.E
 async def add_offsets(call: Call, request: t.AddOffsetsToTxnRequest) -> t.AddOffsetsToTxnResponse:
     try:
         message = m.AddGroupToTransactionRequest(*_producer(request), group_id(request.group_id))
-        await call.run(message, m.TransactionResponse)
+        await run_with_retries(call, message, m.TransactionResponse)
     except e.FlyqError as error:
         return t.AddOffsetsToTxnResponse(0, transaction_code(call, error, knows_producer_fenced=call.version >= 2))
     return t.AddOffsetsToTxnResponse()
@@ -130,7 +133,7 @@ async def commit_offsets(call: Call, request: t.TxnOffsetCommitRequest) -> t.Txn
             optional_bytes(request.group_instance_id),
             version_2=call.version >= 5,
         )
-        results = commit_results((await call.run(message, NamedOffsetsResponse)).partitions)
+        results = commit_results((await run_with_retries(call, message, NamedOffsetsResponse)).partitions)
     except e.FlyqError as error:
         code = transaction_code(call, error)
         if code is Code.INVALID_TXN_STATE and call.version >= 4:
@@ -144,7 +147,7 @@ async def commit_offsets(call: Call, request: t.TxnOffsetCommitRequest) -> t.Txn
 async def end_transaction(call: Call, request: t.EndTxnRequest) -> t.EndTxnResponse:
     try:
         message = m.EndTransactionRequest(*_producer(request), request.committed, version_2=call.version >= 5)
-        ended = await call.run(message, m.TransactionResponse)
+        ended = await run_with_retries(call, message, m.TransactionResponse)
     except e.FlyqError as error:
         if call.version >= 5 and request.committed and error.details.get("cause") in ("timeout", "recovery"):
             # The broker aborted the transaction, but no other producer has taken over the transactional id. This

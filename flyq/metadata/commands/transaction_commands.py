@@ -120,6 +120,12 @@ class ReportMarker(_Operation, frozen=True, tag="report"):
     index: RaftIndex
 
 
+class ReportMarkerAt(ReportMarker, frozen=True, tag="report-at"):
+    """T11: replaces `ReportMarker` from feature level 9. The marker ends at or before `end`, a `LogPosition`."""
+
+    end: tuple[Int32, Int64]
+
+
 class ExpireTransactionalId(_Operation, frozen=True, tag="expire"):
     """Remove the transactional id if it is idle and was last used before `before_ms`."""
 
@@ -134,6 +140,7 @@ TransactionOperation: TypeAlias = (
     | TimeOutTransaction
     | AbortTransaction
     | ReportMarker
+    | ReportMarkerAt
     | ExpireTransactionalId
 )
 

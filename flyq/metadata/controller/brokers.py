@@ -19,10 +19,12 @@ from flyq.metadata.image.records import (
     DiskStateChanged,
     FeatureLevelSet,
     Record,
+    TransactionsChanged,
 )
 from flyq.metadata.image.replay import replay
+from flyq.metadata.image.transaction_image import TransactionHistory
 from flyq.model.errors import InvalidRequest, MetadataConflict
-from flyq.model.feature_levels import DISK_STATE_LEVEL
+from flyq.model.feature_levels import DISK_STATE_LEVEL, TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from flyq.model.limits import MAX_VOTERS
 
 
@@ -204,7 +206,11 @@ def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel
     outdated = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
     if outdated or not image.brokers:
         raise InvalidRequest(f"brokers {outdated} do not support feature level {command.level}; upgrade them first")
-    return (FeatureLevelSet(command.level),), Reply({"level": command.level})
+    records: list[Record] = [FeatureLevelSet(command.level)]
+    if TRANSACTIONS_LEVEL <= image.feature_level < TRANSACTION_HISTORY_LEVEL <= command.level:
+        # A topic's id is the index of its creation. The markers of existing topics were not recorded (T11).
+        records.append(TransactionsChanged({}, history=TransactionHistory(first_topic_id=index)))
+    return tuple(records), Reply({"level": command.level})
 
 
 def _require_incarnation(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:

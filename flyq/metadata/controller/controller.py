@@ -95,6 +95,6 @@ def handle(image: MetadataImage, index: int, command: Command) -> Decision:
         records, reply = _HANDLERS[type(command)](image, index, command)
     except FlyqError as error:
         return (), error_reply(error)
-    if len(image.transactions.active):
+    if len(image.transactions.active) or len(image.transactions.history.markers):
         records += follow_topics(image, index, records)
     return records, reply

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
-from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
+from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import CoordinatorChange, CoordinatorsChanged, GroupsCreated, Record
 from flyq.model.errors import NotEnoughBrokers
@@ -30,7 +30,7 @@ def create_offsets_topic(image: MetadataImage, index: int, command: CreateOffset
         raise NotEnoughBrokers("no live broker is available to coordinate groups")
     excluded = _ineligible_brokers(image.brokers, image.fenced, image.impaired)
     partitions = tuple(
-        OffsetsPartition(number, elect_coordinator(number, image.brokers, excluded), 1)
+        OffsetsPartition(number, elect_coordinator(number, image.brokers, excluded), FIRST_COORDINATOR_EPOCH)
         for number in range(command.partitions)
     )
     created = GroupsCreated(GroupsImage(index, partitions))

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import Collection
 
 from msgspec.structs import replace
 
 from flyq.metadata.controller.group_draft import PartitionDraft
 from flyq.metadata.controller.group_membership import groups_of
+from flyq.metadata.image.dropped_ids import LastProducer
+from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.marker_history import LogPosition, MarkerHistory, ReportedAbort
 from flyq.metadata.image.records import Record, TransactionsChanged
 from flyq.metadata.image.transaction_image import (
     EMPTY,
@@ -16,11 +20,13 @@ from flyq.metadata.image.transaction_image import (
     Cause,
     Ending,
     TransactionDecision,
+    TransactionHistory,
     TransactionState,
     producer_number,
     transaction_cost,
 )
 from flyq.model.errors import TransactionLimitReached, TransactionNotReady
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
 from flyq.model.limits import MAX_TRANSACTION_OPERATIONS, MAX_TRANSACTION_STATE_BYTES, MAX_TRANSACTIONAL_IDS
 
 EVICTION_CANDIDATES = 2 * MAX_TRANSACTION_OPERATIONS
@@ -38,7 +44,10 @@ class TransactionsDraft:
         self.image, self.index, self.time_ms = image, index, time_ms
         self.committed_bytes = 0
         """The estimated size of the offsets that this command has committed."""
+        self.keeps_history = image.feature_level >= TRANSACTION_HISTORY_LEVEL
         self._before = image.transactions
+        self._dropped: dict[bytes, LastProducer] = {}
+        self._markers: dict[PartitionKey, MarkerHistory | None] = {}
         self._changes: dict[bytes, TransactionState | None] = {}
         self._count, self._size, self._oldest = len(self._before.ids), self._before.size, self._before.oldest
         self._scanned = False
@@ -58,10 +67,31 @@ class TransactionsDraft:
         self._changes[state.transactional_id] = state
         return state
 
-    def remove(self, name: bytes) -> None:
-        """Remove an id, which must exist and be idle."""
+    def remove(self, state: TransactionState) -> None:
+        """Remove an idle id, and remember its last producer (T2)."""
         self._count -= 1
-        self._changes[name] = None
+        self._changes[state.transactional_id] = None
+        if self.keeps_history:
+            self._dropped[state.transactional_id] = state.last_producer
+
+    def may_resume(self, name: bytes, producer_id: int, epoch: int) -> bool:
+        """T2: return whether a producer may create its id again, because no other producer has replaced it."""
+        dropped = self._before.history.dropped
+        last = self._dropped.get(name) or dropped.get(name)
+        return dropped.is_complete if last is None else last.matches(producer_id, epoch)
+
+    def record_marker(self, partition: PartitionKey, decision: TransactionDecision, end: LogPosition) -> None:
+        """T11: remember that the marker of `decision` ends at or before `end`."""
+        history = self._markers.get(partition) or self._before.history.markers_in(partition)
+        if history is None:  # any earlier marker may be an abort marker
+            history = MarkerHistory(older_aborts_end=end)
+        abort = None if decision.commit else ReportedAbort(decision.producer_id, decision.producer_epoch, end)
+        self._markers[partition] = history.with_marker(end, decision.index, abort)
+
+    def forget_markers(self, topic_ids: Collection[int]) -> None:
+        """Forget the markers of deleted topics."""
+        if topic_ids:
+            self._markers.update((key, None) for key in self._before.history.markers if key[0] in topic_ids)
 
     def check_capacity(self, state: TransactionState) -> None:
         """Raise `TransactionLimitReached` if storing `state` would exceed the memory limit for all transactions."""
@@ -89,18 +119,20 @@ class TransactionsDraft:
                 )
             (index, name), self._oldest = self._oldest[-1], self._oldest[:-1]
             if (state := self.get(name)) is not None and state.index == index:
-                self.remove(name)
+                self.remove(state)
 
     def check_new_producer_id(self, producer_id: int | None) -> int:
         """Claim and return the command's new producer id. Raises `TransactionNotReady` if it is missing or in use."""
-        if (
-            producer_id is None
-            or producer_number(producer_id) in self._taken_numbers
-            or self._before.uses_number(producer_id)
-        ):
+        if producer_id is None or not self.claim_producer_id(producer_id):
             raise TransactionNotReady("the transactional id needs a new producer id; retry", {"new_producer_id": True})
-        self._taken_numbers.add(producer_number(producer_id))
         return producer_id
+
+    def claim_producer_id(self, producer_id: int) -> bool:
+        """Claim a producer id for one transactional id. Returns False if it is in use."""
+        if producer_number(producer_id) in self._taken_numbers or self._before.uses_number(producer_id):
+            return False
+        self._taken_numbers.add(producer_number(producer_id))
+        return True
 
     def offsets_partition(self, group: bytes) -> PartitionDraft:
         """Return the draft of the `__consumer_offsets` partition that holds the group."""
@@ -136,9 +168,16 @@ class TransactionsDraft:
 
     def records(self) -> tuple[Record, ...]:
         """Return the metadata records of all changes."""
-        if not self._changes:
+        if not self._changes and not self._markers:
             return ()
         groups = [
             record for _, draft in sorted(self._offsets_partitions.items()) for record in draft.record(self.image)
         ]
-        return (TransactionsChanged(self._changes, self._oldest), *groups)
+        return (TransactionsChanged(self._changes, self._oldest, self._changed_history()), *groups)
+
+    def _changed_history(self) -> TransactionHistory | None:
+        if not self._markers and not self._dropped:
+            return None
+        history = self._before.history
+        markers, dropped = history.markers.changed(self._markers), history.dropped.with_dropped(self._dropped)
+        return replace(history, markers=markers, dropped=dropped)

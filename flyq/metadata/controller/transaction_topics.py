@@ -27,6 +27,7 @@ def follow_topics(image: MetadataImage, index: int, records: Sequence[Record]) -
     if not deleted and not recovered:
         return ()
     draft = TransactionsDraft(replay_all(image, index, records), index)
+    draft.forget_markers(deleted)
     for name in sorted(image.transactions.active):
         state = image.transactions.active[name]
         if deleted:

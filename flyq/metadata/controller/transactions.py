@@ -24,6 +24,7 @@ from flyq.metadata.commands.transaction_commands import (
     InitProducer,
     OperationResult,
     ReportMarker,
+    ReportMarkerAt,
     TimeOutTransaction,
 )
 from flyq.metadata.controller import transaction_offsets
@@ -32,7 +33,8 @@ from flyq.metadata.controller.group_offsets import check_partition_exists
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.transaction_image import EMPTY, LAST_EPOCH, Cause, TransactionState, producer_error
+from flyq.metadata.image.marker_history import NO_POSITION
+from flyq.metadata.image.transaction_image import EMPTY, LAST_EPOCH, RESUMABLE, Ending, TransactionState, producer_error
 from flyq.model.errors import (
     OK_CODE,
     FencedProducer,
@@ -48,10 +50,6 @@ from flyq.model.errors import (
 )
 from flyq.model.feature_levels import TRANSACTIONS_LEVEL
 from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION
-
-_RESUMABLE: tuple[Cause, ...] = ("commit", "abort", "bump", "timeout", "recovery")
-"""If an epoch ended for one of these causes, no other producer has the new epoch. The producer of the ended epoch may
-therefore continue in the new one (T2)."""
 
 
 def change_transactions(image: MetadataImage, index: int, command: ChangeTransactions) -> Decision:
@@ -111,15 +109,12 @@ def _init(draft: TransactionsDraft, operation: InitProducer) -> OperationResult:
         raise InvalidTransactionTimeout(f"the transaction timeout must be positive, not {operation.timeout_ms} ms")
     state = draft.get(operation.transactional_id)
     if state is None:
-        producer_id = draft.check_new_producer_id(operation.new_producer_id)
-        draft.make_room_for_id()
-        state = TransactionState(operation.transactional_id, producer_id, 0, operation.timeout_ms, operation.owner)
-        return _result(draft, draft.put(replace(state, init_stamp=draft.index)))
+        return _create(draft, operation)
     _check_seen(state.init_stamp, operation.seen)
     is_new = operation.producer_id < 0
     cause = state.ending_of(operation.producer_id, operation.producer_epoch)
     if not is_new and (error := producer_error(state, operation.producer_id, operation.producer_epoch)) is not None:
-        if cause not in _RESUMABLE:
+        if cause not in RESUMABLE:
             raise error if isinstance(error, FencedProducer) else FencedProducer(error.message)
         if operation.owner == state.owner:  # The epoch has already been raised for this producer.
             state = replace(state, **_in_epoch(draft, state, state.producer_epoch, operation))
@@ -128,6 +123,23 @@ def _init(draft: TransactionsDraft, operation: InitProducer) -> OperationResult:
     fields = _in_epoch(draft, state, state.producer_epoch + 1, operation)
     state = draft.decide(state, "init" if is_new else "bump")
     return _result(draft, draft.put(replace(state, **fields, timeout_ms=operation.timeout_ms, init_stamp=draft.index)))
+
+
+def _create(draft: TransactionsDraft, operation: InitProducer) -> OperationResult:
+    name, previous = operation.transactional_id, (operation.producer_id, operation.producer_epoch)
+    resumes = draft.keeps_history and operation.producer_id >= 0
+    if resumes and not draft.may_resume(name, *previous):
+        raise FencedProducer(
+            f"producer {operation.producer_id} is fenced in epoch {operation.producer_epoch}: its transactional id "
+            "expired or was evicted, and it is not known to be the id's last producer"
+        )
+    producer_id = draft.check_new_producer_id(operation.new_producer_id)
+    draft.make_room_for_id()
+    state = TransactionState(name, producer_id, 0, operation.timeout_ms, operation.owner, init_stamp=draft.index)
+    # With `ended`, a repeated request returns the new producer id, instead of being fenced by it.
+    if resumes and draft.claim_producer_id(operation.producer_id):
+        state = replace(state, ended=Ending("bump", *previous))
+    return _result(draft, draft.put(state))
 
 
 def _opened(draft: TransactionsDraft, state: TransactionState) -> TransactionState:
@@ -233,6 +245,11 @@ def _report(draft: TransactionsDraft, operation: ReportMarker) -> OperationResul
     state, key = draft.get(operation.transactional_id), (operation.topic_id, operation.partition)
     if state is None or (decision := state.unmarked.get(key)) is None or decision.index != operation.index:
         return OperationResult(draft.index)
+    if draft.keeps_history:
+        if not isinstance(operation, ReportMarkerAt):
+            return OperationResult(draft.index)  # the leader repeats the report once it knows of the feature level
+        if operation.end != NO_POSITION:
+            draft.record_marker(key, decision, operation.end)
     unmarked = dict(state.unmarked)
     del unmarked[key]
     return _result(draft, draft.put(replace(state, unmarked=unmarked or EMPTY)))
@@ -242,7 +259,7 @@ def _expire(draft: TransactionsDraft, operation: ExpireTransactionalId) -> Opera
     state = draft.get(operation.transactional_id)
     if state is None or state.is_active or state.updated_ms >= operation.before_ms:
         return OperationResult(draft.index)
-    draft.remove(operation.transactional_id)
+    draft.remove(state)
     return OperationResult(draft.index, changed=True)
 
 
@@ -255,6 +272,7 @@ _OPERATIONS: Mapping[type, Callable[[TransactionsDraft, Any], OperationResult]] 
         TimeOutTransaction: _time_out,
         AbortTransaction: _abort,
         ReportMarker: _report,
+        ReportMarkerAt: _report,
         ExpireTransactionalId: _expire,
     }
 )

@@ -160,6 +160,9 @@ class GroupState(msgspec.Struct, frozen=True):
         }
 
 
+FIRST_COORDINATOR_EPOCH = 1
+
+
 class OffsetsPartition(msgspec.Struct, frozen=True):
     """A partition of `__consumer_offsets`.
 

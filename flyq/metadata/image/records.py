@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.metadata.image.group_image import GroupsImage, GroupState, OffsetEntry
 from flyq.metadata.image.image import BrokerState, PartitionState, ProducerIds, Roster, TopicState
-from flyq.metadata.image.transaction_image import TransactionState
+from flyq.metadata.image.transaction_image import TransactionHistory, TransactionState
 from flyq.model.security import SecurityView
 
 
@@ -164,10 +164,14 @@ class SecurityChanged(msgspec.Struct, frozen=True):
 
 
 class TransactionsChanged(msgspec.Struct, frozen=True):
-    """The new states of transactional ids, with None for a removed id. See `TransactionsImage` for `oldest`."""
+    """The new states of transactional ids, with None for a removed id, and the new `history` if it has changed.
+
+    See `TransactionsImage` for `oldest`.
+    """
 
     states: dict[bytes, TransactionState | None]
     oldest: tuple[tuple[int, bytes], ...] = ()
+    history: TransactionHistory | None = None
 
 
 TopicRecord: TypeAlias = TopicDeleted | ConfigsChanged | PartitionsAdded | PartitionsChanged

@@ -48,7 +48,7 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
     if isinstance(record, GroupsChanged | CoordinatorsChanged | GroupsCreated):
         return image.with_groups(index, _replay_groups(image.groups, record))
     if isinstance(record, TransactionsChanged):
-        return image.with_transactions(index, image.transactions.changed(record.states, record.oldest))
+        return image.with_transactions(index, image.transactions.changed(record.states, record.oldest, record.history))
     if isinstance(record, TopicCreated):
         return image.with_topic(index, record.topic)
     if isinstance(record, TopicDeleted):

@@ -12,7 +12,9 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
+from flyq.metadata.image.dropped_ids import DroppedIds, LastProducer
 from flyq.metadata.image.group_image import PartitionKey
+from flyq.metadata.image.marker_history import NO_MARKERS, MarkerHistory
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.model.errors import FencedProducer, FlyqError, UnknownTransactionalId
 from flyq.model.limits import PRODUCER_NUMBER_BITS
@@ -20,6 +22,9 @@ from flyq.model.limits import PRODUCER_NUMBER_BITS
 Cause: TypeAlias = Literal["commit", "abort", "init", "bump", "timeout", "operator", "recovery"]
 """What ended a transaction or an epoch. `init` is a new producer, `bump` is a producer that asked for a new epoch, and
 `recovery` is a leader election that may have lost records."""
+RESUMABLE: tuple[Cause, ...] = ("commit", "abort", "bump", "timeout", "recovery")
+"""If an epoch ended for one of these causes, no other producer has the new epoch. The producer of the ended epoch may
+therefore continue in the new one (T2)."""
 GroupPartition: TypeAlias = tuple[bytes, int, int]
 """(group, topic id, partition)."""
 
@@ -138,6 +143,13 @@ class TransactionState(msgspec.Struct, frozen=True):
         ids = {self.producer_id, *(decision.producer_id for decision in self.unmarked.values())}
         return ids if self.ended is None else ids | {self.ended.producer_id}
 
+    @property
+    def last_producer(self) -> LastProducer:
+        """The producer ids and epochs with which a producer may continue (T2)."""
+        if self.ended is None or self.ended.cause not in RESUMABLE:
+            return LastProducer(self.producer_id, self.producer_epoch)
+        return LastProducer(self.producer_id, self.producer_epoch, self.ended.producer_id, self.ended.producer_epoch)
+
     def commits_whole_epoch(self, partition: PartitionKey, producer_id: int, epoch: int) -> bool:
         """T11: whether the partition awaits a commit marker of this epoch, and the epoch has had no abort."""
         decision = self.unmarked.get(partition)
@@ -185,8 +197,27 @@ def producer_number(producer_id: int) -> int:
     return producer_id % (1 << PRODUCER_NUMBER_BITS)
 
 
+class TransactionHistory(msgspec.Struct, frozen=True):
+    """What the metadata remembers of finished transactions and dropped ids, from `TRANSACTION_HISTORY_LEVEL` on.
+
+    Attributes:
+        first_topic_id: Topics with a lower id may have had markers before that level.
+    """
+
+    markers: PersistentMap[PartitionKey, MarkerHistory] = msgspec.field(default_factory=PersistentMap)
+    dropped: DroppedIds = msgspec.field(default_factory=DroppedIds)
+    first_topic_id: int = 0
+
+    def markers_in(self, partition: PartitionKey) -> MarkerHistory | None:
+        """Return the partition's reported markers, or None if they are unknown."""
+        return self.markers.get(partition, NO_MARKERS if partition[0] >= self.first_topic_id else None)
+
+
+NO_HISTORY = TransactionHistory()
+
+
 class TransactionsImage:
-    """All transactional ids. Only `ids` is stored; everything else is derived from it.
+    """All transactional ids. Only `ids` and `history` are stored; everything else is derived from `ids`.
 
     Attributes:
         active: The ids that have an open transaction or lack a marker.
@@ -195,11 +226,12 @@ class TransactionsImage:
             changed since. The cache differs between brokers, but the id that is evicted does not.
     """
 
-    __slots__ = ("_by_number", "_pending", "_unmarked", "active", "ids", "oldest", "size")
+    __slots__ = ("_by_number", "_pending", "_unmarked", "active", "history", "ids", "oldest", "size")
 
     def __init__(self) -> None:
         self.ids: PersistentMap[bytes, TransactionState] = PersistentMap()
         self.active: PersistentMap[bytes, TransactionState] = PersistentMap()
+        self.history = NO_HISTORY
         self.size = 0
         self.oldest: tuple[tuple[int, bytes], ...] = ()
         self._by_number: PersistentMap[int, bytes] = PersistentMap()
@@ -207,7 +239,9 @@ class TransactionsImage:
         self._pending: PersistentMap[bytes, dict[PartitionKey, int]] = PersistentMap()
 
     def __eq__(self, other: object) -> bool:
-        return self.ids == other.ids if isinstance(other, TransactionsImage) else NotImplemented
+        if not isinstance(other, TransactionsImage):
+            return NotImplemented
+        return self.ids == other.ids and self.history == other.history
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -275,12 +309,15 @@ class TransactionsImage:
         return partitions
 
     def changed(
-        self, changes: Mapping[bytes, TransactionState | None], oldest: tuple[tuple[int, bytes], ...] = ()
+        self,
+        changes: Mapping[bytes, TransactionState | None],
+        oldest: tuple[tuple[int, bytes], ...] = (),
+        history: TransactionHistory | None = None,
     ) -> TransactionsImage:
         """Return a copy with `changes` applied; None removes an id. The work depends only on the changed ids."""
         pairs = [(name, self.ids.get(name) or _ABSENT, state or _ABSENT) for name, state in changes.items()]
         after = TransactionsImage.__new__(TransactionsImage)
-        after.ids, after.oldest = self.ids.changed(changes), oldest
+        after.ids, after.oldest, after.history = self.ids.changed(changes), oldest, history or self.history
         after.active = self.active.changed(
             {name: new if new.is_active else None for name, old, new in pairs if old.is_active or new.is_active}
         )

@@ -61,6 +61,17 @@ class ImageChecksum:
                 if state is not None:
                     total += sign * _hash("transaction", transaction_fields(state))
             yield
+        old, new = before.history, transactions.history
+        for key in new.markers.changed_keys(old.markers):
+            for sign, markers in ((-1, old.markers.get(key)), (1, new.markers.get(key))):
+                if markers is not None:
+                    total += sign * _hash("markers", (key, markers))
+            yield
+        for digest in new.dropped.recent.changed_keys(old.dropped.recent):
+            for sign, entry in ((-1, old.dropped.recent.get(digest)), (1, new.dropped.recent.get(digest))):
+                if entry is not None:
+                    total += sign * _hash("dropped", entry)
+            yield
         self._transactions = transactions, total
         return total
 

@@ -10,7 +10,7 @@
     settings  = [[broker id or -1, configs] ...]; omitted if empty. Follows `roster`, which is then always written
 
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
-Version 8 adds `last_backup_ms` after that.
+Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -20,7 +20,7 @@ In `settings`, the id -1 holds the defaults for all brokers.
 See `group_snapshot` and `security_snapshot` for `groups` and `security`. A broker or partition omits its last two
 fields if they are empty. Brokers and topics are sorted by id, so the encoding is deterministic. Raft adds checksums.
 
-Versions 5 to 8 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
+Versions 5 to 9 are written at the feature levels with those numbers. Below level 5, the lowest possible version is
 written, so that older releases can read the snapshot: 4 if it has `security`, 3 if it ends after `groups`, and 2 if it
 has neither.
 Version 1 is still read: it ends after `topics`, its brokers after `fenced` and its partitions after `partition_epoch`.
@@ -45,20 +45,34 @@ from flyq.metadata.image.image import (
 )
 from flyq.metadata.snapshot.group_snapshot import GroupsRow, groups_fields, groups_from
 from flyq.metadata.snapshot.security_snapshot import SecurityRow, security_fields, security_from
-from flyq.metadata.snapshot.transaction_snapshot import TransactionRow, transactions_fields, with_transactions_from
+from flyq.metadata.snapshot.transaction_snapshot import (
+    HistoryRow,
+    TransactionRow,
+    history_fields,
+    transactions_fields,
+    with_history_from,
+    with_transactions_from,
+)
 from flyq.model import cbor
 from flyq.model.errors import CorruptState, MalformedCbor
-from flyq.model.feature_levels import BACKUP_LEVEL, DISK_STATE_LEVEL, REASSIGNMENT_LEVEL, TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import (
+    BACKUP_LEVEL,
+    DISK_STATE_LEVEL,
+    REASSIGNMENT_LEVEL,
+    TRANSACTION_HISTORY_LEVEL,
+    TRANSACTIONS_LEVEL,
+)
 from flyq.model.security import NO_SECURITY
 
-VERSION = 8
+VERSION = 9
+_VERSION_WITH_BACKUP = 8
 _VERSION_WITH_TRANSACTIONS = 7
 _VERSION_WITH_DISK_STATE = 6
 _VERSION_WITH_ROSTER = 5
 _VERSION_WITH_SECURITY = 4
 _VERSION_WITHOUT_SECURITY = 3
 _VERSION_WITHOUT_GROUPS = 2
-_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8)
+_READABLE_VERSIONS = (1, 2, 3, 4, 5, 6, 7, 8, 9)
 
 
 class _Broker(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -109,6 +123,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     broker_configs: list[tuple[int, dict[str, str]]] = []
     transactions: list[TransactionRow] | msgspec.UnsetType = msgspec.UNSET
     last_backup_ms: Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType = msgspec.UNSET
+    history: HistoryRow | msgspec.UnsetType = msgspec.UNSET
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -124,8 +139,11 @@ def encode_image(image: MetadataImage) -> bytes:
         roster = [sorted(ids) for ids in msgspec.structs.astuple(image.roster)]
         if image.feature_level >= TRANSACTIONS_LEVEL:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
+            if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
+                history = history_fields(image.transactions.history)
+                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms, history])
             if image.feature_level >= BACKUP_LEVEL:
-                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms])
+                return cbor.encode([_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms])
             return cbor.encode([_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest])
         version = _VERSION_WITH_DISK_STATE if image.feature_level >= DISK_STATE_LEVEL else _VERSION_WITH_ROSTER
         optional = [roster, settings] if (settings := broker_config_fields(image)) else [roster] if any(roster) else []
@@ -202,8 +220,10 @@ def decode_image(data: bytes) -> MetadataImage:
         row.transactions and row.feature_level < TRANSACTIONS_LEVEL
     ):
         raise CorruptState(f"the transactions of the metadata snapshot do not match its version {row.version}")
-    if (row.version == VERSION) != (row.last_backup_ms is not msgspec.UNSET):
+    if (row.version >= _VERSION_WITH_BACKUP) != (row.last_backup_ms is not msgspec.UNSET):
         raise CorruptState(f"the last backup of the metadata snapshot does not match its version {row.version}")
+    if (row.version == VERSION) != (row.history is not msgspec.UNSET):
+        raise CorruptState(f"the transaction history of the metadata snapshot does not match its version {row.version}")
     image = MetadataImage(
         row.cluster_id,
         index=row.index,
@@ -220,7 +240,9 @@ def decode_image(data: bytes) -> MetadataImage:
         broker_configs=dict(row.broker_configs),
         last_backup_ms=row.last_backup_ms or 0,
     )
-    return with_transactions_from(image, row.transactions) if row.transactions else image
+    if row.transactions:
+        image = with_transactions_from(image, row.transactions)
+    return with_history_from(image, row.history) if row.history else image
 
 
 def _broker(row: _Broker) -> BrokerState:

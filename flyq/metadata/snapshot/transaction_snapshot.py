@@ -7,8 +7,11 @@ id           = [transactional_id, producer_id, producer_epoch, timeout_ms, owner
 ended        = [cause, producer_id, producer_epoch]
 offset       = [group, topic_id, partition, [offset, leader_epoch, metadata, index, reserved]]
 unmarked     = [topic_id, partition, [index, commit, producer_id, producer_epoch]]
+history      = [[[topic_id, partition, markers] ...], [recent, older, is_complete], first_topic_id]
+markers      = [end, index, [[producer_id, producer_epoch, end] ...], older_aborts_end]
+end          = [leader_epoch, offset]
 
-`TransactionState` describes the fields.
+`TransactionState`, `TransactionHistory`, `MarkerHistory` and `DroppedIds` describe the fields.
 """
 
 from __future__ import annotations
@@ -20,7 +23,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, replace
 
+from flyq.metadata.image.dropped_ids import DroppedIds
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.marker_history import MarkerHistory
+from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.transaction_image import (
     EMPTY,
     LAST_EPOCH,
@@ -29,6 +35,7 @@ from flyq.metadata.image.transaction_image import (
     Ending,
     PendingOffset,
     TransactionDecision,
+    TransactionHistory,
     TransactionsImage,
     TransactionState,
 )
@@ -57,6 +64,32 @@ class TransactionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True
     offsets: list[tuple[bytes, int, int, PendingOffset]]
     unmarked: list[tuple[int, int, TransactionDecision]]
     aborted_epoch: int
+
+
+class HistoryRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """`history` in the format above."""
+
+    markers: list[tuple[int, int, MarkerHistory]]
+    dropped: tuple[bytes, bytes, bool]
+    first_topic_id: Id
+
+
+def history_fields(history: TransactionHistory) -> list[Any]:
+    """Convert the history to plain values for the snapshot."""
+    markers = [(*key, msgspec.to_builtins(history.markers[key])) for key in sorted(history.markers)]
+    return [markers, history.dropped.fields(), history.first_topic_id]
+
+
+def with_history_from(image: MetadataImage, row: HistoryRow) -> MetadataImage:
+    """Add the decoded history to the image. Raises `CorruptState` if it is inconsistent with it."""
+    markers = PersistentMap((item[:2], item[2]) for item in row.markers)
+    if len(markers) != len(row.markers) or any(image.partition(PartitionId(*key)) is None for key in markers):
+        raise CorruptState("the metadata snapshot lists the transaction markers of an unknown or repeated partition")
+    try:
+        history = TransactionHistory(markers, DroppedIds.from_fields(*row.dropped), row.first_topic_id)
+    except ValueError as error:
+        raise CorruptState(f"the metadata snapshot cannot be read: {error}") from None
+    return image.with_transactions(image.index, image.transactions.changed({}, history=history))
 
 
 def transactions_fields(transactions: TransactionsImage) -> list[Any]:

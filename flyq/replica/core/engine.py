@@ -44,7 +44,7 @@ class Outputs(msgspec.Struct, frozen=True):
     """The work that the driver must carry out.
 
     `frames` are (peer, frame) pairs. `outcomes` are the results of write requests. `advanced` lists the partitions
-    whose high watermark or last stable offset has advanced. `swept` lists the transactions that a new leader aborts
+    whose high watermark or last stable offset has advanced. `swept` lists the transactions that a new leader ends
     because the metadata does not show their outcome (T11).
     """
 

@@ -12,15 +12,18 @@ join the producer's next transaction.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import starmap
 from typing import NamedTuple
 
-from flyq.metadata.commands.transaction_commands import ReportMarker
+from flyq.metadata.commands.transaction_commands import ReportMarker, ReportMarkerAt
 from flyq.metadata.image.image import PartitionState
+from flyq.metadata.image.marker_history import NO_POSITION
 from flyq.metadata.image.transaction_image import EMPTY, TransactionDecision
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
 from flyq.model.topic_config import FROZEN, RESTORE_INCOMPLETE, RESTORED_FROM
 from flyq.records.header import HEADER_SIZE, BatchHeader, parse_header
 from flyq.records.markers import marker_batch
-from flyq.records.transactions import OpenTransaction
+from flyq.replica.core import lost_markers
 from flyq.replica.core.outputs import Now, SweptTransaction
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, Store
@@ -28,8 +31,6 @@ from flyq.replica.core.store import FOREVER, Store
 MAX_MARKERS_PER_APPEND = 256
 REPORT_RETRY_SECONDS = 1.0
 DISK_RETRY_SECONDS = 1.0
-_NO_DECISION = 0
-"""The Raft index in an abort marker that a leader writes on its own, without a decision in the metadata (T11)."""
 
 
 class _Marker(NamedTuple):
@@ -57,44 +58,29 @@ class Markers:
         self._shared = shared
         self._store = store
         self._decisions: Mapping[bytes, TransactionDecision] = EMPTY
-        self._reports: dict[bytes, ReportMarker] = {}
+        self._reports: dict[bytes, int] = {}
+        """The decision's Raft index for each reported marker that the image still awaits, by transactional id."""
+        self._committed_end = NO_POSITION
         self._resend_at = FOREVER
 
     # -- what to write ------------------------------------------------------------------------------------------
 
     def begin(self, state: PartitionState, now: Now) -> None:
-        """Queue the markers that must precede the first write of the leader epoch."""
+        """Queue the markers that must precede the first write of the leader epoch. Raises `CorruptLog`."""
+        lost_markers.check_markers(self._shared.image, state, self._store.log)
         self._sweep(state)
         self.update(now)
         self.inherited = len(self.unwritten)
 
     def _sweep(self, state: PartitionState) -> None:
-        """Abort the log's open transactions whose outcome cannot be determined from the metadata (T11).
-
-        This broker's metadata is recent enough to tell. It includes this leader's election, so it is newer than the
-        metadata against which earlier leaders checked their writes.
-        """
-        for producer_id, found in self._store.log.open_transactions.items():
-            if reason := self._reason_to_sweep(state, producer_id, found):
-                decision = TransactionDecision(_NO_DECISION, False, producer_id, found.producer_epoch)
-                self.unwritten.append(_Marker(None, decision))
-                self._store.out.swept.append(SweptTransaction(state.id, producer_id, found.first_offset, reason))
-
-    def _reason_to_sweep(self, state: PartitionState, producer_id: int, found: OpenTransaction) -> str:
-        if found.leader_epoch >= state.leader_epoch:
-            return ""  # begun in this leader epoch, under metadata that may be newer than the current image
-        transactions = self._shared.image.transactions
-        owner = transactions.of_producer(producer_id)
-        if owner is not None and owner.commits_whole_epoch(state.id, producer_id, found.producer_epoch):
-            return ""  # every transaction of this producer epoch committed, so these records cannot be aborted ones
-        if found.leader_epoch < state.recovery_epoch:
-            # The transaction predates an unclean recovery, which may have lost its abort marker. A decision in the
-            # metadata may therefore belong to a later transaction.
-            return "its outcome may have been lost in an unclean recovery"
-        decision = None if owner is None else owner.unmarked.get(state.id)
-        if decision is not None and decision.producer_id == producer_id:
-            return ""
-        return "" if transactions.admits(state.id, producer_id, found.producer_epoch) else "the metadata lacks it"
+        """End the log's open transactions for which the metadata has no decision to come (T11)."""
+        log = self._store.log
+        for producer_id, found in log.open_transactions.items():
+            if sweep := lost_markers.sweep(self._shared.image, state, log, producer_id, found):
+                self.unwritten.append(_Marker(None, sweep.decision))
+                self._store.out.swept.append(
+                    SweptTransaction(state.id, producer_id, found.first_offset, sweep.reason, sweep.decision.commit)
+                )
 
     def update(self, now: Now) -> None:
         """Queue a marker for each new decision in the image, and stop reporting the decisions that it no longer has."""
@@ -102,7 +88,7 @@ class Markers:
         if decisions is before:
             return
         self._decisions = decisions
-        self._reports = {name: report for name, report in self._reports.items() if self._awaits(name, report.index)}
+        self._reports = {name: index for name, index in self._reports.items() if self._awaits(name, index)}
         if not self._reports:
             self._resend_at = FOREVER
         new = [_Marker(name, decision) for name, decision in decisions.items() if before.get(name) != decision]
@@ -163,6 +149,7 @@ class Markers:
         for end, marker in self.uncommitted:
             if end > offset:
                 break
+            self._committed_end = self._store.epoch_of(end - 1), end
             self._report(marker, now)
             count += 1
         del self.uncommitted[:count]
@@ -170,15 +157,21 @@ class Markers:
     def _report(self, marker: _Marker, now: Now) -> None:
         name, index = marker.transactional_id, marker.decision.index
         if name is not None and self._awaits(name, index):
-            report = self._reports[name] = ReportMarker(name, *self._store.id, index)
-            self._store.out.marker_reports.append(report)
+            self._reports[name] = index
+            self._store.out.marker_reports.append(self._operation(name, index))
             self._resend_at = min(self._resend_at, now.seconds + REPORT_RETRY_SECONDS)
+
+    def _operation(self, name: bytes, index: int) -> ReportMarker:
+        if self._shared.image.feature_level < TRANSACTION_HISTORY_LEVEL:
+            return ReportMarker(name, *self._store.id, index)
+        # The end of the last marker, not of this one: a topic's first position must cover those reported without one.
+        return ReportMarkerAt(name, *self._store.id, index, self._committed_end)
 
     def resend_reports(self, now: Now) -> None:
         """If it is time, repeat the reports that the image does not show yet (R6)."""
         if now.seconds >= self._resend_at:
             self._resend_at = now.seconds + REPORT_RETRY_SECONDS
-            self._store.out.marker_reports += self._reports.values()
+            self._store.out.marker_reports += starmap(self._operation, self._reports.items())
 
     def next_due(self) -> float:
         """Return when to resend reports or to try an append. A finished disk operation also triggers an append."""

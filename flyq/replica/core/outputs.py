@@ -158,12 +158,13 @@ class ReleaseReserve(Step, frozen=True):
 
 
 class SweptTransaction(msgspec.Struct, frozen=True):
-    """A transaction that a new leader aborts without a decision in the metadata (T11)."""
+    """A transaction that a new leader ends without a decision in the metadata (T11)."""
 
     partition: PartitionId
     producer_id: int
     first_offset: int
     reason: str
+    commit: bool = False
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):

@@ -14,7 +14,7 @@ from flyq.metadata.image.group_image import OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
-from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTION_HISTORY_LEVEL
 from flyq.model.messages.group import Generation, Subscription
 from flyq.model.security import Operation, ResourceKind
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
@@ -144,6 +144,7 @@ def _transaction_commands() -> list[bytes]:
         [offsets, transactions.EndTransaction(b"t", 1, 1, True, True, [native], 2, b"owner", 99)],
         [transactions.InitProducer(b"t", 2, 9, 1, 1, b"owner", 99), transactions.InitProducer(b"u", 3, 9)],
         [transactions.ReportMarker(b"t", 2, 0, 71), transactions.TimeOutTransaction(b"t", 71)],
+        [transactions.ReportMarkerAt(b"t", 2, 0, 71, (1, 5)), transactions.InitProducer(b"u", 3, 9, 4, 0)],
         [transactions.AbortTransaction(b"t", 1, 1), transactions.ExpireTransactionalId(b"t", 99)],
     ]
     samples: list[Any] = [*(transactions.ChangeTransactions(batch, 9) for batch in batches), commands.DeleteTopic(2, 9)]
@@ -152,7 +153,7 @@ def _transaction_commands() -> list[bytes]:
 
 def _with_transactions() -> MetadataMachine:
     machine = MetadataMachine(_CLUSTER)
-    machine.image = _KAFKA.image.with_feature_level(70, TRANSACTIONS_LEVEL)
+    machine.image = _KAFKA.image.with_feature_level(70, TRANSACTION_HISTORY_LEVEL)
     payload = machine.apply(71, _transaction_commands()[0]).reply.unwrap()
     assert all(result.ok and not any(result.codes) for result in transactions.operation_results(payload))
     return machine

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.broker import Broker
+from flyq.broker.services.transactions import TransactionHandlers
 from flyq.broker.transactions.timeouts import TransactionTimeouts
 from flyq.kafka.codec import Message
 from flyq.kafka.session import KafkaBroker
@@ -127,7 +128,30 @@ async def test_another_process_commits_after_a_restart(broker: Broker, raw: RawC
     assert await committed_values(broker.kafka_address, 3) == [b"0", b"1"]
 
 
-async def test_a_delayed_request_does_not_end_the_next_transaction(broker: Broker, raw: RawClient) -> None:
+@pytest.mark.parametrize("applied", [False, True])
+async def test_the_broker_repeats_an_unconfirmed_commit_for_clients_that_do_not(
+    broker: Broker, raw: RawClient, monkeypatch: pytest.MonkeyPatch, applied: bool
+) -> None:
+    producer = await init(raw)
+    await add(raw, producer)
+    await deliver(raw, producer, 0, version=11)
+    apply = TransactionHandlers.apply
+
+    async def fail_once(self: TransactionHandlers, operation: Any) -> None:
+        monkeypatch.setattr(TransactionHandlers, "apply", apply)
+        if applied:
+            await apply(self, operation)
+        raise OutcomeUnknown("the controller has changed")
+
+    monkeypatch.setattr(TransactionHandlers, "apply", fail_once)
+    assert (await raw.call(t.EndTxnRequest("t", *producer, True), 1)).error_code == 0
+    assert await committed_values(broker.kafka_address, 2) == [b"0"]
+
+
+@pytest.mark.parametrize("version", [1, 3])
+async def test_a_delayed_request_does_not_end_the_next_transaction(
+    broker: Broker, raw: RawClient, version: int
+) -> None:
     producer = await init(raw)
     await add(raw, producer)
     async with raw_client(broker.kafka_address) as abandoned:
@@ -136,7 +160,7 @@ async def test_a_delayed_request_does_not_end_the_next_transaction(broker: Broke
         assert (await raw.call(commit, 3)).error_code == 0
         await add(raw, producer)
         await deliver(raw, producer, 0, version=11)
-        assert (await abandoned.call(commit, 3)).error_code == 14
+        assert (await abandoned.call(commit, version)).error_code == 14
     assert (await raw.call(replace(commit, committed=False), 3)).error_code == 0
     assert await committed_values(broker.kafka_address, 3) == []
 

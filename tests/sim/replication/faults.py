@@ -375,9 +375,7 @@ class Faults:
             return
         image = world.consensus.image
         candidates = [b for b in state.replicas if b in image.brokers and b not in image.fenced]
-        candidates = [b for b in candidates if world.nodes[b].state == UP and world.nodes[b].log(state.id) is not None]
-        candidates = [b for b in candidates if not self._is_damaged(world.nodes[b], state.id)]
-        candidates = [b for b in candidates if (b, state.id) not in world.damaged]
+        candidates = [b for b in candidates if self.is_recoverable(b, state.id)]
         if not candidates:
             return
         broker = self.rng.choice(candidates)
@@ -392,6 +390,12 @@ class Faults:
             "test",
         )
         world.propose(0, command)
+
+    def is_recoverable(self, broker: int, partition: PartitionId) -> bool:
+        """Return whether the broker runs and has an undamaged replica of the partition."""
+        node = self.world.nodes[broker]
+        is_open = node.state == UP and node.log(partition) is not None
+        return is_open and not self._is_damaged(node, partition) and (broker, partition) not in self.world.damaged
 
     def _is_damaged(self, node: Node, partition: PartitionId) -> bool:
         replica = node.engine.replicas.get(partition) if node.engine else None

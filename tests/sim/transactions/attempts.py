@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.ids import PartitionId
+from flyq.model.limits import MAX_ABORTS_PER_PARTITION
 from flyq.records.message import StoredRecord
 
 if TYPE_CHECKING:
@@ -52,6 +53,11 @@ class Attempt:
     input: Input
     start: int
     end: int
+    transactional_id: bytes
+    producer: tuple[int, int]
+    started_at: int
+    """The Raft index at which its worker took over the transactional id."""
+    partitions: list[PartitionId] = field(default_factory=list)
     writes: list[Write] = field(default_factory=list)
     committed_at: int = 0
     """The Raft index by which the commit succeeded, or 0."""
@@ -87,10 +93,31 @@ class Attempts:
         self.inputs: list[Input] = []
         self.recovered_at: dict[PartitionId, int] = {}
         """The Raft index of each partition's latest recovery (M1, M5)."""
+        self.taken_over_at: dict[bytes, int] = {}
+        """The Raft index at which a worker last took over each transactional id."""
+        self.knows_outcomes = False
+        """Whether the metadata has recorded the positions of all markers."""
 
-    def begin(self, source: Input, start: int, end: int) -> Attempt:
-        self.all.append(Attempt(len(self.all), source, start, end))
+    def begin(self, source: Input, start: int, end: int, name: bytes, producer: tuple[int, int], since: int) -> Attempt:
+        self.all.append(Attempt(len(self.all), source, start, end, name, producer, since))
         return self.all[-1]
+
+    def taken_over(self, name: bytes, index: int) -> None:
+        """Check that a new worker can read what its predecessors committed before Raft `index` (T2)."""
+        world = self._world
+        self.taken_over_at[name] = max(index, self.taken_over_at.get(name, 0))
+        for attempt in self.all:
+            for write in (
+                attempt.writes if attempt.transactional_id == name and 0 < attempt.committed_at < index else ()
+            ):
+                state = world.consensus.image.partition(write.partition)
+                if state is None or state.leader is None or self.may_be_lost(attempt, write.partition):
+                    continue
+                node = world.nodes[state.leader]
+                log = node.log(write.partition) if node.image.partition(write.partition) == state else None
+                found = None if log is None else log.open_transactions.get(write.producer[0])
+                is_open = found is not None and log.log_start_offset <= found.first_offset <= write.offset
+                require(not is_open, f"early takeover: {write} of {attempt} is committed, but not readable")
 
     def of(self, record: StoredRecord) -> Attempt | None:
         """Return the attempt that wrote the record, or None if it was written outside a transaction."""
@@ -108,6 +135,8 @@ class Attempts:
             return
         require(not attempt.aborted, f"two outcomes: {attempt} was aborted, and its commit succeeded")
         require(not attempt.skipped, f"lost commit: {attempt} commits, but a reader has skipped {attempt.skipped}")
+        is_replaced = attempt.started_at < self.taken_over_at[attempt.transactional_id]
+        require(not is_replaced, f"zombie: {attempt} commits after its worker was replaced")
         attempt.committed_at = len(world.consensus.committed)
         world.counts["transaction committed"] += 1
         if attempt.end > attempt.start and world.consensus.image.partition(source.partition) is not None:
@@ -130,6 +159,17 @@ class Attempts:
                 before = outcome.before.partition(state.id)
                 if before is not None and before.recovery_epoch != state.recovery_epoch:
                     self.recovered_at[state.id] = len(self._world.consensus.committed)
+
+    def may_be_hidden(self, attempt: Attempt, partition: PartitionId) -> bool:
+        """Return whether a recovery may have aborted the surviving records of a committed attempt (T11).
+
+        It may if they could be those of a later attempt that did not commit, or if many such attempts followed.
+        """
+        if not self.may_be_lost(attempt, partition):
+            return False
+        others = [a for a in self.all[attempt.number + 1 :] if partition in a.partitions and not a.committed_at]
+        is_ambiguous = any(other.producer == attempt.producer for other in others)
+        return not self.knows_outcomes or is_ambiguous or len(others) >= MAX_ABORTS_PER_PARTITION // 2
 
     def may_be_lost(self, attempt: Attempt, partition: PartitionId) -> bool:
         """Return whether the partition accepted a loss after the attempt had committed (T11)."""

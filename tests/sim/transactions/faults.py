@@ -7,8 +7,8 @@ from typing import Any
 
 from flyq.metadata.commands.commands import AllocateProducerIds, SetFeatureLevel
 from flyq.metadata.commands.group_commands import CreateOffsetsTopic
-from flyq.metadata.commands.transaction_commands import AbortTransaction
-from flyq.model.feature_levels import TRANSACTIONS_LEVEL
+from flyq.metadata.commands.transaction_commands import AbortTransaction, ChangeTransactions, ExpireTransactionalId
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL, TRANSACTIONS_LEVEL
 from tests.sim.replication.compacting import CompactingFaults
 from tests.sim.replication.faults import Faults
 from tests.sim.replication.node import Node
@@ -36,6 +36,7 @@ class TransactionFaults(Faults):
             self.pause_worker: 4,
             self.kill_worker: 2,
             self.abort_transaction: 1,
+            self.expire_ids: 2,
             self.install_snapshot: 2,
             self.stall_metadata: 6,
             self.resign: 3,
@@ -46,6 +47,7 @@ class TransactionFaults(Faults):
             traps.returning_leader: 2,
             traps.absent_follower: 2,
             traps.lost_tail: 0 if world.compacts else 2,
+            traps.lost_markers: 0 if world.compacts else 2,
         }
         self.kinds += swarm
         self.weights += [weight * self.rng.choice((0, 1, 1, 4)) for weight in swarm.values()]
@@ -56,7 +58,12 @@ class TransactionFaults(Faults):
     def begin(self) -> None:
         super().begin()
         world = self.world
-        world.decide(SetFeatureLevel(TRANSACTIONS_LEVEL))
+        world.attempts.knows_outcomes = self.rng.random() < 0.75
+        world.decide(
+            SetFeatureLevel(TRANSACTION_HISTORY_LEVEL if world.attempts.knows_outcomes else TRANSACTIONS_LEVEL)
+        )
+        if not world.attempts.knows_outcomes and self.rng.random() < 0.7:  # the cluster is upgraded under load
+            world.after(self.rng.expovariate(1.0), world.propose, 0, SetFeatureLevel(TRANSACTION_HISTORY_LEVEL))
         world.decide(CreateOffsetsTopic(2))
         first = world.decide(AllocateProducerIds(1, PRODUCER_IDS))["first"]
         world.producer_ids = iter(range(first, first + PRODUCER_IDS))
@@ -101,6 +108,19 @@ class TransactionFaults(Faults):
         """Abort a transaction as an operator would."""
         if (worker := self._any_worker()) and (node := self.any_node()):
             self.world.nodes[node.id].service.submit(AbortTransaction(worker.name))
+
+    def expire_ids(self) -> None:
+        """Drop a worker's id, often while the worker is paused and a successor has taken the id over and gone idle."""
+        world = self.world
+        if world.consensus.image.feature_level < TRANSACTION_HISTORY_LEVEL or not (worker := self._any_worker()):
+            return
+        pause = self.rng.choice((0.0, 0.4))
+        if pause:
+            worker.paused_until = world.now + pause + 0.05
+            world.workers.replace(worker)
+            world.workers.current[worker.slot].name = worker.name
+            world.after(pause / 2, setattr, world.workers.current[worker.slot], "paused_until", world.now + 2 * pause)
+        world.after(pause, world.propose, 0, ChangeTransactions([ExpireTransactionalId(worker.name, 2**62)]))
 
     def install_snapshot(self) -> None:
         """Let a broker miss some commands, and then install a snapshot."""

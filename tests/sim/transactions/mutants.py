@@ -30,7 +30,7 @@ from flyq.metadata.controller import transaction_offsets, transaction_topics, tr
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.transaction_image import TransactionsImage
 from flyq.records import visibility
-from flyq.replica.core import admission
+from flyq.replica.core import admission, lost_markers
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.leader import Leader
 from flyq.replica.core.markers import Markers
@@ -86,6 +86,10 @@ MUTANTS = {
         [Edit(TransactionsDraft.fence, "state.producer_epoch + 1", "state.producer_epoch")], ORIGINAL
     ),
     "t2_version_2_keeps_the_epoch": Mutant([Edit(transactions._end, " + operation.version_2", "")], VERSION_2),
+    "t2_a_takeover_does_not_wait": Mutant([Edit(decisions.inherited_markers, "decision.index <= index", "False")]),
+    "t2_dropped_ids_forget_their_producer": Mutant(
+        [Edit(transactions._create, "not draft.may_resume(name, *previous)", "False")], trap="expired_id"
+    ),
     "t2_nothing_times_out": Mutant([Edit(TransactionTimeouts.due, "if now >= deadline:", "if False:")]),
     "t3_writes_are_not_checked": Mutant(
         [Edit(admission.early_write, "state = transactions.get(", "return Verdict.ADMIT; ("), _APPEND_IS_UNCHECKED],
@@ -110,7 +114,9 @@ MUTANTS = {
     "t4_reports_match_any_decision": Mutant(
         [Edit(transactions._report, "decision.index != operation.index", "False")], ORIGINAL, trap="late_report"
     ),
-    "t4_reports_are_not_repeated": Mutant([Edit(Markers.resend_reports, "+= self._reports.values()", "+= []")]),
+    "t4_reports_are_not_repeated": Mutant(
+        [Edit(Markers.resend_reports, "+= starmap(self._operation, self._reports.items())", "+= []")]
+    ),
     "t4_decisions_replace_unmarked_ones": Mutant(
         [
             Edit(
@@ -198,7 +204,13 @@ MUTANTS = {
         [Edit(transaction_topics.follow_topics, 'draft.fence(state, "recovery")', "pass")], trap="lost_tail"
     ),
     "t11_only_unknown_transactions_are_swept": Mutant(
-        [Edit(Markers._reason_to_sweep, "found.leader_epoch < state.recovery_epoch", "False")], trap="lost_tail"
+        [Edit(lost_markers.sweep, "if may_be_aborted:", "if False:")], trap="lost_tail"
+    ),
+    "t11_abort_markers_are_not_remembered": Mutant(
+        [Edit(TransactionsDraft.record_marker, "if decision.commit else", "if True else")], trap="lost_markers"
+    ),
+    "t11_lost_commits_are_aborted": Mutant(
+        [Edit(lost_markers.sweep, "return Sweep(commit,", "return Sweep(abort,")], trap="lost_markers"
     ),
     "t11_nothing_is_swept": Mutant([Edit(Markers.begin, "self._sweep(state)", "pass")], trap="lost_tail"),
     "t12_a_restore_obeys_every_marker": Mutant(

@@ -135,7 +135,7 @@ class Readers:
             if attempt is not None and not attempt.committed_at:
                 attempt.skipped = f"offset {record.offset} {where}"
                 self._world.counts["record hidden"] += 1
-            elif attempt is None or not self._attempts.may_be_lost(attempt, partition):
+            elif attempt is None or not self._attempts.may_be_hidden(attempt, partition):
                 if self._world.compacts:
                     newest = newest or self._newest(partition)
                 removable = newest is not None and (record.value is None or newest[record.key].offset > record.offset)

@@ -153,6 +153,10 @@ class Service:
             reported = yield self._until(lambda: not decisions.awaited_markers(node.image, operation))
             if not reported:
                 return TransactionNotReady()
+        if isinstance(request, messages.InitTransactionsRequest):
+            reported = yield self._until(lambda: not decisions.inherited_markers(node.image, request, result.index))
+            if not reported:
+                return TransactionNotReady()
         return messages.TransactionResponse(result.producer_id, result.producer_epoch, result.index)
 
     def _operation(self, request: Any, seen: int) -> commands.TransactionOperation:

@@ -1,4 +1,4 @@
-"""Targeted faults: event sequences that rarely occur by chance, each aimed at one rule (T1, T4, T9, T11)."""
+"""Targeted faults: event sequences that rarely occur by chance, each aimed at one rule (T1, T2, T4, T9, T11)."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from flyq.metadata.commands.commands import (
     FenceBroker,
     PartitionAtEpoch,
     Resign,
+    UncleanRecover,
+    UnfenceBroker,
 )
 from flyq.metadata.commands.transaction_commands import (
     AbortTransaction,
@@ -29,7 +31,15 @@ from flyq.model.ids import PartitionId
 if TYPE_CHECKING:
     from tests.sim.transactions.faults import TransactionFaults
 
-TRAPS = ("late_requests", "late_report", "returning_leader", "absent_follower", "lost_tail")
+TRAPS = (
+    "late_requests",
+    "late_report",
+    "returning_leader",
+    "absent_follower",
+    "lost_tail",
+    "lost_markers",
+    "expired_id",
+)
 
 
 class TransactionTraps:
@@ -38,6 +48,7 @@ class TransactionTraps:
     def __init__(self, faults: TransactionFaults) -> None:
         self._faults, self._world, self._rng = faults, faults.world, faults.rng
         self._armed: PartitionId | None = None
+        self._stranded: PartitionId | None = None
         self._reports: dict[tuple[bytes, PartitionId], ReportMarker] = {}
         self._repeats_report = False
         self._deposes_at: type | None = None
@@ -107,6 +118,43 @@ class TransactionTraps:
             self._world.propose(0, AlterTopicConfigs(state.topic_id, {"flush.policy": "os"}))
             self._world.after(0.2, setattr, self, "_armed", state.id)
 
+    def lost_markers(self) -> None:
+        """T11: a follower gets a transaction's records but not the markers that follow, and is then recovered."""
+        if (state := self._replicated_partition()) is not None:
+            self._world.propose(0, AlterTopicConfigs(state.topic_id, {"min.insync.replicas": "1"}))
+            self._world.after(0.1, setattr, self, "_stranded", state.id)
+
+    def expired_id(self) -> None:
+        """T2: a transactional id expires while its producers are paused."""
+        self._faults.expire_ids()
+
+    def _strand_followers(self, partition: PartitionId) -> None:
+        world = self._world
+        state = world.consensus.image.partition(partition)
+        if state is None or state.leader is None:
+            return
+        world.counts["trap lost markers"] += 1
+        seconds = self._rng.choice((0.05, 0.1, 0.3))
+        world.muted_until[state.leader] = world.now + seconds + 0.1
+        for broker in state.isr:
+            if broker != state.leader:
+                world.commit(0, FenceBroker(broker, world.consensus.image.brokers[broker].incarnation))
+        world.after(seconds, self._recover_follower, partition, state.leader)
+
+    def _recover_follower(self, partition: PartitionId, leader: int) -> None:
+        world = self._world
+        state = world.consensus.image.partition(partition)
+        if world.healing or state is None or state.isr != (leader,):
+            return
+        followers = [b for b in state.replicas if b != leader and self._faults.is_recoverable(b, partition)]
+        if followers:
+            broker, brokers = self._rng.choice(followers), world.consensus.image.brokers
+            world.commit(0, UnfenceBroker(broker, brokers[broker].incarnation))
+            world.commit(0, FenceBroker(leader, brokers[leader].incarnation))
+            if (state := world.consensus.image.partition(partition)) is not None:
+                epochs = state.leader_epoch, state.partition_epoch
+                world.commit(0, UncleanRecover(*partition, *epochs, broker, brokers[broker].incarnation, "sim", "trap"))
+
     def committed(self, command: Command) -> None:
         world = self._world
         for operation in command.operations if isinstance(command, ChangeTransactions) and not world.healing else ():
@@ -118,6 +166,9 @@ class TransactionTraps:
                 self._reports[found.transactional_id, PartitionId(operation.topic_id, operation.partition)] = operation
             elif type(operation) is self._deposes_at:
                 self._depose(found.partitions.difference(found.unmarked) or found.unmarked)
+            elif isinstance(operation, EndTransaction) and self._stranded in found.unmarked:
+                world.after(0.0, self._strand_followers, self._stranded)
+                self._stranded = None
             elif is_commit and self._repeats_report:
                 self._repeat_report(found)
             elif self._armed in (*found.partitions, *found.unmarked) and (

@@ -122,7 +122,7 @@ class Worker:
         self.attempt: Attempt | None = None
         workers.started += 1
         self._member, self._member_epoch = b"member-%d" % workers.started, 0
-        self._producer = (-1, -1)
+        self._producer, self._started_at = (-1, -1), 0
         self._sequences: dict[PartitionId, int] = {}
         self._connections: dict[str, Connection] = {}
         self._schedule(0.01, self._run(), None)
@@ -153,8 +153,9 @@ class Worker:
             elif position is None:
                 position = yield from self._read_position(source)
             else:
+                end = position + self._rng.choice((0, 1, 1, 2, 3))
                 attempt = self.attempt = self._world.attempts.begin(
-                    source, position, position + self._rng.choice((0, 1, 1, 2, 3))
+                    source, position, end, self.name, self._producer, self._started_at
                 )
                 outcome = yield from self._transact(attempt)
                 self.attempt, position = None, attempt.end if outcome == "committed" else None
@@ -206,9 +207,11 @@ class Worker:
 
     def _init(self) -> Process:
         timeout_ms = self._rng.choice((500, 1000, 2500))
-        return self._adopt(
-            (yield from self._call(messages.InitTransactionsRequest(self.name, timeout_ms, *self._producer)))
-        )
+        response = yield from self._call(messages.InitTransactionsRequest(self.name, timeout_ms, *self._producer))
+        if isinstance(response, messages.TransactionResponse) and not self._started_at:
+            self._started_at = response.index
+            self._world.attempts.taken_over(self.name, response.index)
+        return self._adopt(response)
 
     def _adopt(self, response: Any) -> bool:
         """Continue with the producer id and epoch of a response. Returns False if it is an error."""
@@ -222,7 +225,7 @@ class Worker:
     def _transact(self, attempt: Attempt) -> Process:
         """Return `committed`, `aborted`, `failed` (a new epoch is needed), `refused` or `handed over`."""
         workers, rng, known = self._workers, self._rng, self._world.partitions()
-        partitions = rng.sample(known, rng.randint(1, min(3, len(known))))
+        partitions = attempt.partitions = rng.sample(known, rng.randint(1, min(3, len(known))))
         if self.protocol == ORIGINAL:
             request = messages.AddPartitionsToTransactionRequest(self.name, *self._producer, self._refs(partitions))
             if isinstance((yield from self._call(request)), FlyqError):

@@ -43,13 +43,22 @@ def golden(name: str) -> bytes:
 
 
 ALL_COMMANDS = WRITER.COMMANDS | WRITER.CLUSTER_COMMANDS | WRITER.GROUP_COMMANDS | WRITER.SECURITY_COMMANDS
-ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS | WRITER.LEVEL_8_COMMANDS
+ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS | WRITER.LEVEL_8_COMMANDS | WRITER.LEVEL_9_COMMANDS
 
 
 @pytest.mark.parametrize("name", sorted(ALL_COMMANDS))
 def test_commands(name: str) -> None:
     assert decode_command(golden(f"command_{name}")) == ALL_COMMANDS[name]
     assert encode_command(ALL_COMMANDS[name]) == golden(f"command_{name}")
+
+
+def test_snapshot_version_9() -> None:
+    image = decode_image(golden("metadata_snapshot_v9"))
+    assert image == WRITER.history_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v9")
+    history = image.transactions.history
+    assert (history.first_topic_id, history.dropped.get(b"other")) == (7, (2, 1, -1, -1))
+    assert [history.markers[3, 1].aborts_end(producer_id, 0) for producer_id in (1, 4)] == [(1, 7), (1, 9)]
 
 
 def test_snapshot_version_8() -> None:

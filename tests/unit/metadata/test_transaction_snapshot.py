@@ -11,6 +11,7 @@ from flyq.metadata.commands import transaction_commands as t
 from flyq.metadata.commands.commands import DeleteTopic, encode_command
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaOffset
 from flyq.metadata.controller import transaction_draft
+from flyq.metadata.image import dropped_ids
 from flyq.metadata.image.transaction_image import TransactionsImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot import checksum
@@ -30,7 +31,6 @@ def random_operation(rng: random.Random, cluster: TransactionCluster) -> t.Trans
         return t.InitProducer(name, cluster.new_id(), 9, owner=rng.choice([b"", b"ann"]))
     producer = name, state.producer_id, state.producer_epoch - (rng.random() < 0.1)
     native = [Commit(group, b"m", 0, 1, 9, [CommittedOffset(*key, 3, previous=0)])] * (rng.random() < 0.3)
-    reports = [t.ReportMarker(name, *key, decision.index) for key, decision in state.unmarked.items()]
     return rng.choice(
         [
             t.AddToTransaction(*producer, [key]),
@@ -38,7 +38,7 @@ def random_operation(rng: random.Random, cluster: TransactionCluster) -> t.Trans
             t.EndTransaction(*producer, True, rng.random() < 0.5, native),
             t.EndTransaction(*producer, False, rng.random() < 0.5),
             rng.choice([t.TimeOutTransaction(name, state.opened), t.ExpireTransactionalId(name, 9_000)]),
-            *reports,
+            *cluster.reports(state),
         ]
     )
 
@@ -48,9 +48,11 @@ def indexes(image: TransactionsImage) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_replay_and_snapshot_agree(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("level", [7, 9])
+def test_replay_and_snapshot_agree(seed: int, level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transaction_draft, "MAX_TRANSACTIONAL_IDS", 5)
-    rng, cluster, incremental = random.Random(seed), TransactionCluster(1), ImageChecksum()
+    monkeypatch.setattr(dropped_ids, "MAX_DROPPED_TRANSACTIONAL_IDS", 3)
+    rng, cluster, incremental = random.Random(seed), TransactionCluster(1, level), ImageChecksum()
     for step in range(150):
         restored, before = MetadataMachine("c"), cluster.image
         restored.restore(cluster.machine.snapshot(), cluster.index)
@@ -60,7 +62,7 @@ def test_replay_and_snapshot_agree(seed: int, monkeypatch: pytest.MonkeyPatch) -
         if step == 140:
             cluster.do(DeleteTopic(cluster.topic_id))
         elif step % 20 == 10:
-            cluster.register(1, level=7, lossy=cluster.keys[:1])
+            cluster.register(1, level=level, lossy=cluster.keys[:1])
         else:
             cluster.run(*(random_operation(rng, cluster) for _ in range(rng.randrange(1, 8))))
         restored.apply(cluster.index, encode_command(cluster.proposed[-1]))

@@ -239,6 +239,30 @@ async def with_missing_markers(rig: Any) -> Producer:
     return producer
 
 
+async def test_a_new_producer_waits_for_all_markers_of_its_predecessor(rig: Any) -> None:
+    predecessor = await with_missing_markers(rig)
+    starting = asyncio.ensure_future(init(rig))
+    for number in range(3):
+        await idle()
+        assert rig.metadata.transaction().producer_epoch > predecessor[2], "the predecessor is fenced at once"
+        assert not starting.done()
+        await report(rig, number)
+    await starting
+
+
+async def test_a_new_producer_is_told_which_partitions_it_waits_for(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    await with_missing_markers(rig)
+    await report(rig, 1)
+    monkeypatch.setattr(transactions, "MARKER_WAIT_SECONDS", 0.01)
+    with pytest.raises(errors.TransactionNotReady, match="orders-0, orders-2;"):
+        await init(rig)
+
+
+async def test_a_new_epoch_for_the_same_producer_does_not_wait(rig: Any) -> None:
+    name, producer_id, epoch = await with_missing_markers(rig)
+    assert (await rig.start(t.InitTransactionsRequest(name, 60_000, producer_id, epoch))).producer_epoch == epoch + 1
+
+
 async def test_adding_partitions_waits_for_their_reports_only(rig: Any) -> None:
     producer = await with_missing_markers(rig)
     adding = rig.start(add(rig, producer, 0, 1))

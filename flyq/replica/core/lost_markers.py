@@ -1,0 +1,95 @@
+"""Decide what a new leader does about transaction markers that its log has lost (T11).
+
+The metadata forgets a decision once its marker is reported, and keeps only the marker's position. A transaction that is
+open in the log may therefore have ended long ago, and the metadata may show a later one of the same producer and epoch.
+
+This broker's metadata is recent enough to tell. It includes this leader's election, so it is newer than the metadata
+against which earlier leaders checked their writes.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.marker_history import NO_POSITION, LogPosition, MarkerHistory
+from flyq.metadata.image.transaction_image import TransactionDecision
+from flyq.model.errors import CorruptLog
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
+from flyq.records.transactions import OpenTransaction
+from flyq.replica.core.store import ReplicaLog
+from flyq.storage.segment.epochs import UNKNOWN_EPOCH
+
+_NO_DECISION = 0
+"""The Raft index in an abort marker that a leader writes on its own, without a decision in the metadata."""
+
+
+class Sweep(NamedTuple):
+    """A marker that a leader writes on its own, and why."""
+
+    decision: TransactionDecision
+    reason: str
+
+
+def check_markers(image: MetadataImage, state: PartitionState, log: ReplicaLog) -> None:
+    """Raise `CorruptLog` if the log lacks a reported marker, although no recovery has accepted that loss."""
+    history = _history(image, state)
+    if history is not None and history.end[0] >= state.recovery_epoch and not _contains(log, history.end):
+        epoch, end = history.end
+        reason = f"it lacks the transaction marker that was committed at offset {end - 1} in leader epoch {epoch}"
+        details = {"offset": min(end - 1, log.log_end_offset), "reason": reason}
+        raise CorruptLog(f"the log of partition {state.id} is damaged: {reason}", details)
+
+
+def sweep(
+    image: MetadataImage, state: PartitionState, log: ReplicaLog, producer_id: int, found: OpenTransaction
+) -> Sweep | None:
+    """Return the marker for a transaction that is open in the log, or None if the metadata will end it."""
+    if found.leader_epoch >= state.leader_epoch:
+        return None  # begun in this leader epoch, under metadata that may be newer than the current image
+    transactions, history, epoch = image.transactions, _history(image, state), found.producer_epoch
+    owner = transactions.of_producer(producer_id)
+    pending = None if owner is None else owner.unmarked.get(state.id)
+    is_pending = pending is not None and pending.producer_id == producer_id
+    abort = TransactionDecision(_NO_DECISION, False, producer_id, epoch)
+
+    def is_lost(end: LogPosition) -> bool:
+        return end > (found.leader_epoch, found.first_offset) and not _contains(log, end)
+
+    if history is None:
+        may_be_aborted = found.leader_epoch < state.recovery_epoch
+    else:
+        may_be_aborted = is_lost(history.aborts_end(producer_id, epoch))
+    if may_be_aborted:
+        if owner is not None and owner.commits_whole_epoch(state.id, producer_id, epoch):
+            return None
+        return Sweep(abort, "its outcome may have been lost in an unclean recovery")
+    if history is not None and is_lost(history.end):
+        if pending is not None and is_pending and pending.producer_epoch == epoch:
+            return None
+        # No reported abort is missing, and no decision is pending. The recovery aborted what was open, so a
+        # transaction that is open now is a later one.
+        commit = TransactionDecision(history.index, True, producer_id, epoch)
+        return Sweep(commit, "its commit marker was lost in an unclean recovery")
+    if is_pending or transactions.admits(state.id, producer_id, epoch):
+        return None
+    return Sweep(abort, "the metadata lacks it")
+
+
+def _history(image: MetadataImage, state: PartitionState) -> MarkerHistory | None:
+    if image.feature_level < TRANSACTION_HISTORY_LEVEL:
+        return None
+    return image.transactions.history.markers_in(state.id)
+
+
+def _contains(log: ReplicaLog, end: LogPosition) -> bool:
+    """Return whether the log has, or has deleted, everything that a leader had up to this position."""
+    if end == NO_POSITION:
+        return True
+    (epoch, offset), epochs = end, log.leader_epochs
+    if offset > log.log_end_offset:
+        return False
+    found = epochs.epoch_at(offset - 1)
+    if found == UNKNOWN_EPOCH:  # the offset is below the log start
+        return not epochs.entries or epochs.entries[0].epoch >= epoch
+    return found == epoch
