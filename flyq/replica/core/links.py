@@ -11,15 +11,16 @@ from collections import deque
 
 import msgspec
 
-from flyq.model.limits import MIB
+from flyq.model.limits import MAX_READ_BATCHES, MIB
+from flyq.records.header import count_batches
 from flyq.replica.core.messages import MAX_ENTRIES, PartitionAck, PartitionPush, PeerFrame
 
 HEARTBEAT_SECONDS = 0.1
 UNREACHABLE_SECONDS = 3.0
 """A peer is unreachable if it has confirmed no frame that was sent within this time (L8)."""
 FRAME_BYTES = MIB
-"""Limits the total size of the pushes in one frame. A peer processes a frame without yielding to its event loop, and
-1 MiB can be 10,000 batches."""
+FRAME_BATCHES = 2 * MAX_READ_BATCHES
+"""Limit the pushes in one frame, because a peer processes a frame without yielding to its event loop."""
 CATCH_UP_BYTES = 8 * MIB
 """Limits the bytes of catch-up pushes in flight to one peer, across all partitions. A catch-up push goes to a replica
 that is neither in the ISR nor proposed for it. Other pushes do not count towards the limit, because busy
@@ -77,9 +78,10 @@ class Link:
         if len(pushes) <= 1 and len(acks) <= MAX_ENTRIES and self._catch_up_framed == self._catch_up_queued:
             return [self._frame(tuple(pushes), tuple(acks), now)]
         while pushes or acks or not result:
-            count, size = 0, 0
+            count = size = batches = 0
             for push in pushes[:MAX_ENTRIES]:
-                if count and size + push.size > FRAME_BYTES:
+                batches += count_batches(push.data, MAX_READ_BATCHES)[0]
+                if count and (size + push.size > FRAME_BYTES or batches > FRAME_BATCHES):
                     break
                 size += push.size
                 count += 1
