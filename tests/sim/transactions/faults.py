@@ -44,6 +44,7 @@ class TransactionFaults(Faults):
             self.recreate_topic: 1,
             traps.late_requests: 0.5,
             traps.late_report: 2,
+            traps.takeover: 2,
             traps.returning_leader: 2,
             traps.absent_follower: 2,
             traps.lost_tail: 0 if world.compacts else 2,

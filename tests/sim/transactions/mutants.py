@@ -86,7 +86,9 @@ MUTANTS = {
         [Edit(TransactionsDraft.fence, "state.producer_epoch + 1", "state.producer_epoch")], ORIGINAL
     ),
     "t2_version_2_keeps_the_epoch": Mutant([Edit(transactions._end, " + operation.version_2", "")], VERSION_2),
-    "t2_a_takeover_does_not_wait": Mutant([Edit(decisions.inherited_markers, "decision.index <= index", "False")]),
+    "t2_a_takeover_does_not_wait": Mutant(
+        [Edit(decisions.inherited_markers, "decision.index <= index", "False")], trap="takeover"
+    ),
     "t2_dropped_ids_forget_their_producer": Mutant(
         [Edit(transactions._create, "not draft.may_resume(name, *previous)", "False")], trap="expired_id"
     ),

@@ -39,6 +39,7 @@ TRAPS = (
     "lost_tail",
     "lost_markers",
     "expired_id",
+    "takeover",
 )
 
 
@@ -50,7 +51,7 @@ class TransactionTraps:
         self._armed: PartitionId | None = None
         self._stranded: PartitionId | None = None
         self._reports: dict[tuple[bytes, PartitionId], ReportMarker] = {}
-        self._repeats_report = False
+        self._repeats_report = self._takes_over = False
         self._deposes_at: type | None = None
 
     def _replicated_partition(self) -> PartitionState | None:
@@ -128,6 +129,21 @@ class TransactionTraps:
         """T2: a transactional id expires while its producers are paused."""
         self._faults.expire_ids()
 
+    def takeover(self) -> None:
+        """T2: a successor starts just after a commit, of which the leaders learn late."""
+        self._takes_over = True
+
+    def _take_over(self, found: TransactionState) -> None:
+        world, self._takes_over = self._world, False
+        for key in sorted(found.unmarked):
+            if (state := world.consensus.image.partition(PartitionId(*key))) is not None and state.leader is not None:
+                world.nodes[state.leader].metadata_stalled_until = world.now + 0.2
+                break
+        for worker in list(world.workers.current):
+            if worker.name == found.transactional_id:
+                world.workers.replace(worker)
+                world.workers.current[worker.slot].name = worker.name
+
     def _strand_followers(self, partition: PartitionId) -> None:
         world = self._world
         state = world.consensus.image.partition(partition)
@@ -169,6 +185,8 @@ class TransactionTraps:
             elif isinstance(operation, EndTransaction) and self._stranded in found.unmarked:
                 world.after(0.0, self._strand_followers, self._stranded)
                 self._stranded = None
+            elif is_commit and self._takes_over:
+                self._take_over(found)
             elif is_commit and self._repeats_report:
                 self._repeat_report(found)
             elif self._armed in (*found.partitions, *found.unmarked) and (
