@@ -167,6 +167,8 @@ class TransactionLoader:
         self._from = transactions_from
         self._log_start = log_start
         self._state = LogTransactions()
+        self._open_in_last_file: Iterable[tuple[int, OpenTransaction]] = ()
+        """Lazy, because each file may list thousands of open transactions and only a segment's last one counts."""
         self.rebuilt: list[str] = []
         """Describes the files that `load` repaired."""
         self.valid_files: set[int] = set()
@@ -195,14 +197,16 @@ class TransactionLoader:
 
     def _load_files(self, segment: Segment, stop: int) -> tuple[int, str]:
         """Load a segment's `.txn` files. Return the offset to replay from, and the reason if a file is invalid."""
-        start = segment.base_offset
+        start, problem = segment.base_offset, ""
         while start < stop:
             end, problem = self._load_file(_path_of(segment, start), start, stop)
             if end == start:
-                return start, problem
+                break
             self.valid_files.add(start)
             start = end
-        return start, ""
+        if start > segment.base_offset:
+            self._state.resume(self._open_in_last_file)
+        return start, problem
 
     def _load_file(self, path: str, base: int, stop: int) -> tuple[int, str]:
         """Load the file that starts at `base`. Return the offset that it reaches, and the reason if it is invalid."""
@@ -223,7 +227,7 @@ class TransactionLoader:
             return base, f"{path} cannot be read: {error}"
         except (CorruptState, ValueError) as error:
             return base, str(getattr(error, "message", error))
-        self._state.resume((row[0], OpenTransaction(*row[1:])) for row in saved.open)
+        self._open_in_last_file = ((row[0], OpenTransaction(*row[1:])) for row in saved.open)
         self._state.continue_after(saved)
         return end, ""
 
