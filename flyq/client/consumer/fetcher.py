@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from flyq.client.cluster.cluster import Cluster
@@ -19,6 +19,7 @@ from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership_err
 from flyq.client.cluster.metadata import PartitionView
 from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchEntry, FetchPlan, FetchState, PartitionState
 from flyq.client.consumer.position_resolver import PositionResolver
+from flyq.client.consumer.response_size import ResponseSize
 from flyq.client.settings import ConsumerSettings
 from flyq.model.errors import (
     ConnectionLost,
@@ -40,6 +41,7 @@ from flyq.protocol import apis
 _NEVER = float("inf")
 _NO_DATA = memoryview(b"")
 _FAILURE_LOG_INTERVAL = 1.0
+_YIELD_SECONDS = 0.02
 _SMALL_RESPONSE = 16 * 1024
 """After a response of up to this many bytes, the next fetch is sent only once a waiting application has received the
 records, which lowers latency."""
@@ -73,6 +75,9 @@ class Fetcher:
         self._reset_policy = RESET_POLICIES[settings.auto_offset_reset]
         self._watch = cluster.watch
         self._request_seconds = cluster.settings.request_timeout_ms / 1000
+        self.response_size = ResponseSize(self._request_seconds / 4)
+        self.yields_to: Callable[[], bool] | None = None
+        """If set, slow fetches are sent only once the buffer is empty and this function returns False."""
         self._loop = asyncio.get_running_loop()
         self._fetches: dict[_Fetch, None] = {}
         self._timer: asyncio.Handle | None = None
@@ -174,13 +179,23 @@ class Fetcher:
         now = self._loop.time()
         for fetch in [f for f in self._fetches if f.deadline <= now]:
             del self._fetches[fetch]
+            self.response_size.timed_out()
             fetch.connection.abort()  # its pending requests fail with ConnectionLost
         self._check_overdue(now)
         if self._cache_version != self._cluster.cache.version:
             self._cache_version = self._cluster.cache.version
             self.state.leaders_changed()
+        if self._must_yield():
+            self._set_timer(now, now + _YIELD_SECONDS)
+            return
         self._send_full_fetches(now)
         self._set_timer(now, self._send_incremental_fetches(now))
+
+    def _must_yield(self) -> bool:
+        if self.yields_to is None or not self.response_size.is_slow:
+            return False
+        has_buffered = any(state.buffered and not state.paused for state in self.state.partitions.values())
+        return has_buffered or self.yields_to()
 
     def _send_full_fetches(self, now: float) -> None:
         leaderless: list[PartitionState] = []
@@ -299,6 +314,7 @@ class Fetcher:
             broker, connection, plan, now, due_at + self._watch.suspect_seconds, due_at + self._request_seconds
         )
         self._fetches[fetch] = None
+        plan.request.max_bytes = min(plan.request.max_bytes, max(self.response_size.limit, plan.request.min_bytes))
         future = connection.start_call(apis.FETCH, plan.request)
         future.add_done_callback(functools.partial(self._on_response, fetch))
 
@@ -351,6 +367,8 @@ class Fetcher:
             response, payload = future.result()
             if isinstance(response, FetchResponse) and self._matches_request(fetch.plan, response, payload):
                 self._apply_response(fetch, response, payload)
+                if payload:
+                    self._measure(fetch, len(payload))
                 if self._waiters and 0 < len(payload) <= _SMALL_RESPONSE:
                     self._wake()
                     self._send_due = True
@@ -362,6 +380,12 @@ class Fetcher:
             self._fail(fetch, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
         self.send_fetches()
         self._wake()
+
+    def _measure(self, fetch: _Fetch, size: int) -> None:
+        request, now = fetch.plan.request, self._loop.time()
+        may_have_waited = fetch.plan.session is not None or size < request.max_bytes // 16 or request.min_bytes > 1
+        seconds = max(0.0, now - fetch.sent_at - may_have_waited * request.max_wait_ms / 1000)
+        self.response_size.received(size, seconds + max(0.0, fetch.connection.throttled_until - now))
 
     @staticmethod
     def _matches_request(plan: FetchPlan, response: FetchResponse, payload: memoryview) -> bool:

@@ -11,11 +11,13 @@ from flyq.model.limits import KIB
 
 INITIAL_BYTES = 32 * KIB
 _MIN_STEP_BYTES = 256 * KIB
-_STEPS = 4
+_MIN_STEP_SECONDS = 0.05
 _MIN_WRITE_SECONDS = 2.5
 """Short enough for a slowed run to stop within the default `close_timeout_ms`."""
 _MAX_WRITE_SECONDS = 10.0
 _SLOW_TRANSACTIONS_PER_PROBE = 8
+_INSTANT_SECONDS = 0.25
+"""Until the first probe, a transaction that took no longer than this is taken as the overhead."""
 _OVERRUN = 1.25
 """A transaction that takes this many times longer than planned shows that the conditions have changed."""
 _DECAY = 0.9
@@ -32,10 +34,12 @@ class Pacing:
         self._growth = 4 if timeout >= 10 else 2
         self._budget = float(INITIAL_BYTES)
         self._overhead = 0.0
+        self._rate = 0.0
+        """Bytes per second in the latest transaction that was large enough to show it."""
         self._slow_transactions = 0
         self._probes = False
-        self._before_probe: tuple[int, float] | None = None
-        """The size and duration of the transaction that caused the probe."""
+        self._before_probe: tuple[int, float, float] | None = None
+        """The size and duration of the transaction that caused the probe, and the budget if it had been fast."""
 
     @property
     def budget(self) -> int:
@@ -50,7 +54,8 @@ class Pacing:
     @property
     def step_bytes(self) -> int:
         """How much to write before waiting for acknowledgements, so that a new bottleneck delays only that much."""
-        return max(_MIN_STEP_BYTES, self.budget // _STEPS)
+        seconds = max(_MIN_STEP_SECONDS, 2 * self._overhead)
+        return max(_MIN_STEP_BYTES, int(min(self._rate * seconds, self._budget / 2)))
 
     @property
     def max_seconds(self) -> float:
@@ -68,21 +73,31 @@ class Pacing:
         if size and self._probes:
             self._overhead, self._slow_transactions, self._probes = seconds, 0, False
             if self._before_probe is not None:  # the new overhead may explain why that transaction was slow
-                size, seconds = self._before_probe
-                self._budget = max(self._budget, size / max(self._load(seconds), 1 / self._growth))
+                size, seconds, wanted = self._before_probe
+                self._budget = max(self._budget, size / max(self._load(seconds), size / wanted))
+                self._measure_rate(size, seconds)
             return
         growth = self._growth if is_full else 2
         kept = self._budget if is_full else max(_DECAY * self._budget, min(self._budget, INITIAL_BYTES))
         self._budget = max(kept, growth * size)
         if not size:
             return
+        if not self._overhead and seconds <= _INSTANT_SECONDS:
+            self._overhead = seconds
         self._overhead = min(self._overhead, seconds)
+        previous_rate = self._rate
+        self._measure_rate(size, seconds)
         load = self._load(seconds)
         if load * growth > 1:
+            self._before_probe = size, seconds, self._budget
             self._budget = min(self._budget, size / load)
             self._slow_transactions += 1
-            self._probes = load > _OVERRUN or self._slow_transactions >= _SLOW_TRANSACTIONS_PER_PROBE
-            self._before_probe = size, seconds
+            has_changed = load > _OVERRUN or self._rate < previous_rate / 2 or not self._overhead
+            self._probes = has_changed or self._slow_transactions >= _SLOW_TRANSACTIONS_PER_PROBE
+
+    def _measure_rate(self, size: int, seconds: float) -> None:
+        if size >= min(_MIN_STEP_BYTES, self._budget / 8):
+            self._rate = size / max(seconds - self._overhead, seconds / 4, 1e-6)
 
     def _load(self, seconds: float) -> float:
         """Return the fraction of the planned duration that a transaction took, both without the overhead."""

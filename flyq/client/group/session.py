@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -31,6 +31,8 @@ _TOO_MANY_TOPICS = f"a group member can subscribe to at most {MAX_SUBSCRIBED_TOP
 _LISTENER_DELAY = 0.3
 """Seconds from the end of `join` to the first call of the rebalance listener, unless records are requested earlier. The
 delay lets `with ... as consumer` bind its variable before the listener, possibly in another thread, uses it."""
+_MAX_RESPONSE_SECONDS = 1.0
+_RESPONSES_PER_TRANSACTION = 10
 _COMMIT_FRACTION = 0.7
 """The fraction of the close timeout for the rebalance listener and the final commit. The rest is for leaving."""
 
@@ -288,6 +290,12 @@ class GroupSession:
             await asyncio.sleep(seconds)
 
     # -- commits ---------------------------------------------------------------------------------------------
+
+    def share_connections(self, transaction_timeout: float, is_busy: Callable[[], bool] = lambda: False) -> None:
+        """Keep a transaction's requests from timing out behind fetches, which use the same connections and quota."""
+        size = self._fetcher.response_size
+        size.max_seconds = min(_MAX_RESPONSE_SECONDS, transaction_timeout / _RESPONSES_PER_TRANSACTION)
+        self._fetcher.yields_to = is_busy
 
     def set_undecided(self, error: FlyqError | None, *, for_good: bool = False) -> None:
         """Stop delivering records and fail commits with `error`. If `error` is None, resume delivery and commits.

@@ -16,6 +16,7 @@ from flyq.client.producer.delivery_errors import report_failed_batches, warn_of_
 from flyq.client.producer.failover import Failover, InFlightProduce
 from flyq.client.producer.identity import IdentitySource
 from flyq.client.producer.queues import PartitionQueue
+from flyq.client.producer.request_size import RequestSize
 from flyq.client.producer.topics import Topics
 from flyq.client.settings import ProducerSettings
 from flyq.host.filesystem import Buffer
@@ -90,7 +91,7 @@ class Sender:
         self._accumulator = accumulator
         self._acks = settings.acks_number
         self._max_in_flight = settings.max_in_flight
-        self._max_request_bytes = settings.max_request_bytes
+        self._request_size = RequestSize(settings.max_request_bytes, cluster.settings.request_timeout_ms / 1000)
         self._timeout_ms = cluster.settings.request_timeout_ms
         self._on_done = on_done
         sequencer = accumulator.sequencer
@@ -287,6 +288,7 @@ class Sender:
         while index < len(queues):
             # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
             backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT_BYTES
+            backed_up = backed_up or (broker_requests.in_flight > 0 and self._request_size.is_reduced)
             if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[index:])
                 self._failover.on_in_flight_limit(queues[index:], broker_id)
@@ -302,7 +304,7 @@ class Sender:
         now: float,
     ) -> int:
         """Send one request with as many of `queues[index:]` as fit. Returns the index of the first remaining queue."""
-        room = min(self._max_request_bytes, connection.hello.max_payload)
+        room = min(self._request_size.limit, connection.hello.max_payload)
         partitions: list[ProducePartition] = []
         payload: list[Buffer] = []
         included: list[PartitionQueue] = []
@@ -356,8 +358,8 @@ class Sender:
         message: ProduceRequest,
         payload: list[Buffer],
     ) -> None:
-        connection = request.connection
-        on_done = functools.partial(self._on_response, broker_requests, request) if self._acks else None
+        connection, size = request.connection, sum(map(len, payload))
+        on_done = functools.partial(self._on_response, broker_requests, request, size) if self._acks else None
         connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0, on_done=on_done)
         broker_requests.in_flight += 1
         if self._acks == 0:
@@ -406,10 +408,14 @@ class Sender:
         self,
         broker_requests: InFlightRequests,
         request: InFlightProduce,
+        size: int,
         future: asyncio.Future[tuple[Message, memoryview]],
     ) -> None:
         self._requests.pop(request, None)
         error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
+        now = self._loop.time()
+        if error is None or now >= request.deadline:
+            self._request_size.completed(size, now - request.sent_at)
         if error is None:
             response = future.result()[0]
             if isinstance(response, ProduceResponse) and len(response.partitions) == len(request.queues):

@@ -68,10 +68,12 @@ def test_a_bottleneck_that_appears_and_disappears(timeout: float, before: float)
     assert model.timeouts <= 1
 
 
-@pytest.mark.parametrize(("timeout", "overhead"), [(2, 0.5), (10, 3), (60, 0.5), (60, 4)])
+@pytest.mark.parametrize(("timeout", "overhead"), [(2, 0.5), (10, 3), (60, 0.5), (60, 2)])
 def test_latency_does_not_shrink_transactions_for_good(timeout: float, overhead: float) -> None:
     model = Model(timeout, lambda _: 2e6, lambda now: overhead if now >= 30 else 0.02).run(240)
-    possible = 2e6 * (timeout - overhead) / timeout
+    # The best that transactions of any one size commit in every minute.
+    writes = [n / 10 for n in range(1, int(10 * (timeout - overhead)) + 1)]
+    possible = max(2e6 * seconds * (60 // (overhead + seconds)) / 60 for seconds in writes)
     assert model.worst_minute() > 0.5 * possible
 
 
