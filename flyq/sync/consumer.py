@@ -275,7 +275,8 @@ class Consumer(Generic[K, V]):
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or the consumer has no group.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
-            TransactionAborted: With `exactly_once`: the brokers permanently rejected a record or an offset.
+            TransactionAborted: With `exactly_once`: an offset was rejected, or the output of the record that
+                `details` names cannot be written and was not sent to the dead-letter topic.
             OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """

@@ -10,10 +10,10 @@ from types import TracebackType
 from typing import Literal
 
 from flyq.client.arguments import wrong_type
-from flyq.client.producer.transaction import ChosenOffsets
+from flyq.client.producer.misuse import ALREADY_OPEN, misuse
+from flyq.client.producer.transaction import ChosenOffsets, enclosing_sync_block
 from flyq.client.producer.transaction import Transaction as AsyncTransaction
-from flyq.client.producer.transactional import ALREADY_OPEN, NO_TRANSACTION
-from flyq.model.errors import BufferFull, UsageError
+from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
 from flyq.sync.deadline import seconds_left
 from flyq.sync.delivery import Inbox
 from flyq.sync.wrappers import same_doc
@@ -25,7 +25,10 @@ class SendGate:
     Records are queued for the asyncio producer, so without this gate a record could reach it in a later transaction.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, refuse: Callable[[], FlyqError]) -> None:
+        self.is_aborted = False
+        """Whether the block is still running after its `abort()`."""
+        self._refuse = refuse
         self.in_use = threading.Lock()
         """Held from the start of a transaction's block to its end."""
         self._changed = threading.Condition()
@@ -34,7 +37,7 @@ class SendGate:
         self._calls = 0
 
     def open(self, on_failure: Callable[[BaseException], None]) -> None:
-        self._on_failure, self._is_open = on_failure, True
+        self._on_failure, self._is_open, self.is_aborted = on_failure, True, False
 
     def close(self) -> None:
         with self._changed:
@@ -48,8 +51,10 @@ class SendGate:
 
     def __enter__(self) -> None:
         with self._changed:
+            if self.is_aborted:
+                raise TransactionAborted("abort() was called, so the rest of the transaction's block cannot send")
             if not self._is_open:
-                raise UsageError(NO_TRANSACTION)
+                raise self._refuse()
             self._calls += 1
 
     def __exit__(
@@ -77,6 +82,8 @@ class Transaction:
         self._inbox = inbox
         self._background = inbox.background
         self._gate = gate
+        self._is_entered = False
+        self._outer_block: AsyncTransaction | None = None
 
     @property
     def state(self) -> Literal["open", "committed", "aborted", "unknown"]:
@@ -91,9 +98,25 @@ class Transaction:
         start()
         self._background.run_function(self._inner.add_offsets, inner, offsets)
 
+    def abort(self) -> None:
+        """Abort the transaction and rewind its consumers. Leaving the block then commits nothing and raises nothing.
+
+        Later sends in the block raise `TransactionAborted`. Repeated calls do nothing.
+
+        Raises:
+            UsageError: The block has not been entered, or the transaction has committed or is committing.
+        """
+
+        async def abort() -> None:
+            await self._inner.abort()
+
+        if self._is_entered:
+            self._gate.is_aborted = True
+        self._background.run(abort)
+
     def __enter__(self) -> Transaction:
         if not self._gate.in_use.acquire(blocking=False):
-            raise UsageError(ALREADY_OPEN)
+            raise misuse(ALREADY_OPEN)
         try:
             self._gate.wait_for_sends()  # sends of an earlier, aborted transaction may still be in progress
             self._background.run_cancellable(self._begin, lambda _: self._inner._abort(TimeoutError()))
@@ -104,6 +127,8 @@ class Transaction:
                 self._gate.in_use.release()
             raise
         self._gate.open(lambda error: self._background.call_soon(partial(self._inner._fail, error)))
+        self._is_entered, self._outer_block = True, enclosing_sync_block.get()
+        enclosing_sync_block.set(self._inner)
         return self
 
     async def _begin(self) -> None:
@@ -114,8 +139,13 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._gate.close()
+        aborted, self._gate.is_aborted, self._is_entered = self._gate.is_aborted, False, False
+        enclosing_sync_block.set(self._outer_block)
+        self._outer_block = None
         try:
-            if error is None:
+            if error is None and aborted:  # `abort` may have been interrupted before it reached the loop
+                self._abort(TransactionAborted("abort() was called"))
+            elif error is None:
                 self._gate.wait_for_sends()
                 self._background.run(self._commit)
             elif isinstance(error, Exception):

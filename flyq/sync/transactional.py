@@ -32,7 +32,7 @@ class TransactionalProducer(Producer[Any, Any]):
     ) -> None:
         super().__init__(client, factory)
         self._serializer = serializer
-        self._gate = SendGate()
+        self._gate = SendGate(lambda: self._transactional._refuse_send())
 
     def _claim(self) -> AsyncTransactionalProducer:
         """Return the asyncio producer and mark it as used, so that a forked child cannot reconnect and fence it."""

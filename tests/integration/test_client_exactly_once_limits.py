@@ -136,7 +136,7 @@ async def test_without_a_dead_letter_the_error_names_the_record(
 ) -> None:
     with pytest.raises(e.TransactionAborted, match="in-1 offset 68") as raised:
         await work(client, lambda n: {"key": None} if n == 137 else {}, **options)
-    assert raised.value.details == {"topic": "in", "partition": 1, "offset": 68, "error": "RejectedByValidator"}
+    assert [raised.value.details[name] for name in ("topic", "partition", "offset")] == ["in", 1, 68]
     assert isinstance(raised.value.__cause__, e.RejectedByValidator)
     assert (await client.admin.group_offsets("g"))[flyq.TopicPartition("in", 1)].offset == 68
     await work(client, padded(3))

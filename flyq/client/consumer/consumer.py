@@ -611,7 +611,7 @@ class Consumer(Generic[K, V]):
             OffsetConflict: Another consumer committed to a manually assigned partition.
             RequestTimedOut: The outcome is unknown.
             OffsetOutOfRange: An offset is past the end of its partition. Nothing was committed.
-            UsageError: An offset or its metadata is invalid. Nothing was committed.
+            UsageError: An offset or its metadata is invalid, or a transaction is open. Nothing was committed.
         """
         raise _group_required("commit")
 
@@ -671,7 +671,8 @@ class Consumer(Generic[K, V]):
             UnknownTopic: The dead-letter topic does not exist. No record has been handled.
             UsageError: An argument is invalid, or `run` is already active.
             FencedProducer: With `exactly_once`: a newer producer has the same `transactional_id`.
-            TransactionAborted: With `exactly_once`: the brokers permanently rejected a record or an offset.
+            TransactionAborted: With `exactly_once`: an offset was rejected, or the output of the record that
+                `details` names cannot be written and was not sent to the dead-letter topic.
             OutcomeUnknown: With `exactly_once`: the last commit is not confirmed.
             FlyqError: As `getmany`.
         """

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from types import TracebackType
 from typing import Any
 
@@ -33,10 +34,12 @@ from flyq.client.group.offsets import (
     offsets_to_verify,
     raise_if_lost,
 )
+from flyq.client.group.returned import Returned
 from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.options import Ordering
+from flyq.client.producer.misuse import misuse
 from flyq.client.producer.producer import NOT_TRANSACTIONAL, Producer
 from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
@@ -245,6 +248,7 @@ class GroupConsumer(Consumer[K, V]):
                     super().seek(tp, owned.state.moved_to)
                 owned.record_seek(owned.state.moved_to)
                 assignments.processing.pop(owned, None)
+                self._offsets_for_transactions.returned = None
 
     # -- offsets ------------------------------------------------------------------------------------------
 
@@ -253,7 +257,8 @@ class GroupConsumer(Consumer[K, V]):
         self._cluster.check_loop()
         session = self._session
         if session.committer.redirect is not None:
-            raise UsageError("commit() cannot be used while run(exactly_once=...) is active, which commits the offsets")
+            raise misuse("commit() cannot be used while run(exactly_once=...) is active, which commits the offsets")
+        self._offsets_for_transactions.check_plain_commit(has_offsets=bool(offsets))
         to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:
@@ -454,6 +459,7 @@ class GroupConsumer(Consumer[K, V]):
             raise UsageError("cannot read records while run() is active")
         self._session.finish()
         self._offsets_for_transactions.rewound = False
+        self._offsets_for_transactions.returned = None
         if self._session.conflict is not None:
             self._session.check()
 
@@ -468,11 +474,17 @@ class GroupConsumer(Consumer[K, V]):
 
     def _deliver(self, collected: _Records) -> _Records:
         deliverable: _Records = {}
-        for owned, records in self._still_assigned(collected).items():
+        assigned = self._still_assigned(collected)
+        count = 0
+        for owned, records in assigned.items():
             assert owned.tp is not None
             self._mark_delivered(owned, records[0].offset, records[-1])
             deliverable[owned.tp] = records
-        return deliverable
+            count += len(records)
+        if count <= 1 or self._session.auto_commits:  # a consumer that commits automatically joins no transaction
+            return deliverable
+        returned = self._offsets_for_transactions.returned = Returned(assigned, count)
+        return returned.watch_dict(deliverable)
 
     def _rewind_undelivered(self, tp: TopicPartition, offset: int) -> None:
         session = self._session
@@ -506,7 +518,20 @@ class GroupConsumer(Consumer[K, V]):
             tp: OffsetAndMetadata(records[-1].offset + 1, "", records[-1].leader_epoch)
             for tp, records in collected.items()
         }
-        return ConsumerBatch([r for records in collected.values() for r in records], offsets, self.commit)
+        source = self._offsets_for_transactions
+        joined: list[AnyRecord] = []
+        for records in collected.values():
+            joined += records[:]  # a slice is a plain list, which is faster to append
+        commit = partial(self._commit_batch, source.rewinds)
+        return ConsumerBatch(joined if source.returned is None else source.returned.watch_list(joined), offsets, commit)
+
+    async def _commit_batch(self, rewinds: int, offsets: Offsets) -> None:
+        if rewinds != self._offsets_for_transactions.rewinds:
+            raise misuse(
+                "an aborted transaction has rewound the consumer since it returned this batch, so committing the batch "
+                "would skip its records; to skip them on purpose, seek() past them"
+            )
+        await self.commit(offsets)
 
     async def _next_chunk(self, deadline: float | None) -> Chunk | None:
         session = self._session

@@ -27,7 +27,8 @@ from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
 from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
-from flyq.client.producer.transaction import Transaction
+from flyq.client.producer.misuse import NOT_AWAITED, misuse
+from flyq.client.producer.transaction import Transaction, is_temporary_cause
 from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
 from flyq.model import errors
@@ -46,23 +47,6 @@ _READY_TRANSACTIONS = 4
 """Polling pauses once the ready output fills this many transactions, because a stop or a rebalance may drop it."""
 _DRAIN_FRACTION = 0.6
 """The fraction of `close_timeout_ms` that a stop or a revocation spends on committing the remaining output."""
-
-_TEMPORARY_CAUSES = (
-    errors.CommitFailed,
-    errors.DeliveryTimeout,
-    errors.DeliveryUnknown,
-    errors.FencedMember,
-    errors.FencedProducer,
-    errors.InvalidTransactionState,
-    errors.NotOwner,
-    errors.OutOfOrderSequence,
-    errors.StaleMemberEpoch,
-    errors.StorageFailed,
-    errors.UnknownMember,
-    errors.UnknownProducer,
-    errors.UnknownTransactionalId,
-)
-"""After an abort with one of these causes, the records are handled again. Other errors would recur."""
 
 
 class ExactlyOnceRunner(Runner):
@@ -95,10 +79,12 @@ class ExactlyOnceRunner(Runner):
         self._max_output_bytes = producer.settings.buffer_memory
         timeouts = producer.settings.transaction_timeout_ms, producer.settings.delivery_timeout_ms
         self._pacing = Pacing(min(*timeouts, producer._cluster.settings.request_timeout_ms) / 1000)
+        self._is_writing = False
         self._rejections = Rejections()
         self._has_dead_letters = False
         self._output_taken = asyncio.Event()
         self._transaction: Transaction | None = None
+        self._output = Output()
         self._commit_due = asyncio.Event()
         self._commit_waiters: list[tuple[asyncio.Future[None], float]] = []
         """The callers of `_commit_now`, each with the time by which it wants to continue."""
@@ -131,7 +117,9 @@ class ExactlyOnceRunner(Runner):
             current_attempt.reset(token)
         if attempt.error is not None:
             raise attempt.error
-        attempt.on_late_send = self._on_late_send
+        if attempt.unstarted:
+            self._stop_without_committing(misuse(NOT_AWAITED))
+        attempt.on_late_send = self._on_lost_output
         if sends:
             if attempt.unchecked:
                 await self._holder.check(attempt)
@@ -151,13 +139,19 @@ class ExactlyOnceRunner(Runner):
                 async with asyncio.timeout(COMMIT_INTERVAL):
                     await self._output_taken.wait()
 
-    def _on_late_send(self, error: FlyqError) -> None:
-        """End the run without another commit, which could cover a record that lacks this output. Thread-safe."""
-        if asyncio._get_running_loop() is not self._loop:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._on_late_send, error)
-        elif self._commit_task is not None and self._commit_task.cancel():
+    def _stop_without_committing(self, error: FlyqError) -> None:
+        """End the run without another commit, which could cover a record that lacks some output."""
+        if self._commit_task is not None and self._commit_task.cancel():
             self._error = self._error or error
+
+    def _on_stray_send(self, error: FlyqError) -> None:
+        """Stop if the send may be part of the output of a record that can still be kept from committing."""
+        assignments, transaction = self._session.assignments, self._transaction
+        decided = self._output.offsets if transaction is not None and not transaction._is_open else {}
+        if any(owned.running_count for owned in assignments.by_key.values()) or any(
+            decided.get(owned) != offset for owned, offset in assignments.offsets_to_commit().items()
+        ):
+            self._stop_without_committing(error)
 
     async def _send_dead_letter(
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
@@ -199,10 +193,16 @@ class ExactlyOnceRunner(Runner):
 
     def _start_committing(self) -> None:
         self._producer._stop_run = self.stop
+        self._producer._on_stray_send = partial(self._call_in_loop, self._on_stray_send)
+        self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000, self._has_work)
         self._set_auto_commits(True)  # so that a commit is requested before a revoked partition is released
         self._session.committer.redirect = self._commit_now
         self._commit_task = self._cluster.spawn(self._commit_loop(), "flyq-exactly-once")
         self._commit_task.add_done_callback(self._on_commits_ended)
+
+    def _has_work(self) -> bool:
+        """Whether output is being produced or written."""
+        return self._is_writing or bool(self._backlog) or self._outputs.size > self._outputs.held_size
 
     async def _commit_now(self) -> None:
         """Wait until the records that have finished so far are committed or rewound, or too many to wait for."""
@@ -234,7 +234,9 @@ class ExactlyOnceRunner(Runner):
             transaction = self._transaction = await self._begin()
             self._commit_due.clear()
             waiters, started = len(self._commit_waiters), self._loop.time()
+            self._is_writing = True
             has_more = await self._run_transaction(transaction)
+            self._is_writing = False
             now = self._loop.time()
             if has_more:
                 next_end = now + (now - started)
@@ -262,7 +264,8 @@ class ExactlyOnceRunner(Runner):
 
     async def _run_transaction(self, transaction: Transaction) -> bool:
         """Write and commit ready output. Return whether some remains. Raises if the run cannot continue."""
-        output, started = Output(), self._loop.time()
+        output = self._output = Output()
+        started = self._loop.time()
         try:
             await self._write(transaction, output)
         except Exception as error:
@@ -327,11 +330,11 @@ class ExactlyOnceRunner(Runner):
             raise failure from cause
         if isinstance(cause, _TooManyRejections):
             pass
-        elif write_failed and isinstance(cause, FlyqError) and output.records and not _is_temporary(cause):
+        elif write_failed and isinstance(cause, FlyqError) and output.records and not is_temporary_cause(cause):
             await self._on_rejection(output, cause)
         elif failure.details.get("cause") == "timeout" or isinstance(cause, errors.DeliveryTimeout):
             await self._on_timeout(output, failure, cause)
-        elif _is_temporary(cause):
+        elif is_temporary_cause(cause):
             message = f"{failure.message}; its records are handled again"
             self._cluster.events.emit("commit_failed", message, error=type(cause).__name__)
             self._rewind()
@@ -394,7 +397,7 @@ class ExactlyOnceRunner(Runner):
                 f"{owned.tp} offset {entry.offset}: its output cannot be written: {cause.message}; "
                 f"{note + ', and ' if note else ''}the record is not committed",
                 {"topic": owned.tp.topic, "partition": owned.tp.partition, "offset": entry.offset}
-                | {"error": type(cause).__name__},
+                | {"error": type(cause).__name__, "retriable": False},
             )
             self._error.__cause__ = cause
         self._outputs.stops_at_rejections = True
@@ -423,7 +426,8 @@ class ExactlyOnceRunner(Runner):
             transaction._on_outcome = self._restore_consumer
         else:
             self._restore_consumer()
-        self._session.committer.redirect = self._producer._stop_run = None
+        self._session.committer.redirect = self._producer._stop_run = self._producer._on_stray_send = None
+        self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000)
         self._set_auto_commits(self._auto_committed)
 
     def _restore_consumer(self) -> None:
@@ -442,12 +446,6 @@ class _TooManyRejections(Exception):
 def _without_traceback(error: FlyqError) -> FlyqError:
     """Copy an error for a `RecordOutput`, which the garbage collector does not track and which must form no cycle."""
     return type(error)(error.message, error.details)
-
-
-def _is_temporary(cause: BaseException | None) -> bool:
-    return isinstance(cause, _TEMPORARY_CAUSES) or (
-        isinstance(cause, FlyqError) and (cause.retriable or errors.may_be_written(cause))
-    )
 
 
 class _ContextExecutor(Executor):

@@ -17,7 +17,8 @@ import signal
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -31,11 +32,12 @@ from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.dead_letters import DeadLetters
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
+from flyq.client.producer.misuse import affects_every_record, stop_current_run
 from flyq.client.records import ConsumerRecord, Handler
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
 from flyq.host.clock import boot_time
-from flyq.model.errors import ClientClosed, HandlerFailed, UndecodableRecord, UsageError
+from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UndecodableRecord, UsageError
 
 _RECHECK_SECONDS = 0.05
 """How often to check again whether a partition's records may be handled, such as after the session expired."""
@@ -115,6 +117,8 @@ class Runner:
         if settings.executor is not None:
             if inspect.iscoroutinefunction(handler):
                 raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
+            if isinstance(settings.executor, ThreadPoolExecutor):
+                handler = partial(self._call_in_thread, handler)
             handler = partial(user_code.call_in, settings.executor, handler)
         if settings.deserializer is not None:
             handler = partial(settings.deserializer.call, handler)
@@ -133,6 +137,7 @@ class Runner:
         self._pass: _Pass | None = None
         self._pass_scheduled = False
         self._context = copy_context()
+        self._context.run(stop_current_run.set, self._on_lost_output)
         self._handler_start_times: dict[_Item, float] = {}
         self._capacity_freed = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -200,6 +205,33 @@ class Runner:
         for task in self._tasks:
             # Defer the cancellation, because a task that is cancelled before it starts skips its `finally` blocks.
             self._loop.call_soon(task.cancel)
+
+    def _call_in_thread(self, handler: Handler[Any, Any], record: ConsumerRecord) -> Any:
+        token = stop_current_run.set(self._on_lost_output)
+        try:
+            return handler(record)
+        finally:
+            stop_current_run.reset(token)
+
+    def _on_lost_output(self, error: FlyqError) -> None:
+        """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
+        self._call_in_loop(self._stop_without_committing, error)
+
+    def _call_in_loop(self, function: Callable[[FlyqError], None], error: FlyqError) -> None:
+        if asyncio._get_running_loop() is self._loop:
+            function(error)
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(function, error)
+
+    def _stop_without_committing(self, error: FlyqError) -> None:
+        """End the run, and commit none of the records that are in flight."""
+        if not self._ended.is_set():
+            self._error = self._error or error
+            for owned in self._session.assignments.by_key.values():
+                owned.sync_with_tracker()
+                owned.tracker = None
+            self._abort()
 
     def _on_sigterm(self) -> Callable[[], None] | None:
         """Stop on SIGTERM, unless the application has its own handler. Return a function that undoes this, or None."""
@@ -483,6 +515,8 @@ class Runner:
                     raise _Stopped from error  # the partition's next owner gets the record
                 undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
                 if undecodable or not self._settings.retry.may_follow(attempt, error):
+                    if affects_every_record(error):
+                        raise
                     await self._send_dead_letter(item.tracker, item.record, attempt, error)
                     return
                 self._handler_start_times.pop(item, None)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
 
 from flyq.client.arguments import is_partition, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -16,8 +18,16 @@ from flyq.client.group.offsets import (
     offsets_to_verify,
     raise_if_lost,
 )
+from flyq.client.group.returned import Returned
 from flyq.client.group.session import GroupSession
-from flyq.client.producer.transaction import ChosenOffsets
+from flyq.client.producer.misuse import misuse
+from flyq.client.producer.transaction import (
+    ChosenOffsets,
+    Transaction,
+    TransactionOwner,
+    enclosing_sync_block,
+    enclosing_transactions,
+)
 from flyq.client.records import OffsetAndMetadata
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionLimitReached, UsageError
 from flyq.model.ids import TopicPartition
@@ -27,12 +37,21 @@ from flyq.model.messages.offset import OffsetCommitRequest
 Offsets = dict[AssignedPartition, OffsetAndMetadata]
 EndOffsets = Callable[[Iterable[TopicPartition]], Awaitable[dict[TopicPartition, int]]]
 
+_PLAIN_COMMIT = (
+    "commit() inside a transaction stores the offsets even if the transaction aborts; remove it and use "
+    "transaction.add_offsets(consumer), or call it after the block"
+)
+_WHOLE_POLL = (
+    "add_offsets(consumer) commits every record that the consumer has returned. Handle them all in one transaction, or "
+    "pass the offsets of each: add_offsets(consumer, {partition: record.offset + 1})"
+)
+
 
 class OffsetCommit:
     """The offsets of one consumer in one transaction. Raises `CommitFailed` if a `required` partition was lost.
 
     The member ID and epoch are read once, so the brokers refuse the commit if a partition is reassigned later (O1).
-    With `finish`, the records that the application has received count as processed once they are committed.
+    `on_commit` is called once the offsets are committed, before they are marked so.
     """
 
     def __init__(
@@ -42,17 +61,20 @@ class OffsetCommit:
         offsets: Offsets,
         required: Collection[AssignedPartition],
         *,
-        finish: bool = False,
+        on_commit: Callable[[], None] | None = None,
     ) -> None:
         self._cluster = cluster
         self._session = session
-        self._finish = finish
+        self._on_commit = on_commit
         self._identity = session.committer.identity({*offsets, *required})
         lost = {o for o in (*offsets, *required) if o.is_removed or o.key not in self._identity.still_owned}
         raise_if_lost([owned.tp for owned in required if owned in lost and owned.tp is not None])
         self._offsets = {owned: offset for owned, offset in offsets.items() if owned not in lost}
         if len(self._offsets) > MAX_COMMIT_ENTRIES:
-            raise TransactionLimitReached(f"a transaction can commit at most {MAX_COMMIT_ENTRIES} offsets")
+            raise TransactionLimitReached(
+                f"a transaction can commit at most {MAX_COMMIT_ENTRIES} offsets, not {len(self._offsets)}; read fewer "
+                "records at a time, or use run(exactly_once=...)"
+            )
 
     def request(self) -> OffsetCommitRequest | None:
         return self._session.committer.request(self._identity, self._offsets) if self._offsets else None
@@ -77,8 +99,8 @@ class OffsetCommit:
         return bool(own)
 
     def committed(self, index: int) -> None:
-        if self._finish:
-            self._session.finish()
+        if self._on_commit is not None:
+            self._on_commit()
         for owned, offset in self._offsets.items():
             owned.mark_committed(offset, index)
             if owned.tp is not None:
@@ -100,6 +122,9 @@ class TransactionOffsets:
         """Whether `consumer.run` is active. It commits the offsets itself, so `add_offsets` is refused."""
         self.rewound = False
         """Set when an abort rewinds the consumer, and cleared by the next poll."""
+        self.rewinds = 0
+        self.returned: Returned | None = None
+        self._producers: weakref.WeakSet[TransactionOwner] = weakref.WeakSet()
         self._cluster = cluster
         self._session = session
         self._seek = seek
@@ -107,7 +132,7 @@ class TransactionOffsets:
 
     def check(self, offsets: ChosenOffsets | None) -> None:
         if self.in_run:
-            raise UsageError("add_offsets() cannot be used while run() is active; pass exactly_once=producer to run()")
+            raise misuse("add_offsets() cannot be used while run() is active; pass exactly_once=producer to run()")
         if self._session.auto_commits:
             raise UsageError(
                 "the consumer commits automatically, outside the transaction; create it with enable_auto_commit=False"
@@ -117,16 +142,69 @@ class TransactionOffsets:
         for offset in (offsets or {}).values():
             as_commit_partition((0, 0), checked_offset(offset), None)
 
-    async def prepare(self, offsets: ChosenOffsets | None, *, has_records: bool) -> OffsetCommit:
+    def join(self, transaction: Transaction, timeout: float) -> None:
+        if self in transaction._plainly_committed:
+            raise misuse(_PLAIN_COMMIT)
+        for other in self._open_transactions():
+            both = other is not transaction and self in other._sources
+            if both and None in (other._sources[self], transaction._sources[self]):
+                raise misuse(
+                    "the consumer is in another open transaction; one of the two could commit its records and the "
+                    "other abort their output"
+                )
+        self._producers.add(transaction._owner)
+        self._session.share_connections(timeout)
+
+    def _open_transactions(self) -> list[Transaction]:
+        """Return the open transactions of the producers that have had this consumer in a transaction."""
+        return [found for owner in self._producers if (found := owner._transaction) is not None and found._is_open]
+
+    def check_plain_commit(self, *, has_offsets: bool) -> None:
+        """Raise `UsageError` if a commit would survive the abort of a transaction that may have its records' output."""
+        partitions = self._session.assignments.by_key.values()
+        transactions = self._open_transactions()
+        if any(self in transaction._sources for transaction in transactions):
+            if has_offsets or any(owned.has_uncommitted for owned in partitions):
+                raise misuse(_PLAIN_COMMIT)
+        elif any(owned.has_uncommitted for owned in partitions):
+            blocks = [t for t in (*enclosing_transactions.get(), enclosing_sync_block.get()) if t and t._is_open]
+            # A block that has added other consumers is taken to be unrelated to this one, until `join` shows otherwise.
+            if transactions or not all(block._sources for block in blocks):
+                raise misuse(_PLAIN_COMMIT)
+            for block in blocks:
+                block._plainly_committed.add(self)
+
+    def is_split(self) -> bool:
+        returned = self.returned
+        if returned is None or returned.committed_sends is None:
+            return False
+        return returned.committed_sends < returned.count
+
+    async def undo_split(self) -> UsageError:
+        assert self.returned is not None
+        returned, self.returned = self.returned, None
+        starts = {owned: OffsetAndMetadata(offset) for owned, offset in returned.starts.items()}
+        outcome = await self._session.committer.commit(starts)
+        self.rewind()
+        result = "could not be moved back; reset them" if any(outcome.values()) else "were moved back"
+        listing = ", ".join(f"{owned.tp} offset {start.offset}" for owned, start in starts.items())
+        return misuse(
+            f"{_WHOLE_POLL}. The previous transaction committed all {returned.count} records, so the group's offsets "
+            f"{result} to {listing}. Reading from there repeats that transaction's output"
+        )
+
+    async def prepare(self, offsets: ChosenOffsets | None, *, sends: int) -> OffsetCommit:
         session, assignments = self._session, self._session.assignments
         if session.undecided is not None:
             raise UsageError("another transaction is committing this consumer's offsets, or its outcome is unknown")
-        if self._is_unread_since_rewind() and (has_records or self._skips_records(offsets or {})):
+        if self._is_unread_since_rewind() and (sends or self._skips_records(offsets or {})):
             raise UsageError(
                 "an aborted transaction has rewound the consumer, which will return the same records again; read them "
                 "from the consumer instead of repeating the transaction"
             )
         if offsets is None:
+            if self.returned is not None and self.returned.has_unfinished_loop:
+                raise misuse(f"a loop over the consumer's records has not reached them all, but {_WHOLE_POLL}")
             raise_if_lost(sorted(assignments.removed_uncommitted))
             # The records are not marked as processed yet, so that a revocation waits for the commit.
             chosen = assignments.offsets_after_delivered()
@@ -134,9 +212,16 @@ class TransactionOffsets:
         else:
             chosen = await self._verified(offsets)
             required = list(chosen)
-        commit = OffsetCommit(self._cluster, session, chosen, required, finish=offsets is None)
+        returned = self.returned if required else None
+        on_commit = partial(self._all_committed, returned, sends) if offsets is None else None
+        commit = OffsetCommit(self._cluster, session, chosen, required, on_commit=on_commit)
         self.suspend()
         return commit
+
+    def _all_committed(self, returned: Returned | None, sends: int) -> None:
+        self._session.finish()
+        if returned is not None:
+            returned.committed_sends = sends
 
     def _is_unread_since_rewind(self) -> bool:
         return self.rewound and not any(owned.has_uncommitted for owned in self._session.assignments.by_key.values())
@@ -172,7 +257,8 @@ class TransactionOffsets:
         if self.in_run or self._session.undecided is not None:
             return False
         rewound = self.rewind_partitions()
-        self.rewound |= rewound
+        if rewound:
+            self.rewound, self.rewinds, self.returned = True, self.rewinds + 1, None
         return rewound
 
     def rewind_partitions(self) -> bool:

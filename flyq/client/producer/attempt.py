@@ -41,17 +41,19 @@ class Attempt:
     Attributes:
         sends: The records sent so far, or None once the call has ended.
         unchecked: The records whose validation needs a metadata request.
+        unstarted: One item for each send whose coroutine has not been awaited. Unlike a counter, it is thread-safe.
         error: The first failed send, which fails the attempt even if the handler catches it.
         on_late_send: Set once the call has succeeded. A later send would be missing from the record's output.
     """
 
-    __slots__ = ("error", "holder", "on_late_send", "sends", "size", "unchecked")
+    __slots__ = ("error", "holder", "on_late_send", "sends", "size", "unchecked", "unstarted")
 
     def __init__(self, holder: SendHolder) -> None:
         self.holder = holder
         self.sends: list[Send] | None = []
         self.size = 0
         self.unchecked: list[Send] = []
+        self.unstarted: list[None] = []
         self.error: FlyqError | None = None
         self.on_late_send: Callable[[FlyqError], None] | None = None
 

@@ -157,6 +157,10 @@ class TransactionSequencer(Sequencer):
         """Whether a batch of this transaction may have been sent."""
         return bool(self._queues)
 
+    @property
+    def numbered_records(self) -> int:
+        return sum(queue.next_sequence for queue in self._queues.values())
+
     def release(self) -> None:
         """Return None: the producer ID belongs to the transactional id, so no other producer may reuse it."""
 

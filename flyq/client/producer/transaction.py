@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import ContextVar
 from types import TracebackType
-from typing import Literal, Protocol
+from typing import Any, Literal, Protocol
 
 from flyq.client.arguments import wrong_type
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.producer.misuse import NOT_AWAITED, misuse
 from flyq.client.producer.transaction_driver import PendingOffsets, TransactionDriver
 from flyq.client.producer.transaction_state import Outcome
 from flyq.client.records import OffsetAndMetadata
-from flyq.model.errors import ClientClosed, FencedProducer, FlyqError, TransactionAborted, UsageError
+from flyq.client.settings import ProducerSettings
+from flyq.model import errors
+from flyq.model.errors import ClientClosed, FencedProducer, FlyqError, TransactionAborted, UnknownTopic, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_GROUPS_PER_TRANSACTION
 
@@ -21,6 +24,38 @@ ChosenOffsets = Mapping[TopicPartition, int | OffsetAndMetadata]
 
 enclosing_transactions: ContextVar[tuple[Transaction, ...]] = ContextVar("flyq_transactions", default=())
 """For each producer, the transaction in whose block the caller runs or its task was started."""
+enclosing_sync_block: ContextVar[Transaction | None] = ContextVar("flyq_sync_transaction", default=None)
+"""The transaction in whose `flyq.sync` block the calling thread runs. Callbacks that serve every thread inherit this,
+so it must not decide whether a send is accepted."""
+
+_TEMPORARY_CAUSES = (
+    errors.CommitFailed,
+    errors.DeliveryTimeout,
+    errors.DeliveryUnknown,
+    errors.FencedMember,
+    errors.FencedProducer,
+    errors.InvalidTransactionState,
+    errors.NotOwner,
+    errors.OutOfOrderSequence,
+    errors.StaleMemberEpoch,
+    errors.StorageFailed,
+    errors.UnknownMember,
+    errors.UnknownProducer,
+    errors.UnknownTransactionalId,
+)
+
+
+def is_temporary_cause(cause: BaseException | None) -> bool:
+    """Whether the same records may commit after an abort with this cause."""
+    if isinstance(cause, TransactionAborted):
+        return bool(cause.details.get("retriable"))
+    return isinstance(cause, _TEMPORARY_CAUSES) or (
+        isinstance(cause, FlyqError) and (cause.retriable or errors.may_be_written(cause))
+    )
+
+
+class TransactionAbortedByUnknownTopic(TransactionAborted, UnknownTopic):
+    """A transaction's error for a missing topic, whichever method sent the record. Either base class catches it."""
 
 
 class OffsetSource(Protocol):
@@ -31,8 +66,17 @@ class OffsetSource(Protocol):
     def check(self, offsets: ChosenOffsets | None) -> None:
         """Raise `UsageError` if the consumer's offsets, or the given ones, cannot join a transaction."""
 
-    async def prepare(self, offsets: ChosenOffsets | None, *, has_records: bool) -> PendingOffsets:
-        """Return the offsets to commit. The consumer delivers no records until `resume`."""
+    def join(self, transaction: Transaction, timeout: float) -> None:
+        """Refuse plain commits while the producer has a transaction open. Raises `UsageError`."""
+
+    def is_split(self) -> bool:
+        """Whether an earlier transaction has committed records whose output appears to be still coming."""
+
+    async def undo_split(self) -> UsageError:
+        """Move the group's offsets back to those records. Return the error that reports it."""
+
+    async def prepare(self, offsets: ChosenOffsets | None, *, sends: int) -> PendingOffsets:
+        """Return the offsets to commit with that many records. The consumer delivers no records until `resume`."""
 
     def resume(self) -> None:
         """Deliver records and accept commits again."""
@@ -55,6 +99,8 @@ class TransactionOwner(Protocol):
 
     _cluster: Cluster
     _driver: TransactionDriver
+    _transaction: Transaction | None
+    settings: ProducerSettings
 
     async def _begin(self, transaction: Transaction) -> None: ...
     async def _flush_transaction(self) -> None: ...
@@ -63,6 +109,10 @@ class TransactionOwner(Protocol):
     def _release(self, *, aborted: bool) -> None: ...
     @property
     def _has_written(self) -> bool: ...
+    @property
+    def _written_count(self) -> int: ...
+    @property
+    def buffered_bytes(self) -> int: ...
 
 
 class Transaction:
@@ -83,6 +133,10 @@ class Transaction:
         self._calls = 0
         """The send calls in progress."""
         self._calls_ended: asyncio.Event | None = None
+        self._unstarted: list[None] = []
+        """One item for each send whose coroutine the block has created and not yet awaited."""
+        self._abort_requested = False
+        self._plainly_committed: set[OffsetSource] = set()
         self._on_outcome: Callable[[], None] | None = None
 
     @property
@@ -96,15 +150,15 @@ class Transaction:
         Args:
             consumer: A consumer with a `group_id` and `enable_auto_commit=False`.
             offsets: The next offset to read in each partition. The default commits all records that the consumer has
-                returned when the block ends.
+                returned when the block ends, so one transaction must handle all records of a batch.
 
         Raises:
             UsageError: The transaction is not open, or the consumer has no group, commits automatically, is in `run`
-                or belongs to another cluster.
+                or another open transaction, or belongs to another cluster.
         """
         self._owner._cluster.check_loop()
         if self._phase != "open":
-            raise UsageError("add_offsets() must be called inside the transaction's `with` block")
+            raise misuse("add_offsets() must be called inside the transaction's `with` block")
         if not hasattr(consumer, "_offset_source"):
             raise wrong_type("consumer", "a flyq.Consumer", consumer)
         source = consumer._offset_source(self._owner._cluster)
@@ -113,9 +167,38 @@ class Transaction:
             raise UsageError(f"a transaction can commit the offsets of at most {MAX_GROUPS_PER_TRANSACTION} consumers")
         earlier = self._sources.get(source, {})
         self._sources[source] = None if earlier is None or offsets is None else {**earlier, **offsets}
+        try:
+            source.join(self, self._owner.settings.transaction_timeout_ms / 1000)
+        except UsageError as error:
+            del self._sources[source]
+            self._fail(error)
+            raise
         if self._owner._add_consumer(source) and source.rewind():
             reason = "an earlier transaction aborted before its add_offsets(), so the consumer was rewound only now"
-            self._fail(TransactionAborted(reason))
+            self._fail(TransactionAborted(reason, {"retriable": True}))
+
+    def abort(self) -> Awaitable[None]:
+        """Abort the transaction and rewind its consumers. Leaving the block then commits nothing and raises nothing.
+
+        The abort takes effect at once, and later sends in the block raise `TransactionAborted`. Repeated calls do
+        nothing.
+
+        Returns:
+            An awaitable for the brokers' confirmation. Awaiting it is optional, because leaving the block waits too.
+
+        Raises:
+            UsageError: The block has not been entered, or the transaction has committed or is committing.
+        """
+        self._owner._cluster.check_loop()
+        if self._phase == "new" or (self._phase == "ended" and self._outcome != "aborted"):
+            raise misuse("abort() must be called inside the transaction's `with` block")
+        self._abort_requested = True
+        self._abort(TransactionAborted("abort() was called"))
+        return _Confirmation(self)
+
+    @property
+    def _is_open(self) -> bool:
+        return self._phase in ("open", "flushing")
 
     async def __aenter__(self) -> Transaction:
         if self._phase != "new":
@@ -137,15 +220,27 @@ class Transaction:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         enclosing_transactions.set(self._of_other_producers())
+        if self._is_open and (error is None or isinstance(error, Exception)):
+            await self._check_not_split(error)
         if error is None:
-            await self._commit()
+            await (self._wait_for_abort() if self._abort_requested else self._commit())
             return
+        missing_topic = isinstance(error, UnknownTopic) and isinstance(self._error, UnknownTopic)
         self._abort(error)
         if isinstance(error, Exception):  # a cancellation does not wait for the brokers
             await self._wait_for_abort()
             # Only the response to the abort shows whether the producer can continue.
-            if isinstance(error, FencedProducer | TransactionAborted):
-                raise self._abort_error() from error
+            if isinstance(error, FencedProducer | TransactionAborted) or missing_topic:
+                raise self._abort_error() from (self._error if isinstance(error, TransactionAborted) else error)
+
+    async def _check_not_split(self, error: BaseException | None) -> None:
+        """Raise if this transaction has the output of records that the previous one has committed."""
+        if self._owner._has_written or self._owner.buffered_bytes or self._error is not None:
+            for source, chosen in self._sources.items():
+                if chosen is None and source.is_split():
+                    self._abort(UsageError("the records of one poll were divided among transactions"))
+                    await self._wait_for_abort()
+                    raise await source.undo_split() from error
 
     # -- sends --------------------------------------------------------------------------------------------
 
@@ -179,7 +274,7 @@ class Transaction:
             await self._flush()
             pending = [] if offsets is None else [offsets()]
             for source, chosen in self._sources.items():
-                pending.append(await source.prepare(chosen, has_records=self._owner._has_written))
+                pending.append(await source.prepare(chosen, sends=self._owner._written_count))
                 self._suspended.append(source)
             if self._error is not None:
                 raise self._error
@@ -204,6 +299,8 @@ class Transaction:
         await asyncio.sleep(0)  # let any send tasks that the block has just created start
         if self._phase == "open":
             self._phase = "flushing"
+        if self._unstarted and self._error is None:
+            raise misuse(NOT_AWAITED)
         if self._calls:
             self._calls_ended = asyncio.Event()
             await self._calls_ended.wait()
@@ -214,7 +311,7 @@ class Transaction:
 
     def _abort(self, error: BaseException) -> None:
         """Abort in the background, unless the transaction has ended."""
-        if self._phase in ("open", "flushing"):
+        if self._is_open:
             self._error = self._error or _as_exception(error)
             self._discard_records()
             self._end(commit=False, offsets=[])
@@ -262,10 +359,22 @@ class Transaction:
         cause = state.cause if self._phase == "ended" and self._owner._has_written and state.cause else self._error
         reason = cause.message if isinstance(cause, FlyqError) else repr(cause)
         details = cause.details if isinstance(cause, FlyqError) else {}
-        return TransactionAborted(
+        kind = TransactionAbortedByUnknownTopic if isinstance(self._error, UnknownTopic) else TransactionAborted
+        return kind(
             f"the transaction of {self._driver.name} was aborted: {reason}",
-            {"error": type(cause).__name__} | {name: value for name, value in details.items() if name == "cause"},
+            {"error": type(cause).__name__, "retriable": is_temporary_cause(self._error)}
+            | {name: value for name, value in details.items() if name == "cause"},
         )
+
+
+class _Confirmation:
+    """Waits for the brokers to confirm an abort. Unlike a coroutine, it causes no warning if it is not awaited."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+
+    def __await__(self) -> Generator[Any, None, None]:
+        return self._transaction._wait_for_abort().__await__()
 
 
 def _as_exception(error: BaseException) -> Exception:

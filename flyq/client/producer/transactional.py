@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from flyq.client.arguments import check_records, checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.attempt import Attempt, Send, SendHolder, current_attempt
 from flyq.client.producer.batch import Delivery
+from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
 from flyq.client.producer.producer import Producer, as_message
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
@@ -28,16 +29,8 @@ from flyq.client.settings import ProducerSettings
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, TransactionAborted, UsageError
 from flyq.records.message import HeadersLike
 
-T = TypeVar("T")
-
 _RECORDS_PER_STEP = 5_000
 """How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
-
-NO_TRANSACTION = (
-    "a producer with a transactional_id sends only inside `with producer.transaction()` or from a handler of "
-    "consumer.run(exactly_once=producer), in that handler's own thread"
-)
-ALREADY_OPEN = "the producer already has an open transaction; transactions cannot be nested or concurrent"
 
 
 class TransactionalProducer(Producer[Any, Any]):
@@ -61,6 +54,8 @@ class TransactionalProducer(Producer[Any, Any]):
         self._aborted_at = float("-inf")
         self._stop_run: Callable[[float], Awaitable[None]] | None = None
         """Set while `consumer.run` owns this producer."""
+        self._on_stray_send: Callable[[FlyqError], None] | None = None
+        """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
         self._new_writer()
         self._holder = SendHolder(cluster, settings, self._accumulator.check_size)
 
@@ -81,7 +76,7 @@ class TransactionalProducer(Producer[Any, Any]):
 
     def transaction(self) -> Transaction:
         if self._stop_run is not None:
-            raise UsageError("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
+            raise misuse("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
         return Transaction(self)
 
     async def _ready(self) -> Identity:
@@ -114,12 +109,17 @@ class TransactionalProducer(Producer[Any, Any]):
 
     def _check_idle(self) -> None:
         if self._transaction is not None and self._transaction._phase != "ended":
-            raise UsageError(ALREADY_OPEN)
+            raise misuse(ALREADY_OPEN)
 
     @property
     def _has_written(self) -> bool:
         """Whether a batch of the latest transaction may have reached a broker."""
         return self._has_written_before_discard or self._sequencer.has_numbered
+
+    @property
+    def _written_count(self) -> int:
+        """The number of records in the open transaction, once it is flushed."""
+        return self._sequencer.numbered_records
 
     async def _flush_transaction(self) -> None:
         await self._writer.flush()
@@ -153,13 +153,28 @@ class TransactionalProducer(Producer[Any, Any]):
             raise ClientClosed("the producer is closed")
         for enclosing in enclosing_transactions.get():
             # The aborted block's input is read again, so its record would be a duplicate in a later transaction.
-            if enclosing is not transaction and enclosing._owner is self and enclosing._outcome == "aborted":
-                raise TransactionAborted("this task was started in a transaction that was aborted, so it cannot send")
+            is_over = enclosing is not transaction or enclosing._abort_requested
+            if is_over and enclosing._owner is self and enclosing._outcome == "aborted":
+                raise TransactionAborted("the caller belongs to a transaction that was aborted, so it cannot send")
         if transaction is None or transaction._phase != "open" or self._stop_run is not None:
-            raise UsageError(NO_TRANSACTION)
+            error = self._refuse_send()
+            if transaction in enclosing_transactions.get() and asyncio._get_running_loop() is self._loop:
+                assert transaction is not None
+                transaction._fail(error)  # a task of the block is too late, so the commit would lack its record
+            raise error
         if transaction._error is not None:
             raise transaction._abort_error()
         return transaction
+
+    def _refuse_send(self) -> UsageError:
+        """Return the error for a send outside a transaction, and stop a run that would commit without the record.
+
+        The caller may never report the error. Any thread may call this.
+        """
+        stop = stop_current_run.get() or self._on_stray_send
+        if stop is not None:
+            stop(misuse(f"the run was stopped because a record was not sent: {NO_TRANSACTION}"))
+        return misuse(NO_TRANSACTION)
 
     # -- sending ------------------------------------------------------------------------------------------
 
@@ -190,7 +205,9 @@ class TransactionalProducer(Producer[Any, Any]):
                 transaction._fail(error)
             raise
 
-    async def send(
+    # These three are not coroutine functions, so that they can notice a call whose coroutine is never awaited.
+
+    def send(
         self,
         topic: str,
         value: Any = None,
@@ -199,16 +216,14 @@ class TransactionalProducer(Producer[Any, Any]):
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
-    ) -> Delivery:
+    ) -> Coroutine[Any, Any, Delivery]:
         attempt = current_attempt.get()
         if attempt is None or attempt.holder is not self._holder:
-            return await self._send_one(self._writer.send, topic, value, key, headers, partition, timestamp)
-        delivery = self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
-        if attempt.unchecked:
-            await self._check_held(attempt)
-        return delivery
+            return self._send_one(self._expect(), False, topic, value, key, headers, partition, timestamp)
+        attempt.unstarted.append(None)
+        return self._hold_one(attempt, topic, value, key, headers, partition, timestamp)
 
-    async def send_and_wait(
+    def send_and_wait(
         self,
         topic: str,
         value: Any = None,
@@ -217,22 +232,51 @@ class TransactionalProducer(Producer[Any, Any]):
         headers: HeadersLike | None = None,
         partition: int | None = None,
         timestamp: int | datetime | None = None,
-    ) -> RecordMetadata:
-        if self._attempt() is None:
-            return await self._send_one(self._writer.send_and_wait, topic, value, key, headers, partition, timestamp)
-        delivery = await self.send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-        return delivery.result()
+    ) -> Coroutine[Any, Any, RecordMetadata]:
+        if (attempt := self._attempt()) is None:
+            return self._send_one(self._expect(), True, topic, value, key, headers, partition, timestamp)
+
+        async def hold() -> RecordMetadata:
+            return (await self._hold_one(attempt, topic, value, key, headers, partition, timestamp)).result()
+
+        attempt.unstarted.append(None)
+        return hold()
+
+    def send_many(
+        self, topic: str, records: Sequence[Any], *, partition: int | None = None
+    ) -> Coroutine[Any, Any, SendResults]:
+        if (attempt := self._attempt()) is None:
+            return self._send_all_records(self._expect(), topic, records, partition)
+
+        async def hold() -> SendResults:
+            attempt.unstarted.pop()
+            results = self._hold_many(attempt, topic, records, partition)
+            await self._check_held(attempt)
+            return results
+
+        attempt.unstarted.append(None)
+        return hold()
+
+    def _expect(self) -> list[None]:
+        """Add a send to those that the caller's block must await. Return the list from which to remove it then."""
+        transaction = self._transaction
+        unstarted = transaction._unstarted if transaction and transaction in enclosing_transactions.get() else []
+        unstarted.append(None)
+        return unstarted
 
     async def _send_one(
         self,
-        send: Callable[..., Awaitable[T]],
+        unstarted: list[None],
+        wait: bool,
         topic: str,
         value: Any,
         key: Any,
         headers: HeadersLike | None,
         partition: int | None,
         timestamp: int | datetime | None,
-    ) -> T:
+    ) -> Any:
+        unstarted.pop()
+        send = self._writer.send_and_wait if wait else self._writer.send
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
@@ -245,11 +289,10 @@ class TransactionalProducer(Producer[Any, Any]):
         finally:
             transaction._call_ended()
 
-    async def send_many(self, topic: str, records: Sequence[Any], *, partition: int | None = None) -> SendResults:
-        if (attempt := self._attempt()) is not None:
-            results = self._hold_many(attempt, topic, records, partition)
-            await self._check_held(attempt)
-            return results
+    async def _send_all_records(
+        self, unstarted: list[None], topic: str, records: Sequence[Any], partition: int | None
+    ) -> SendResults:
+        unstarted.pop()
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
@@ -285,6 +328,22 @@ class TransactionalProducer(Producer[Any, Any]):
         """Return the caller's handler attempt, if it belongs to a run with this producer."""
         attempt = current_attempt.get()
         return attempt if attempt is not None and attempt.holder is self._holder else None
+
+    async def _hold_one(
+        self,
+        attempt: Attempt,
+        topic: str,
+        value: Any,
+        key: Any,
+        headers: HeadersLike | None,
+        partition: int | None,
+        timestamp: int | datetime | None,
+    ) -> Delivery:
+        attempt.unstarted.pop()
+        delivery = self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
+        if attempt.unchecked:
+            await self._check_held(attempt)
+        return delivery
 
     def _hold_many(self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None) -> SendResults:
         try:
