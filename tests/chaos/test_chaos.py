@@ -11,8 +11,10 @@ import pytest
 from tests.chaos.campaign import ALL, LONG_OUTAGES, QUIET, UNPRIVILEGED, Plan, campaign
 from tests.chaos.context import FaultContext, Limits
 from tests.chaos.environment import why_unprivileged
+from tests.chaos.rounds import plan_rounds
 from tests.chaos.schedule import Step
-from tests.chaos.workload import WORKLOADS, Workload
+from tests.chaos.tuning import Tuning
+from tests.chaos.workload import Workload
 from tests.support.seed import SEED
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
@@ -30,7 +32,7 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
     kinds = sorted({*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail"})
-    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {"takeover"}, after=wait_for_progress)
+    plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = STEPS * 2 // 3  # Some faults find nothing to act on.
@@ -47,3 +49,23 @@ async def test_an_impaired_cluster_serves_reports_and_converges(tmp_path: Path) 
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations
     assert sorted(outcome.faults) == sorted(kinds)
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+async def test_limits_only_slow_a_workload(tmp_path: Path) -> None:
+    privileged = not why_unprivileged()
+    slowed = ["slowed-run-quota", "slowed-producer-quota"]
+    tuning = Tuning({"one-replica", "produce-quota", "backlog", "compaction", "small-broker-limits"})
+    kinds = ["kill-one", "pause-leader", "slow-reads"]
+    plan = Plan(SEED, kinds, steps=len(kinds), workloads=["exact", "native-run", *slowed], tuning=tuning)
+    outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
+    assert not outcome.violations
+    assert sorted(outcome.faults) == sorted([*kinds, *slowed])
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+async def test_damage_to_a_sole_replica_is_reported_and_successors_read_every_commit(tmp_path: Path) -> None:
+    plan = Plan(SEED, ["damaged-sole-tail", "pause-briefly"], workloads=["exact", "takeover"])
+    outcome = await campaign(tmp_path / "cluster", plan_rounds("corrupt", plan, 2), privileged=False)
+    assert not outcome.violations
+    assert outcome.faults["damaged-sole-tail"] == 2

@@ -206,10 +206,13 @@ async def open_workload(
     """Yield the named `WORKLOADS`, running. `seed` determines the faults of the transactional workers."""
     async with contextlib.AsyncExitStack() as stack:
         enter, traffics, group = stack.enter_async_context, [], None
-        options = {"replicas": tuning.replicas, "client": tuning.client, "consumer": tuning.consumer, **tuning.producer}
+        limits = {"client": tuning.client, "consumer": tuning.consumer, **tuning.producer}
         for p in PROFILES:
             if p.topic in names:
-                traffic = p.traffic(cluster, p.topic, senders=p.senders, rate=p.rate, **options, **p.settings)
+                options = p.settings if p is MIXED else p.settings | limits  # Its large records would take minutes.
+                traffic = p.traffic(
+                    cluster, p.topic, senders=p.senders, rate=p.rate, replicas=tuning.replicas, **options
+                )
                 traffics.append((p, await enter(traffic)))
         if "group" in names:
             group = await enter(GroupWorkload(cluster, 4, rate=_GROUP_RATE, replicas=tuning.replicas))
