@@ -40,14 +40,15 @@ async def slow_flushes(context: FaultContext, step: Step) -> None:
 
 
 async def _replay(context: FaultContext) -> None:
-    """Read a topic from its start again and again, until cancelled."""
+    """Read the start of a topic again and again, until cancelled."""
     while True:
         with contextlib.suppress(FlyqError):
             async with (
                 flyq.connect(context.cluster.bootstrap, client_id="replay", close_timeout_ms=100) as client,
                 client.consumer("exact", auto_offset_reset="earliest", max_partition_fetch_bytes=4096) as consumer,
             ):
-                while await consumer.getmany(timeout_ms=5000):  # noqa: ASYNC110
+                for _ in range(20):
+                    await consumer.getmany(timeout_ms=200)
                     await asyncio.sleep(0.2)
         await asyncio.sleep(0.2)
 
