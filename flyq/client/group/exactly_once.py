@@ -123,7 +123,7 @@ class ExactlyOnceRunner(Runner):
         if sends:
             if attempt.unchecked:
                 await self._holder.check(attempt)
-            entry = RecordOutput(record.offset, record.leader_epoch, sends, attempt.size)
+            entry = RecordOutput(record.offset, record.leader_epoch, tuple(sends), attempt.size)
             if self._settings.dead_letter_topic is not None:
                 entry.record = record
                 entry.size += len(record.value or b"")
@@ -157,7 +157,7 @@ class ExactlyOnceRunner(Runner):
         self, tracker: CommitTracker, record: ConsumerRecord, attempts: int, error: Exception
     ) -> None:
         assert isinstance(tracker, OutputTracker)
-        entry = RecordOutput(record.offset, record.leader_epoch, [], 0)
+        entry = RecordOutput(record.offset, record.leader_epoch, (), 0)
         if isinstance(error, TOPIC_ERRORS) and (topic := error.details.get(OUTPUT_TOPIC)) is not None:
             if not self._rejections.is_to_blame(entry, error, topic):
                 raise error
@@ -174,7 +174,7 @@ class ExactlyOnceRunner(Runner):
             attempt = Attempt(self._holder)
             delivery = self._holder.hold(attempt, topic, value, key, headers, None, None)
             await self._holder.check(attempt)
-            entry.sends, entry.size, entry.record = attempt.sends or [], attempt.size, None
+            entry.sends, entry.size, entry.record = tuple(attempt.sends or ()), attempt.size, None
             return delivery.result()
 
         entry.report = await self._dead_letters.write(record, attempts, error, hold)

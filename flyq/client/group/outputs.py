@@ -10,6 +10,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import chain
+from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -34,7 +37,7 @@ class RecordOutput(msgspec.Struct, gc=False, eq=False):
 
     offset: int
     leader_epoch: int
-    sends: list[Send]
+    sends: tuple[Send, ...]  # unlike a list, the garbage collector stops tracking it
     size: int
     record: ConsumerRecord | None = None
     rejection: FlyqError | None = None
@@ -163,7 +166,7 @@ class Outputs:
             if len(output.partitions) >= MAX_COMMIT_ENTRIES and owned not in output.partitions:
                 output.is_full = at_limit = True
                 continue
-            if queue and not output.is_full:
+            if queue and not output.is_full and not self._take_all(output, owned, limits, step_end):
                 at_limit = self._take_prefix(output, owned, limits, step_end)
             if queue:
                 continue
@@ -174,6 +177,21 @@ class Outputs:
                 output.offsets.pop(owned, None)  # a seek has returned to the committed offset
                 del self._ready[owned]
         return output.is_full and not at_limit
+
+    def _take_all(self, output: Output, owned: AssignedPartition, limits: Limits, step_end: float) -> bool:
+        """Fast path of `_take_prefix`, for a partition whose ready output all fits. Return whether it applied."""
+        queue = self._ready[owned]
+        if output.count + len(queue) > limits.records or limits.sends < inf:
+            return False
+        size = sum(map(attrgetter("size"), queue))
+        if output.size + size > min(limits.size, step_end) or any(map(attrgetter("rejection"), queue)):
+            return False
+        output.records.setdefault(owned, []).extend(queue)
+        output.sends.extend(chain.from_iterable(map(attrgetter("sends"), queue)))
+        output.partitions.add(owned)
+        output.size, output.count, self.size = output.size + size, output.count + len(queue), self.size - size
+        queue.clear()
+        return True
 
     def _take_prefix(self, output: Output, owned: AssignedPartition, limits: Limits, step_end: float) -> bool:
         """Move a partition's first records to `output`. Return whether one of `limits` was reached."""

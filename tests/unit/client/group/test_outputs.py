@@ -29,7 +29,7 @@ class Run:
         return self.owned.tracker
 
     def finish(self, tracker: OutputTracker, offset: int) -> None:
-        self.outputs.add(tracker, RecordOutput(offset, 0, [("out", None, None, None, None, offset)], 10))
+        self.outputs.add(tracker, RecordOutput(offset, 0, (("out", None, None, None, None, offset),), 10))
         tracker.finished(offset, 0)
 
     def take(self, size: float = inf, step: float = inf) -> tuple[list[int | None], OffsetAndMetadata | None]:
@@ -126,7 +126,7 @@ def partitions(count: int, records: int, *, has_output: bool = True) -> tuple[Ou
         tracker.added(*range(records))
         for offset in range(records):
             if has_output:
-                outputs.add(tracker, RecordOutput(offset, 0, [("out", None, None, None, None, offset)], 10))
+                outputs.add(tracker, RecordOutput(offset, 0, (("out", None, None, None, None, offset),), 10))
             tracker.finished(offset, 0)
     return outputs, assigned
 
