@@ -413,9 +413,8 @@ class Sender:
     ) -> None:
         self._requests.pop(request, None)
         error = ConnectionLost("the request was cancelled") if future.cancelled() else future.exception()
-        now = self._loop.time()
-        if error is None or now >= request.deadline:
-            self._request_size.completed(size, now - request.sent_at)
+        learn = self._request_size.completed if error is None else self._request_size.failed
+        learn(size, self._loop.time() - request.sent_at)
         if error is None:
             response = future.result()[0]
             if isinstance(response, ProduceResponse) and len(response.partitions) == len(request.queues):

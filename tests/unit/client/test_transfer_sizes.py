@@ -9,9 +9,11 @@ from flyq.model.limits import MIB
 
 def test_a_request_that_timed_out_is_followed_by_ones_that_fit() -> None:
     size = RequestSize(4 * MIB, 30)
-    size.completed(100, 31)
+    size.failed(MIB, 0.01)
+    assert size.limit == MIB
+    size.failed(100, 31)
     assert not size.is_reduced
-    size.completed(4 * MIB, 31)
+    size.failed(4 * MIB, 29)
     for _ in range(10):
         assert size.is_reduced and size.limit / 100_000 < 15
         size.completed(size.limit, size.limit / 100_000)
