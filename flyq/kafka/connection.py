@@ -133,7 +133,7 @@ class KafkaConnection(BaseServerConnection):
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
         peer.host, peer.port = local[:2]
         if (groups := session.broker.image.groups) is not None:
-            session.coordinator_epochs = [partition.leader_epoch for partition in groups.partitions]
+            session.coordinator_epochs = {partition.number: partition.leader_epoch for partition in groups.partitions}
         encrypted = transport.get_extra_info("sslcontext") is not None
         session.confidential = encrypted or ipaddress.ip_address(remote[0]).is_loopback
         if login := session.broker.logins.by_certificate(peer.remote, transport.get_extra_info("peercert")):

@@ -15,6 +15,7 @@ from flyq.broker.lifecycle import BrokerCore
 from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.kafka.lost_brokers import LostBrokers
+from flyq.kafka.served_ids import ServedIds
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
@@ -72,6 +73,7 @@ class KafkaBroker:
         self.logins = core.logins
         self.registry = core.registry
         self.lost_brokers = LostBrokers()
+        self.served_ids = ServedIds()
         self.password_check = asyncio.Lock()
         """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
         the backoff after a failed login."""
@@ -121,7 +123,9 @@ class Session(msgspec.Struct):
         disconnect: Closes the connection after the responses in flight. None once the connection is closed.
         stall_check: The timer of `stalled_offsets`, while it waits for the offsets of a transaction.
         disconnected: The client has closed its side of the connection, or the connection is lost.
-        coordinator_epochs: The leader epoch of each offsets partition when the connection was accepted.
+        coordinator_epochs: The leader epoch of each offsets partition when the connection was accepted, or when it
+            last made a transaction request of that partition's coordinator. Empty before there were any.
+        offsets_refused: The last TxnOffsetCommit was refused as a possible duplicate.
     """
 
     broker: KafkaBroker
@@ -137,7 +141,8 @@ class Session(msgspec.Struct):
     disconnect: Callable[[], None] | None = None
     stall_check: asyncio.TimerHandle | None = None
     disconnected: bool = False
-    coordinator_epochs: Sequence[int] = ()
+    coordinator_epochs: dict[int, int] = {}
+    offsets_refused: bool = False
 
     def cancel_stall_check(self) -> None:
         if self.stall_check is not None:
@@ -145,9 +150,8 @@ class Session(msgspec.Struct):
             self.stall_check = None
 
     def coordinator_has_changed(self, partition: OffsetsPartition) -> bool:
-        """Return whether the partition has had a new coordinator since the connection was accepted."""
-        epochs = self.coordinator_epochs
-        return partition.leader_epoch > (epochs[partition.number] if epochs else FIRST_COORDINATOR_EPOCH)
+        """Return whether the partition has had a new coordinator since the epoch in `coordinator_epochs`."""
+        return partition.leader_epoch > self.coordinator_epochs.get(partition.number, FIRST_COORDINATOR_EPOCH)
 
 
 class Call(msgspec.Struct):

@@ -249,8 +249,8 @@ MAX_TRANSACTIONAL_IDS = 50_000
 """Transactional ids in the metadata, which every broker keeps in memory. A new id replaces the oldest idle one."""
 MAX_DROPPED_TRANSACTIONAL_IDS = 50_000
 """Expired or evicted ids whose last producer is remembered, so that it can continue. Up to twice as many are kept."""
-MAX_ABORTS_PER_PARTITION = 16
-"""Abort markers whose producer the metadata remembers. A log that loses more has only uncertain open transactions."""
+MAX_MARKERS_PER_PARTITION = 16
+"""Abort markers, and as many commit markers, whose producer the metadata remembers in case a log loses them (T11)."""
 MAX_TRANSACTIONAL_IDS_PER_REQUEST = 1_000
 """Transactional ids that one request can name, and that one page of a listing holds."""
 MAX_TRANSACTION_TIMEOUT_MS = 900_000

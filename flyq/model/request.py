@@ -39,7 +39,9 @@ class Peer(msgspec.Struct):
         login: State of an authentication exchange in progress, owned by its handler.
         seen_index: The Raft index that this broker had applied when it accepted the connection, or last responded to
             a transaction request on it. It is used to detect delayed duplicates of transaction requests (T1).
-        transactional_id: The transactional id of that request (T1).
+        transactional_id: The transactional id of the last transaction request.
+        announced_index: The first Raft index after this connection's last announcement of offsets in the open
+            transaction, or 0. None unless the connection has carried the whole transaction, without an error (T1).
         added_index: The Raft index at which this connection last added partitions or a group to a transaction, or -1
             (T1).
         listener: The name of the listener through which the client connected; empty for the default listener. It
@@ -60,6 +62,7 @@ class Peer(msgspec.Struct):
     added_index: int = -1
     listener: str = ""
     transactional_id: bytes = b""
+    announced_index: int | None = None
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

@@ -333,7 +333,10 @@ LEVEL_9_COMMANDS: dict[str, Command] = {
             transactions.ReportMarkerAt(b"third", 3, 1, 8, (1, 9)),
         ],
         2_000,
-    )
+    ),
+    "abort_after_offsets": transactions.ChangeTransactions(
+        [transactions.AbortAfterOffsets(b"third", 4, 1, False, False, seen=8, announced=8)], 2_000
+    ),
 }
 
 

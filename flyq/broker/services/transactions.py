@@ -66,14 +66,20 @@ class TransactionHandlers:
         """
 
         async def run(request: ServiceRequest[Q], seen: int) -> Reply[R]:
+            peer, transactional_id = request.peer, getattr(request.message, "transactional_id", b"")
+            if peer.transactional_id != transactional_id:
+                peer.transactional_id, peer.announced_index = transactional_id, None
+            response = None
             try:
                 async with asyncio.timeout(getattr(request.message, "timeout_ms", TIMEOUT_MS) / 1000):
-                    return Reply(await handler(request, seen))
+                    response = await handler(request, seen)
+                    return Reply(response)
             except TimeoutError:
                 raise OutcomeUnknown("the request was not confirmed in time; repeat it") from None
             finally:
-                request.peer.seen_index = self._context.image().index
-                request.peer.transactional_id = getattr(request.message, "transactional_id", b"")
+                peer.seen_index = self._context.image().index
+                if response is None:
+                    peer.announced_index = None
 
         # Read the index now: by the time `run` starts, another response may already have advanced it.
         return lambda request: run(request, request.peer.seen_index)
@@ -101,6 +107,7 @@ class TransactionHandlers:
         await self._wait_for_markers(
             message.transactional_id, lambda image: decisions.inherited_markers(image, message, result.index)
         )
+        request.peer.announced_index = 0
         return _response(result)
 
     async def add_partitions(
@@ -138,12 +145,14 @@ class TransactionHandlers:
         # T1: trust the image only if this connection made the latest addition to the transaction. If the producer has
         # used another broker, the image may still show its previous transaction. `control_stamp` is the Raft index of
         # the id's latest `add` or `end`, and `added_index` that of this connection's latest `add`.
-        state = image.transactions.get(message.transactional_id)
-        if state is not None and state.control_stamp == request.peer.added_index and decisions.is_open(image, message):
-            return t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
-        result = await self.apply(decisions.add_operation(message, seen, ()))
-        request.peer.added_index = result.index
-        return _response(result)
+        state, peer = image.transactions.get(message.transactional_id), request.peer
+        if state is not None and state.control_stamp == peer.added_index and decisions.is_open(image, message):
+            response = t.TransactionResponse(message.producer_id, message.producer_epoch, image.index)
+        else:
+            response = _response(await self.apply(decisions.add_operation(message, seen, ())))
+            peer.added_index = response.index
+        peer.announced_index = decisions.announce(self._context.image(), message, peer.announced_index)
+        return response
 
     async def add_offsets(
         self, request: ServiceRequest[t.TransactionOffsetsRequest], seen: int
@@ -160,7 +169,11 @@ class TransactionHandlers:
         """Commit or abort. The response does not wait for the markers, because the decision is final (T4)."""
         message = request.message
         spare_id = await self._spare_id(request) if decisions.needs_spare_id(message) else None
-        return _response(await self.apply(decisions.end_operation(message, seen, self._context.wall_ms(), spare_id)))
+        operation = decisions.end_operation(message, seen, self._context.wall_ms(), spare_id)
+        peer = request.peer
+        result = await self.apply(decisions.with_announcement(self._context.image(), operation, peer.announced_index))
+        peer.announced_index = 0
+        return _response(result)
 
     async def apply(self, operation: TransactionOperation) -> OperationResult:
         """Propose the operation, and return its result once this broker has applied it. Raises if it is refused."""

@@ -10,8 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from msgspec.structs import asdict
+
 from flyq.metadata.commands.group_commands import Commit, CommittedOffset, KafkaOffset
 from flyq.metadata.commands.transaction_commands import (
+    AbortAfterOffsets,
     AddOffsets,
     AddToTransaction,
     EndTransaction,
@@ -21,6 +24,7 @@ from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.transaction_image import LAST_EPOCH
 from flyq.model.errors import InvalidRequest, InvalidTransactionTimeout
+from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
 from flyq.model.messages import transaction as t
 from flyq.model.messages.offset import OffsetCommitRequest
 from flyq.model.messages.producer import NO_ID
@@ -83,6 +87,21 @@ def end_operation(
         [offset_commit(commit, wall_ms) for commit in request.offsets] if request.commit else [],
         new_producer_id, owner, None if request.version_2 else seen,
     )  # fmt: skip
+
+
+def announce(image: MetadataImage, request: t.AddGroupToTransactionRequest, announced: int | None) -> int | None:
+    """Return the connection's `Peer.announced_index` after a successful `request`, given the one before it (T1)."""
+    state = image.transactions.get(request.transactional_id)
+    if state is None or announced is None or state.offsets_stamp < announced:
+        return None  # the offsets of an earlier announcement could still pass for those of this one
+    return image.index + 1
+
+
+def with_announcement(image: MetadataImage, operation: EndTransaction, announced: int | None) -> EndTransaction:
+    """Add the connection's `Peer.announced_index` to an abort in the original protocol, if it is known (T1)."""
+    if operation.commit or operation.version_2 or announced is None or image.feature_level < TRANSACTION_HISTORY_LEVEL:
+        return operation
+    return AbortAfterOffsets(**asdict(operation), announced=announced)
 
 
 def offset_commit(request: OffsetCommitRequest, wall_ms: int) -> Commit:

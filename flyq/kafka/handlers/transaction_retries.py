@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from flyq.kafka.handlers.transaction_common import RETRY, transaction_code
 from flyq.kafka.session import Call
+from flyq.metadata.image.group_image import OffsetsPartition
 from flyq.model.errors import FlyqError, TransactionNotReady
 from flyq.model.messages.core import Message
 from flyq.model.messages.transaction import TransactionOffsetsRequest, TransactionRequest
@@ -19,16 +20,34 @@ from flyq.model.messages.transaction import TransactionOffsetsRequest, Transacti
 R = TypeVar("R", bound=Message)
 
 LAST_VERSION = 1
-"""The highest version of these APIs that KafkaJS uses. Clients of later versions retry by themselves."""
+"""The highest version of these APIs that KafkaJS uses. librdkafka and later versions retry by themselves."""
 HOLD_SECONDS = 0.25
-"""The wait before a retry. A client closes the connection of a request that it abandons, and the end of the stream
-arrives just after the delayed request."""
+"""The wait before a retry. Most clients close the connection of a request that they abandon, and after a stall the end
+of the stream arrives just after the delayed request."""
 RETRY_SECONDS = 10.0
 """No attempt begins later than this, so that the response precedes the client's timeout of 30 seconds."""
 
 
 async def run_with_retries(call: Call, message: TransactionRequest, response: type[R]) -> R:
     """Like `Call.run`, but repeat the request after a temporary error, unless it may be a delayed duplicate."""
+    session, is_stale = call.session, False
+    try:
+        if call.version > LAST_VERSION or session.is_librdkafka:
+            return await call.run(message, response)
+        return await _retry(call, message, response)
+    except TransactionNotReady:
+        is_stale = True
+        raise
+    finally:
+        if not is_stale:
+            call.broker.served_ids.add(message.transactional_id, call.peer.seen_index)
+        if isinstance(message, TransactionOffsetsRequest):
+            session.offsets_refused = is_stale
+        if (partition := _coordinated_partition(call, message)) is not None:
+            session.coordinator_epochs[partition.number] = partition.leader_epoch
+
+
+async def _retry(call: Call, message: TransactionRequest, response: type[R]) -> R:
     loop, peer = asyncio.get_running_loop(), call.peer
     seen, deadline, unconfirmed = peer.seen_index, loop.time() + RETRY_SECONDS, False
     while True:
@@ -36,13 +55,13 @@ async def run_with_retries(call: Call, message: TransactionRequest, response: ty
             return await call.run(message, response)
         except FlyqError as error:
             is_stale = isinstance(error, TransactionNotReady)
-            if call.version > LAST_VERSION or transaction_code(call, error) is not RETRY or loop.time() > deadline:
+            if transaction_code(call, error) is not RETRY or loop.time() > deadline:
                 raise
             if is_stale and not _explains_refusal(call, message, unconfirmed):
                 raise
             await asyncio.sleep(HOLD_SECONDS)
-            if call.session.disconnected or _has_newer_connection(call, message.transactional_id, seen):
-                raise
+            if call.session.disconnected or call.broker.served_ids.last_index(message.transactional_id) > seen:
+                raise  # the client has abandoned this connection
             if not is_stale:  # the client has seen no response, so the next attempt is checked as this one was
                 peer.seen_index, unconfirmed = seen, True
 
@@ -52,23 +71,15 @@ def _explains_refusal(call: Call, message: TransactionRequest, unconfirmed: bool
 
     `unconfirmed` says that an earlier attempt may have made that change.
     """
-    image = call.broker.image
-    state = image.transactions.get(message.transactional_id)
-    if state is None or image.groups is None:
-        return False
-    is_offsets = isinstance(message, TransactionOffsetsRequest)
+    partition = _coordinated_partition(call, message)
+    # After a refusal, the client aborts. That abort would refuse the next offsets too, and so on without end.
+    follows_refusal = isinstance(message, TransactionOffsetsRequest) and call.session.offsets_refused
+    return partition is not None and (unconfirmed or follows_refusal or call.session.coordinator_has_changed(partition))
+
+
+def _coordinated_partition(call: Call, message: TransactionRequest) -> OffsetsPartition | None:
+    """Return the offsets partition of the request's group or transactional id, if this broker is its coordinator."""
+    groups = call.broker.image.groups
     key = message.group if isinstance(message, TransactionOffsetsRequest) else message.transactional_id
-    partition = image.groups.partition_of(key)
-    if partition.coordinator != call.broker.broker_id:
-        return False
-    # A group's coordinator sees neither the start of a producer nor its aborts, which both refuse earlier offsets.
-    is_first_of_group = is_offsets and key not in state.groups
-    return unconfirmed or is_first_of_group or call.session.coordinator_has_changed(partition)
-
-
-def _has_newer_connection(call: Call, transactional_id: bytes, seen: int) -> bool:
-    """Return whether the producer has continued on another connection to this broker."""
-    peers = (connection.peer for connection in call.broker.registry.connections)
-    return any(
-        peer is not call.peer and peer.transactional_id == transactional_id and peer.seen_index > seen for peer in peers
-    )
+    partition = None if groups is None else groups.partition_of(key)
+    return partition if partition is not None and partition.coordinator == call.broker.broker_id else None

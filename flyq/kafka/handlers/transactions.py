@@ -88,6 +88,7 @@ async def _add(call: Call, request: t.AddPartitionsToTxnRequest, wanted: Collect
         for start in range(0, len(partitions) or 1, MAX_PARTITIONS_PER_REQUEST):
             chunk = partitions[start : start + MAX_PARTITIONS_PER_REQUEST]
             await call.run(m.AddPartitionsToTransactionRequest(*producer, chunk), m.TransactionResponse)
+            call.broker.served_ids.add(producer[0], call.peer.seen_index)
     except e.FlyqError as error:
         if isinstance(error, e.TransactionNotReady):
             return Code.CONCURRENT_TRANSACTIONS  # clients retry this code sooner than others

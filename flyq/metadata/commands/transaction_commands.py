@@ -99,6 +99,16 @@ class EndTransaction(_Operation, frozen=True, tag="end"):
     seen: RaftIndex | None = None
 
 
+class AbortAfterOffsets(EndTransaction, frozen=True, tag="abort-after"):
+    """T1: an abort in the original protocol, on a connection that has carried the whole transaction. Needs level 9.
+
+    `announced` is the first Raft index after the producer last announced offsets, or 0. If offsets were added since,
+    none are in flight, so the abort need not refuse the next ones.
+    """
+
+    announced: RaftIndex = 0
+
+
 class TimeOutTransaction(_Operation, frozen=True, tag="timeout"):
     """T2: abort the transaction that was opened at Raft index `opened`, if it is still open, and raise the epoch."""
 
@@ -137,6 +147,7 @@ TransactionOperation: TypeAlias = (
     | AddToTransaction
     | AddOffsets
     | EndTransaction
+    | AbortAfterOffsets
     | TimeOutTransaction
     | AbortTransaction
     | ReportMarker

@@ -12,7 +12,7 @@ from flyq.metadata.controller.group_membership import groups_of
 from flyq.metadata.image.dropped_ids import LastProducer
 from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage
-from flyq.metadata.image.marker_history import LogPosition, MarkerHistory, ReportedAbort
+from flyq.metadata.image.marker_history import LogPosition, MarkerHistory, ReportedMarker
 from flyq.metadata.image.records import Record, TransactionsChanged
 from flyq.metadata.image.transaction_image import (
     EMPTY,
@@ -85,8 +85,8 @@ class TransactionsDraft:
         history = self._markers.get(partition) or self._before.history.markers_in(partition)
         if history is None:  # any earlier marker may be an abort marker
             history = MarkerHistory(older_aborts_end=end)
-        abort = None if decision.commit else ReportedAbort(decision.producer_id, decision.producer_epoch, end)
-        self._markers[partition] = history.with_marker(end, decision.index, abort)
+        marker = ReportedMarker(decision.producer_id, decision.producer_epoch, end)
+        self._markers[partition] = history.with_marker(marker, decision.index, commit=decision.commit)
 
     def forget_markers(self, topic_ids: Collection[int]) -> None:
         """Forget the markers of deleted topics."""
@@ -150,11 +150,12 @@ class TransactionsDraft:
         for (group, _, _), pending in state.offsets.items():
             self.offsets_partition(group).reserved -= pending.reserved
         decision = TransactionDecision(self.index, cause == "commit", state.producer_id, state.producer_epoch)
+        # T1: delayed offsets of an aborted transaction must not join the next one. Other causes fence them by epoch.
+        stamps_offsets = cause == "abort" or (cause != "commit" and not self.keeps_history)
         return replace(
             state,
             ended=Ending(cause, state.producer_id, state.producer_epoch),
-            # T1: delayed offsets of an aborted transaction must not be added to the next transaction.
-            offsets_stamp=state.offsets_stamp if cause == "commit" else self.index,
+            offsets_stamp=self.index if stamps_offsets else state.offsets_stamp,
             opened=0,
             started_ms=0,
             partitions=NO_PARTITIONS,

@@ -15,6 +15,7 @@ from msgspec.structs import astuple, replace
 
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.commands.transaction_commands import (
+    AbortAfterOffsets,
     AbortTransaction,
     AddOffsets,
     AddToTransaction,
@@ -195,6 +196,8 @@ def _end(draft: TransactionsDraft, operation: EndTransaction) -> OperationResult
         transaction_offsets.commit_offsets(draft, state, operation.offsets)
     if not operation.commit and not operation.version_2:
         state = replace(state, aborted_epoch=state.producer_epoch)
+    if isinstance(operation, AbortAfterOffsets) and state.offsets_stamp >= operation.announced:
+        fields["offsets_stamp"] = state.offsets_stamp
     state = draft.decide(state, "commit" if operation.commit else "abort")
     return _result(draft, draft.put(replace(state, **fields, control_stamp=stamp)))
 
@@ -269,6 +272,7 @@ _OPERATIONS: Mapping[type, Callable[[TransactionsDraft, Any], OperationResult]] 
         AddToTransaction: _add,
         AddOffsets: _offsets,
         EndTransaction: _end,
+        AbortAfterOffsets: _end,
         TimeOutTransaction: _time_out,
         AbortTransaction: _abort,
         ReportMarker: _report,

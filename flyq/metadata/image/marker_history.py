@@ -6,15 +6,15 @@ from typing import TypeAlias
 
 import msgspec
 
-from flyq.model.limits import MAX_ABORTS_PER_PARTITION
+from flyq.model.limits import MAX_MARKERS_PER_PARTITION
 
 LogPosition: TypeAlias = tuple[int, int]
 """(leader epoch, offset). Positions compare in the order in which they were written, also across data losses."""
 NO_POSITION: LogPosition = (-1, 0)
 
 
-class ReportedAbort(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """An abort marker of this producer id and epoch, which ends at or before `end`."""
+class ReportedMarker(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A marker of this producer id and epoch, which ends at or before `end`."""
 
     producer_id: int
     producer_epoch: int
@@ -29,24 +29,37 @@ class MarkerHistory(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
         index: The highest Raft index of their decisions.
         aborts: The latest abort markers.
         older_aborts_end: Every other abort marker ends at or before this position.
+        commits: The last commit marker of each of the latest producers.
     """
 
     end: LogPosition = NO_POSITION
     index: int = 0
-    aborts: tuple[ReportedAbort, ...] = ()
+    aborts: tuple[ReportedMarker, ...] = ()
     older_aborts_end: LogPosition = NO_POSITION
+    commits: tuple[ReportedMarker, ...] = ()
 
-    def with_marker(self, end: LogPosition, index: int, abort: ReportedAbort | None) -> MarkerHistory:
-        """Return the history after the report of a marker. `abort` is None for a commit marker."""
-        aborts, older_end = self.aborts if abort is None else (*self.aborts, abort), self.older_aborts_end
-        if len(aborts) > MAX_ABORTS_PER_PARTITION:
+    def with_marker(self, marker: ReportedMarker, index: int, *, commit: bool) -> MarkerHistory:
+        """Return the history after the report of a marker, whose decision has the Raft `index`."""
+        aborts, older_end, commits = self.aborts, self.older_aborts_end, self.commits
+        if commit:
+            others = (other for other in commits if other.producer_id != marker.producer_id)
+            commits = (*others, marker)[-MAX_MARKERS_PER_PARTITION:]
+        elif len(aborts := (*aborts, marker)) > MAX_MARKERS_PER_PARTITION:
             aborts, older_end = aborts[1:], max(older_end, aborts[0].end)
-        return MarkerHistory(max(self.end, end), max(self.index, index), aborts, older_end)
+        return MarkerHistory(max(self.end, marker.end), max(self.index, index), aborts, older_end, commits)
 
     def aborts_end(self, producer_id: int, producer_epoch: int) -> LogPosition:
         """Return a position at or before which all reported abort markers of this producer id and epoch end."""
-        own = (a.end for a in self.aborts if (a.producer_id, a.producer_epoch) == (producer_id, producer_epoch))
-        return max((self.older_aborts_end, *own))
+        return max(self.older_aborts_end, _last_end(self.aborts, producer_id, producer_epoch))
+
+    def commit_end(self, producer_id: int, producer_epoch: int) -> LogPosition:
+        """Return the position of the last commit marker of this producer id and epoch, or `NO_POSITION` if unknown."""
+        return _last_end(self.commits, producer_id, producer_epoch)
+
+
+def _last_end(markers: tuple[ReportedMarker, ...], producer_id: int, producer_epoch: int) -> LogPosition:
+    ends = (m.end for m in markers if m.producer_id == producer_id and m.producer_epoch == producer_epoch)
+    return max(ends, default=NO_POSITION)
 
 
 NO_MARKERS = MarkerHistory()

@@ -8,7 +8,8 @@ ended        = [cause, producer_id, producer_epoch]
 offset       = [group, topic_id, partition, [offset, leader_epoch, metadata, index, reserved]]
 unmarked     = [topic_id, partition, [index, commit, producer_id, producer_epoch]]
 history      = [[[topic_id, partition, markers] ...], [recent, older, is_complete], first_topic_id]
-markers      = [end, index, [[producer_id, producer_epoch, end] ...], older_aborts_end]
+markers      = [end, index, [marker ...], older_aborts_end, [marker ...]]
+marker       = [producer_id, producer_epoch, end]
 end          = [leader_epoch, offset]
 
 `TransactionState`, `TransactionHistory`, `MarkerHistory` and `DroppedIds` describe the fields.

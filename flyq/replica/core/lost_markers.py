@@ -65,9 +65,10 @@ def sweep(
             return None
         return Sweep(abort, "its outcome may have been lost in an unclean recovery")
     if history is not None and is_lost(history.end):
-        if pending is not None and is_pending and pending.producer_epoch == epoch:
+        may_be_pending = pending is not None and is_pending and pending.producer_epoch == epoch
+        if may_be_pending and not is_lost(history.commit_end(producer_id, epoch)):
             return None
-        # No reported abort is missing, and no decision is pending. The recovery aborted what was open, so a
+        # The transaction has ended, and no reported abort is missing. The recovery aborted what was open, so a
         # transaction that is open now is a later one.
         commit = TransactionDecision(history.index, True, producer_id, epoch)
         return Sweep(commit, "its commit marker was lost in an unclean recovery")

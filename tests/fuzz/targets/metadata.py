@@ -145,6 +145,7 @@ def _transaction_commands() -> list[bytes]:
         [transactions.InitProducer(b"t", 2, 9, 1, 1, b"owner", 99), transactions.InitProducer(b"u", 3, 9)],
         [transactions.ReportMarker(b"t", 2, 0, 71), transactions.TimeOutTransaction(b"t", 71)],
         [transactions.ReportMarkerAt(b"t", 2, 0, 71, (1, 5)), transactions.InitProducer(b"u", 3, 9, 4, 0)],
+        [transactions.AbortAfterOffsets(b"t", 1, 1, False, False, announced=70)],
         [transactions.AbortTransaction(b"t", 1, 1), transactions.ExpireTransactionalId(b"t", 99)],
     ]
     samples: list[Any] = [*(transactions.ChangeTransactions(batch, 9) for batch in batches), commands.DeleteTopic(2, 9)]

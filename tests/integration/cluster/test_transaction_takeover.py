@@ -83,16 +83,22 @@ async def test_clients_that_never_retry_succeed_on_idle_connections(cluster):
             assert not (await idle[first].call(t.AddOffsetsToTxnRequest("t", *producer, group), 1)).error_code
             assert not await commit_offset(idle[other], producer, group)
             assert not (await idle[first].call(t.EndTxnRequest("t", *producer, False), 1)).error_code
+        for code in (RETRY, 0):  # offsets that were announced but had not arrived at the abort
+            if code:
+                assert not (await idle[first].call(t.AddOffsetsToTxnRequest("t", *producer, group), 1)).error_code
+            assert not (await idle[first].call(t.EndTxnRequest("t", *producer, False), 1)).error_code
+            assert not (await idle[first].call(t.AddOffsetsToTxnRequest("t", *producer, group), 1)).error_code
+            assert await commit_offset(idle[other], producer, group) == code
         await add(idle[first], producer)
         commit = t.EndTxnRequest("t", *producer, True)
         third = 6 - first - other
         assert (await abandoned[third].call(commit, 1)).error_code == RETRY, "this broker is not the coordinator"
 
         second = await replace_coordinator(cluster, idle, first)
-        fresh = await stack.enter_async_context(raw_client(cluster.kafka_bootstrap.split(",")[second - 1]))
-        assert not (await retried(fresh, commit, 3)).error_code
-        await add(fresh, producer)
-        assert (await strict[second].call(commit, 1)).error_code == RETRY, "the producer has a newer connection"
+        async with raw_client(cluster.kafka_bootstrap.split(",")[second - 1]) as fresh:
+            assert not (await retried(fresh, commit, 3)).error_code
+            await add(fresh, producer)
+        assert (await strict[second].call(commit, 1)).error_code == RETRY, "the producer has had a newer connection"
 
 
 @pytest.mark.parametrize("request_kind", ["EndTxn", "AddOffsetsToTxn"])

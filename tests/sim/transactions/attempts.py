@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.ids import PartitionId
-from flyq.model.limits import MAX_ABORTS_PER_PARTITION
+from flyq.model.limits import MAX_MARKERS_PER_PARTITION
 from flyq.records.message import StoredRecord
 
 if TYPE_CHECKING:
@@ -169,7 +169,7 @@ class Attempts:
             return False
         others = [a for a in self.all[attempt.number + 1 :] if partition in a.partitions and not a.committed_at]
         is_ambiguous = any(other.producer == attempt.producer for other in others)
-        return not self.knows_outcomes or is_ambiguous or len(others) >= MAX_ABORTS_PER_PARTITION // 2
+        return not self.knows_outcomes or is_ambiguous or len(others) >= MAX_MARKERS_PER_PARTITION // 2
 
     def may_be_lost(self, attempt: Attempt, partition: PartitionId) -> bool:
         """Return whether the partition accepted a loss after the attempt had committed (T11)."""

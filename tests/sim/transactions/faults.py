@@ -172,6 +172,7 @@ class TransactionFaults(Faults):
         for node in self.world.all_nodes:
             replicas = node.engine.replicas.values() if node.engine else ()
             if node.offline or any(replica.damage and replica.state.is_sole_replica(node.id) for replica in replicas):
+                self.world.counts["corrupt sole replica restarted"] += 1
                 self.world.die(node, power=False)  # the restart gives up the damaged log, as an operator would
         self._await("hanging transaction", self._unfinished)
         if not self.world.compacts:

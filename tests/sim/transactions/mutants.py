@@ -69,7 +69,10 @@ MUTANTS = {
         [Edit(transactions._check_seen, "stamp > seen", "False")], ORIGINAL, trap="late_requests"
     ),
     "t1_aborts_do_not_stamp_offsets": Mutant(
-        [Edit(TransactionsDraft.decide, 'if cause == "commit" else self.index', "")], ORIGINAL, trap="late_requests"
+        [Edit(TransactionsDraft.decide, "self.index if stamps_offsets else", "")], ORIGINAL, trap="late_requests"
+    ),
+    "t1_aborts_ignore_announced_offsets": Mutant(
+        [Edit(transactions._end, "state.offsets_stamp >= operation.announced", "True")], ORIGINAL, trap="late_requests"
     ),
     "t1_seen_is_taken_on_arrival": Mutant(
         [Edit(Service.handle, "request, connection.seen,", "request, self.node.image.index,")],
@@ -209,7 +212,7 @@ MUTANTS = {
         [Edit(lost_markers.sweep, "if may_be_aborted:", "if False:")], trap="lost_tail"
     ),
     "t11_abort_markers_are_not_remembered": Mutant(
-        [Edit(TransactionsDraft.record_marker, "if decision.commit else", "if True else")], trap="lost_markers"
+        [Edit(TransactionsDraft.record_marker, "commit=decision.commit", "commit=True")], trap="lost_markers"
     ),
     "t11_lost_commits_are_aborted": Mutant(
         [Edit(lost_markers.sweep, "return Sweep(commit,", "return Sweep(abort,")], trap="lost_markers"

@@ -35,6 +35,7 @@ class Connection:
 
     def __init__(self, node: TransactionNode) -> None:
         self.node, self.process_number, self.seen = node, node.process_number, node.image.index
+        self.announced: int | None = None
 
 
 class Offsets(NamedTuple):
@@ -133,15 +134,23 @@ class Service:
 
     def handle(self, connection: Connection, request: Any, attempt: Attempt | None) -> Process:
         """Return the response or the error. `attempt` is the one that an `end` request is meant for."""
-        response = yield from self._handle(request, connection.seen, attempt)
+        response = yield from self._handle(request, connection.seen, attempt, connection.announced)
         connection.seen = self.node.image.index
+        if isinstance(response, FlyqError):
+            connection.announced = None
+        elif isinstance(request, messages.InitTransactionsRequest | messages.EndTransactionRequest):
+            connection.announced = 0
+        elif isinstance(request, messages.AddGroupToTransactionRequest):
+            connection.announced = decisions.announce(self.node.image, request, connection.announced)
         return response
 
-    def _handle(self, request: Any, seen: int, attempt: Attempt | None) -> Process:
+    def _handle(self, request: Any, seen: int, attempt: Attempt | None, announced: int | None) -> Process:
         node = self.node
         if isinstance(request, messages.AddGroupToTransactionRequest) and decisions.is_open(node.image, request):
             return messages.TransactionResponse(request.producer_id, request.producer_epoch)
         operation = self._operation(request, seen)
+        if isinstance(operation, commands.EndTransaction):
+            operation = decisions.with_announcement(node.image, operation, announced)
         result = yield self.submit(operation, attempt)
         if result is None:
             return OutcomeUnknown()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from flyq.metadata.commands.transaction_commands import (
+    AbortTransaction,
     AddToTransaction,
     EndTransaction,
     ExpireTransactionalId,
@@ -61,7 +62,7 @@ def test_a_commit_after_an_abort_in_the_same_epoch_survives_a_recovery(leader):
     assert leader.stored() == ["data", ("abort", aborted), "data", ("commit", committed)]
 
 
-@pytest.mark.parametrize("afterwards", ["nothing", "expiry", "other abort", "open"])
+@pytest.mark.parametrize("afterwards", ["nothing", "expiry", "other abort", "open", "open and fenced"])
 def test_a_reported_commit_marker_is_written_again(leader, afterwards):
     index = finish(leader, True)
     if afterwards == "expiry":
@@ -70,11 +71,26 @@ def test_a_reported_commit_marker_is_written_again(leader, afterwards):
         leader.begin(b"other", 8)
         index = leader.decide(EndTransaction(b"other", 8, 0, False))
         leader.complete()
-    elif afterwards == "open":
+    elif afterwards != "nothing":
         leader.reopen()
+    later = []
+    if afterwards == "open and fenced":  # as a recovery does with a transaction that has added the partition
+        later = [("abort", leader.decide(AbortTransaction(b"t")))]
     recover(leader, 1)
-    assert leader.stored() == ["data", ("commit", index)]
+    assert leader.stored() == ["data", ("commit", index), *later]
     assert [swept.commit for swept in leader.out.swept] == [True]
+
+
+def test_records_after_a_commit_marker_that_survived_follow_their_own_decision(leader):
+    committed = finish(leader, True)
+    leader.reopen()
+    leader.write("second", 1)
+    leader.begin(b"other", 8)
+    leader.decide(EndTransaction(b"other", 8, 0, True))
+    leader.complete()
+    aborted = leader.end(commit=False)
+    recover(leader, 3)
+    assert leader.stored() == ["data", ("commit", committed), "data", ("abort", aborted)]
 
 
 def test_an_abort_in_a_later_epoch_does_not_hide_a_commit(leader):
@@ -89,7 +105,7 @@ def test_an_abort_in_a_later_epoch_does_not_hide_a_commit(leader):
 @pytest.mark.parametrize("later_aborts", [0, 3])
 @pytest.mark.parametrize("next_transaction", ["none", "open", "committed", "reported"])
 def test_records_whose_abort_marker_was_lost_stay_hidden(leader, monkeypatch, next_transaction, later_aborts):
-    monkeypatch.setattr(marker_history, "MAX_ABORTS_PER_PARTITION", 2)
+    monkeypatch.setattr(marker_history, "MAX_MARKERS_PER_PARTITION", 2)
     finish(leader, False)
     for number in range(8, 8 + later_aborts):
         leader.begin(b"%d" % number, number)
