@@ -98,6 +98,8 @@ def repeat_command(args: argparse.Namespace, seed: int) -> str:
 
 def run_cluster(args: argparse.Namespace, seed: int, drawn: Draw, *, privileged: bool) -> Outcome | None:
     """Run a campaign on a new cluster. Returns None if interrupted. The directory is kept after a failure."""
+    if args.directory is not None:
+        args.directory.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=f"flyq-{args.mode}-{seed}-", dir=args.directory))
     logging.basicConfig(
         filename=directory / "clients.log", level=logging.INFO, format="%(asctime)s %(message)s", force=True

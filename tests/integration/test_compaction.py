@@ -163,7 +163,7 @@ async def test_compaction_progress_is_reported(tmp_path: Path) -> None:
         for name in ("t", "u"):
             await client.admin.create_topics({name: {"num_partitions": 1, "configs": settings}})
             async with client.producer() as producer:
-                await producer.send_many(name, [(b"k%d" % (n % 9), bytes(4000)) for n in range(1500)])
+                await producer.send_many(name, [(b"k%d" % (n % 9), bytes(4000)) for n in range(2500)])
         accepted = await client.admin.run_compaction()
         assert [(one.topic, one.attempt, one.error) for one in accepted] == [("t", 1, None), ("u", 1, None)]
         seen: set[tuple[str, str]] = set()

@@ -91,22 +91,22 @@ def pick(offset: int, max_bytes: int, limit: int, data: bytes = GOOD) -> Selecti
 
 
 def test_select_bounds() -> None:
-    assert pick(0, 1, 1000) == (0, STARTS[1], 0, 2, 0)
-    assert pick(1, 1, 1000) == (0, STARTS[1], 0, 2, 0)
-    assert pick(3, 1, 1000) == (STARTS[1], STARTS[2], 2, 6, 0)
-    assert pick(0, STARTS[2], 1000) == (0, STARTS[2], 0, 6, 0)
-    assert pick(0, STARTS[2] - 1, 1000) == (0, STARTS[1], 0, 2, 0)
-    assert pick(0, 10**9, 1000) == (0, len(GOOD), 0, 109, 0)
-    assert pick(0, 10**9, 107) == (0, STARTS[4], 0, 107, 0)
-    assert pick(0, 10**9, 106) == (0, STARTS[3], 0, 7, 0)
-    assert pick(50, 10**9, 106) == (STARTS[3], STARTS[3], 7, 7, 0)  # the limit stands inside the batch
+    assert pick(0, 1, 1000) == Selection(0, STARTS[1], 0, 2, 0)
+    assert pick(1, 1, 1000) == Selection(0, STARTS[1], 0, 2, 0)
+    assert pick(3, 1, 1000) == Selection(STARTS[1], STARTS[2], 2, 6, 0)
+    assert pick(0, STARTS[2], 1000) == Selection(0, STARTS[2], 0, 6, 0)
+    assert pick(0, STARTS[2] - 1, 1000) == Selection(0, STARTS[1], 0, 2, 0)
+    assert pick(0, 10**9, 1000) == Selection(0, len(GOOD), 0, 109, 0)
+    assert pick(0, 10**9, 107) == Selection(0, STARTS[4], 0, 107, 0)
+    assert pick(0, 10**9, 106) == Selection(0, STARTS[3], 0, 7, 0)
+    assert pick(50, 10**9, 106) == Selection(STARTS[3], STARTS[3], 7, 7, 0)  # the limit stands inside the batch
 
 
 def test_select_reports_the_bytes_it_needs() -> None:
     short = GOOD[: STARTS[2] + 100]
-    assert pick(0, 10**9, 1000, short) == (0, STARTS[2], 0, 6, 0)
-    assert pick(6, 10**9, 1000, short) == (STARTS[2], STARTS[2], 6, 6, STARTS[3] - STARTS[2])
-    assert pick(6, 10**9, 1000, GOOD[: STARTS[2] + 10]) == (STARTS[2], STARTS[2], 6, 6, 61)
+    assert pick(0, 10**9, 1000, short) == Selection(0, STARTS[2], 0, 6, 0)
+    assert pick(6, 10**9, 1000, short) == Selection(STARTS[2], STARTS[2], 6, 6, STARTS[3] - STARTS[2])
+    assert pick(6, 10**9, 1000, GOOD[: STARTS[2] + 10]) == Selection(STARTS[2], STARTS[2], 6, 6, 61)
 
 
 @settings(max_examples=200, deadline=None)
