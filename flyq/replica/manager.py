@@ -17,7 +17,7 @@ from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
-from flyq.metadata.image.image import MetadataImage, TopicState
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
 from flyq.model.errors import (
     BrokerShuttingDown,
     FlyqError,
@@ -52,6 +52,11 @@ from flyq.storage.log.log import Log
 from flyq.storage.manager import AssignedPartitions, LogManager, OpenReport
 
 _log = logging.getLogger("flyq.replica")
+
+
+def _is_recovered_here(state: PartitionState, broker_id: int) -> bool:
+    """Return whether unclean recovery made this broker the current leader (M5)."""
+    return state.leader == broker_id and state.recovery_epoch == state.leader_epoch
 
 
 class PartitionManager:
@@ -348,7 +353,7 @@ class PartitionManager:
             or partition_id in self._ahead_of_metadata
         ):
             return
-        if state.leader == self._broker_id and state.recovery_epoch == state.leader_epoch:
+        if _is_recovered_here(state, self._broker_id):
             opened = await self._log_dirs.accept_loss(partition_id, topic.name, self._config(topic))
             if isinstance(opened, Log):
                 self._serve(opened)
@@ -375,6 +380,8 @@ class PartitionManager:
                 if self._broker_id not in change.after.replicas:
                     self._moved_away.add(change.after.id)
                     self._close(change.after.id, f"{change.topic.name}-{change.after.partition} moved to other brokers")
+                elif _is_recovered_here(change.after, self._broker_id):
+                    self._close_if_damaged(change.after)
             self.driver.apply(image, local_delta)
             for topic in local_delta.reconfigured:
                 for state in topic.partitions:
@@ -401,6 +408,19 @@ class PartitionManager:
         partition = self.directory.online.pop(partition_id, None)
         if partition is not None:
             partition.close(reason)
+
+    def _close_if_damaged(self, state: PartitionState) -> None:
+        """Take offline a replica that was found damaged before this unclean recovery, for `_replace_damaged` to reopen.
+
+        If it stayed in the engine, it would ask to be dropped again, and so undo the recovery (M5).
+        """
+        partition = self.directory.online.get(state.id)
+        if self.driver is None or partition is None or partition.leader_epoch == state.leader_epoch:
+            return
+        if (damage := partition.replica.damage) is not None:
+            self._close(state.id, "the damaged replica is being recovered")
+            self.driver.engine.remove(state.id)
+            self.offline[state.id] = damage
 
     def _on_watermark_advanced(self, partition_id: PartitionId) -> None:
         partition = self.directory.online.get(partition_id)
@@ -442,9 +462,7 @@ class PartitionManager:
         moved_away = sorted(self._moved_away)
         deleted += [p for p in moved_away if not self._log_dirs.removal_pending(p)]
         for partition_id in deleted:
-            if self.driver is not None:
-                await self.driver.runner.idle(partition_id)
-                self.driver.runner.forget_flush(partition_id)
+            await self._finish_steps(partition_id)
         if deleted:
             await self._log_dirs.remove(deleted)
         self._moved_away.difference_update(moved_away)
@@ -453,7 +471,14 @@ class PartitionManager:
         await self._create(p for p in dict.fromkeys(added) if p not in self.directory.online and p not in self.offline)
         for change in delta.changed:
             if change.after.id in self.offline:
+                await self._finish_steps(change.after.id)
                 await self._replace_damaged(change.after.id)
+
+    async def _finish_steps(self, partition_id: PartitionId) -> None:
+        """Wait for the disk operations of a replica that has left the engine."""
+        if self.driver is not None:
+            await self.driver.runner.idle(partition_id)
+            self.driver.runner.forget_flush(partition_id)
 
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""

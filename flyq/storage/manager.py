@@ -83,7 +83,7 @@ class LogManager:
         self._logs: dict[PartitionId, Log] = {}
         self._directories: dict[PartitionId, str] = {}
         self._identities: dict[PartitionId, PartitionIdentity] = {}
-        """Identities of the directories found at startup that are still in place."""
+        """Identities of the partition directories that are in place."""
         self._to_quarantine: dict[PartitionId, str] = {}
         """Directories that are out of service and still have to be moved to `quarantine/`."""
         self._recovery_points = RecoveryPoints(fs, self._data_dir)
@@ -290,6 +290,7 @@ class LogManager:
             for log in created:
                 self._logs[log.identity.partition_id] = log
                 self._directories[log.identity.partition_id] = log.directory
+                self._identities[log.identity.partition_id] = log.identity
             return [self._logs[identity.partition_id] for identity, _ in requested]
 
     def _remove_conflicting_directory(
