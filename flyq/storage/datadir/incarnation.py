@@ -47,6 +47,22 @@ class Incarnation(msgspec.Struct, frozen=True):
     tried: tuple[tuple[int, bytes], ...] = ()
 
 
+def _read_incarnation(fs: FileSystem, path: str) -> Incarnation:
+    try:
+        return msgspec.convert(read_checked(fs, path, _KIND), Incarnation, builtin_types=(bytes,))
+    except FileNotFoundError:
+        return Incarnation()
+
+
+def ended_in_power_failure(fs: FileSystem, data_dir: str) -> bool:
+    """Return whether the files show that the last incarnation ran in another boot or mount, and did not shut down."""
+    try:
+        last, clean = (_read_incarnation(fs, f"{data_dir}/{name}") for name in (INCARNATION_FILE, CLEAN_FILE))
+    except (CorruptState, msgspec.ValidationError):
+        return False
+    return last != clean and last.boot != fs.boot_identity(data_dir)
+
+
 class IncarnationTracker:
     """The current incarnation. Not thread-safe: `LogManager` serializes calls. Methods raise `OSError`."""
 
@@ -136,9 +152,7 @@ class IncarnationTracker:
         """Read an incarnation file. A damaged file counts as missing, which implies an unclean shutdown."""
         path = f"{self._data_dir}/{name}"
         try:
-            return msgspec.convert(read_checked(self._fs, path, _KIND), Incarnation, builtin_types=(bytes,))
-        except FileNotFoundError:
-            return Incarnation()
+            return _read_incarnation(self._fs, path)
         except (CorruptState, msgspec.ValidationError):
             self.notes.append(f"{path} is damaged and was ignored: the last shutdown is treated as a machine crash")
             return Incarnation()

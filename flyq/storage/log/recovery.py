@@ -264,7 +264,7 @@ class Recovery:
         if segment.size < size:
             self._report.truncated_bytes = size - segment.size
             self._report.truncation_reason = str(damage) if damage else "a truncation was interrupted"
-            if damage is not None and intact_batch_follows(segment, size):
+            if damage is not None and intact_batch_follows(segment.file(), damage, size):
                 self._report.saved_tail_path = save_tail(self._fs, self._directory, segment, size)
             segment.truncate_and_open(segment.size).sync()
         elif segment.next_offset > recovery_offset or state.pending:
@@ -289,7 +289,7 @@ class Recovery:
         flushed = read_flushed_end(self._fs, self._directory, state.generation) if has_file else None
         if flushed is not None and end < flushed:
             self._report.loss = f"the log is intact up to offset {end}, but was flushed up to offset {flushed}"
-        elif damage is not None and not is_torn_write(segment, size, power_failed=self._power_failed):
+        elif damage is not None and not is_torn_write(segment.file(), damage, size, power_failed=self._power_failed):
             self._report.loss = f"the log is corrupt {damage}"
         if self._report.loss and self._on_loss is not None:
             self._on_loss()

@@ -1,6 +1,6 @@
 """Classifies the invalid tail of a log's last segment, and saves it for inspection before recovery truncates it.
 
-The tail starts at the first invalid batch, at position `segment.size`, and ends at the end of the file, at `size`.
+The tail starts at the first invalid batch, which `damage` describes, and ends at the end of the file, at `size`.
 """
 
 from __future__ import annotations
@@ -16,40 +16,47 @@ from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.header import CRC_FROM, HEADER_SIZE, check_batch, parse_header
 from flyq.storage.files.failures import is_full
-from flyq.storage.segment.scan import header_problem
+from flyq.storage.segment.scan import Damage, header_problem
 from flyq.storage.segment.segment import Segment
 
 SAVED_TAIL_SUFFIX = ".cut-at-"
 _SECTOR_BYTES = 512
 
 
-def is_torn_write(segment: Segment, size: int, *, power_failed: bool) -> bool:
+def is_torn_write(file: File, damage: Damage, size: int, *, power_failed: bool) -> bool:
     """Return whether a crash can explain the tail. If not, it is corruption, and may have been acknowledged.
 
     A killed process leaves only the start of a valid batch. A power failure can also leave arbitrary bytes at the end
     of the file, and zeros up to the end of any sector that was not written.
     """
-    tail = _read_tail(segment, size)
+    tail = _read_tail(file, damage, size)
     if len(tail) < HEADER_SIZE:
         return True
     if power_failed:
-        following = _next_intact_batch(tail, segment.next_offset)
-        last_bytes_of_sectors = tail[(-segment.size - 1) % _SECTOR_BYTES : following : _SECTOR_BYTES]
-        return not following or 0 in last_bytes_of_sectors
+        following = _next_intact_batch(tail, damage.offset)
+        return not following or _may_lack_a_sector(tail, damage.position, following)
     header = parse_header(tail)
-    if header_problem(header, header.size, segment.next_offset) or header.size <= len(tail):
+    if header_problem(header, header.size, damage.offset) or header.size <= len(tail):
         return False
     return not _true_size(tail)  # the checksum does not cover the length
 
 
-def intact_batch_follows(segment: Segment, size: int) -> bool:
-    """Return whether an intact batch follows the invalid one at `segment.size`, in a file of `size` bytes."""
-    return bool(_next_intact_batch(_read_tail(segment, size), segment.next_offset))
+def _may_lack_a_sector(tail: bytearray, position: int, size: int) -> bool:
+    """Return whether the first batch, of `size` bytes at the file `position`, has zeros up to the end of a sector."""
+    if 0 in tail[(-position - 1) % _SECTOR_BYTES : size : _SECTOR_BYTES]:
+        return True
+    # The last sector may end in the next batch, which is still intact if that is within its leading zeros.
+    return not any(tail[size - 1 : size + (-position - size) % _SECTOR_BYTES])
 
 
-def _read_tail(segment: Segment, size: int) -> bytearray:
+def intact_batch_follows(file: File, damage: Damage, size: int) -> bool:
+    """Return whether an intact batch follows the invalid one, in a file of `size` bytes."""
+    return bool(_next_intact_batch(_read_tail(file, damage, size), damage.offset))
+
+
+def _read_tail(file: File, damage: Damage, size: int) -> bytearray:
     """Read enough of the tail to hold its first two batches."""
-    return segment.file().pread(min(2 * MAX_BATCH_BYTES, size - segment.size), segment.size)
+    return file.pread(min(2 * MAX_BATCH_BYTES, size - damage.position), damage.position)
 
 
 def _next_intact_batch(tail: bytearray, offset: int) -> int:

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.records.builder import encode_batch
 from flyq.storage.log import log as log_module
 from flyq.storage.log import transactions
 from flyq.storage.log.log import Log
 from flyq.storage.log.transactions import TransactionLoader
+from flyq.storage.tools.verify import verify
 from tests.unit.storage.log_helpers import NOW, config, marker, new_log, put, reopen, transactional
 
 
@@ -55,6 +57,17 @@ def grow(log: Log, checkpoints: int) -> None:
     for _ in range(checkpoints):
         abort(log, 10)
         checkpoint(log)
+
+
+def test_verify_checks_every_transaction_file_of_a_segment(log: Log) -> None:
+    grow(log, 5)
+    assert not list(verify(OsFileSystem(), log.directory))
+    paths = sorted(Path(log.directory).glob("*.txn"))
+    assert len(paths) == 3
+    for path in paths:
+        path.write_bytes(path.read_bytes()[:-1])
+    found = [(problem.kind, problem.path) for problem in verify(OsFileSystem(), log.directory)]
+    assert found == [("transactions", str(path)) for path in paths]
 
 
 def offsets(log: Log, suffix: str) -> list[int]:

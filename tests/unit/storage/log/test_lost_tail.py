@@ -13,6 +13,7 @@ from flyq.model.topic_config import TopicConfig
 from flyq.storage.files.file_cache import FileCache
 from flyq.storage.log.log import Log
 from flyq.storage.manager import LogManager
+from flyq.storage.tools.verify import verify
 from tests.support.clock import ManualClock
 from tests.support.sim_filesystem import SimFileSystem, SimulatedCrash
 from tests.unit.storage.log_helpers import IDENTITY, batch, marker, put, transactional
@@ -58,6 +59,25 @@ def flipped(data: bytes, position: int, mask: int = 1) -> bytes:
 
 def is_lossy(fs: SimFileSystem) -> bool:
     return ORDERS in start(fs).incarnation_tracker.lossy.partitions
+
+
+@pytest.mark.parametrize("batches", [PLAIN, TRANSACTIONS], ids=["plain", "transactions"])
+@pytest.mark.parametrize("power_cut", [False, True])
+def test_verify_fails_exactly_if_recovery_reports_a_loss(batches: list[bytearray], power_cut: bool) -> None:
+    fs, log = written(batches)
+    fs.sync_all("/data")
+    put(log, batch())
+    data, results = fs.read_bytes(SEGMENT), set()
+    for at in [*range(0, len(data), 7), *accumulate(map(len, batches))]:
+        for contents in (data[:at], data[:at].ljust(len(data), b"\0"), flipped(data, at, 0x80)):
+            damaged = killed(fs, contents)
+            if power_cut:
+                damaged.crash("keep")
+            kinds = {problem.kind for problem in verify(damaged, "/data/orders-0")}
+            results.add(lossy := is_lossy(damaged))
+            # A wrong leader epoch always fails verification, even where a power failure excuses it in recovery.
+            assert bool(kinds - {"tail"}) == lossy or (power_cut and "epoch" in kinds), (at, kinds)
+    assert results == {False, True}
 
 
 @pytest.mark.parametrize("batches", [PLAIN, TRANSACTIONS], ids=["plain", "transactions"])
@@ -108,6 +128,18 @@ def test_zeros_are_a_loss_unless_the_power_failed() -> None:
         rebooted = killed(fs, contents)
         rebooted.crash("keep")
         assert not is_lossy(rebooted)
+
+
+@pytest.mark.parametrize("spill", range(8))
+def test_a_skipped_sector_may_end_in_the_zeros_of_the_next_base_offset(spill: int) -> None:
+    first = batch(1, 1024 - spill - (len(batch(1, 900)) - 900))
+    assert len(first) == 1024 - spill
+    fs, _ = written([first, batch()])
+    data = fs.read_bytes(SEGMENT)
+    for contents, lossy in ((data[:512] + bytes(512) + data[1024:], False), (flipped(data, 600), True)):
+        rebooted = killed(fs, contents)
+        rebooted.crash("keep")
+        assert is_lossy(rebooted) == lossy
 
 
 def test_a_power_failure_does_not_explain_a_changed_byte_between_intact_batches() -> None:
