@@ -27,7 +27,7 @@ from flyq.client.group.runner import Runner, RunSettings
 from flyq.client.group.session import GroupSession
 from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffsets
 from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
-from flyq.client.producer.misuse import NOT_AWAITED, misuse
+from flyq.client.producer.misuse import NOT_AWAITED, misuse, with_causes
 from flyq.client.producer.transaction import Transaction, is_temporary_cause
 from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
@@ -158,10 +158,11 @@ class ExactlyOnceRunner(Runner):
     ) -> None:
         assert isinstance(tracker, OutputTracker)
         entry = RecordOutput(record.offset, record.leader_epoch, (), 0)
-        if isinstance(error, TOPIC_ERRORS) and (topic := error.details.get(OUTPUT_TOPIC)) is not None:
-            if not self._rejections.is_to_blame(entry, error, topic):
-                raise error
-            entry.rejection = _without_traceback(error)
+        for cause in with_causes(error):  # the handler may have wrapped the error of its send
+            if isinstance(cause, (errors.NotAuthorized, *TOPIC_ERRORS)) and OUTPUT_TOPIC in cause.details:
+                if not self._rejections.is_to_blame(entry, cause, cause.details[OUTPUT_TOPIC]):
+                    raise error
+                entry.rejection = _without_traceback(cause)
         await self._hold_dead_letter(entry, record, attempts, error)
         self._outputs.add(tracker, entry)
 

@@ -17,8 +17,8 @@ from flyq.model import errors
 from flyq.model.errors import FlyqError
 from flyq.model.limits import KIB, MAX_PARTITIONS_PER_TRANSACTION
 
-TOPIC_ERRORS = (errors.InternalTopic, errors.InvalidName, errors.NotAuthorized, errors.UnknownTopic)
-"""Errors that every record for the same output topic gets."""
+TOPIC_ERRORS = (errors.InternalTopic, errors.InvalidName, errors.UnknownTopic)
+"""Errors that every record for the same output topic gets. A record is never to blame for `NotAuthorized`."""
 _CONTENT_ERRORS = (
     errors.InvalidBatch,
     errors.InvalidRecord,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 
 from flyq.model.errors import FencedProducer, FlyqError, UsageError
@@ -25,11 +25,18 @@ def misuse(message: str) -> UsageError:
     return UsageError(message, dict(_DETAILS))
 
 
-def affects_every_record(error: BaseException | None, depth: int = 0) -> bool:
+def affects_every_record(error: BaseException) -> bool:
     """Whether a handler's error is, or was raised because of, a `misuse` or a fenced producer."""
+    return any(
+        isinstance(cause, FencedProducer) or (isinstance(cause, UsageError) and cause.details == _DETAILS)
+        for cause in with_causes(error)
+    )
+
+
+def with_causes(error: BaseException | None, depth: int = 0) -> Iterator[BaseException]:
+    """Yield the error, the errors that caused it, and the members of exception groups."""
     if error is None or depth > 10:  # causes can form a cycle
-        return False
-    if isinstance(error, FencedProducer) or (isinstance(error, UsageError) and error.details == _DETAILS):
-        return True
-    inner = error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__cause__ or error.__context__,)
-    return any(affects_every_record(cause, depth + 1) for cause in inner)
+        return
+    yield error
+    for inner in error.exceptions if isinstance(error, BaseExceptionGroup) else (error.__cause__ or error.__context__,):
+        yield from with_causes(inner, depth + 1)
