@@ -7,14 +7,17 @@ yet. The lists and dicts that the application receives therefore register their 
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, ValuesView
+from itertools import chain
 from operator import length_hint
 from typing import Any
+from weakref import ref
 
 from flyq.client.group.assignment import AssignedPartition
 from flyq.client.records import AnyRecord
 from flyq.model.ids import TopicPartition
 
-_Loops = set[Iterator[Any]]
+_Loops = dict["ref[_Loop]", Iterator[Any]]
+"""The iterators that the application still refers to. A loop drops its iterator when it ends, also after `break`."""
 
 
 class Returned:
@@ -29,7 +32,7 @@ class Returned:
         self.starts = {owned: found[0].offset for owned, found in records.items()}
         self.count = count
         self.committed_sends: int | None = None
-        self._loops: _Loops = set()
+        self._loops: _Loops = {}
 
     def watch_list(self, records: list[AnyRecord]) -> list[AnyRecord]:
         watched = _WatchedList(records)
@@ -43,15 +46,19 @@ class Returned:
 
     @property
     def has_unfinished_loop(self) -> bool:
-        return any(map(length_hint, self._loops.copy()))  # a copy, because `flyq.sync` loops in another thread
+        return any(map(length_hint, self._loops.copy().values()))  # a copy, for the threads of `flyq.sync`
 
 
-def _registered(loop: Iterator[Any], loops: _Loops) -> Iterator[Any]:
-    loops.add(loop)
-    try:
-        yield from loop
-    finally:  # also after `break`, which drops this generator
-        loops.discard(loop)
+class _Loop(chain[Any]):
+    """An iterator that allows weak references. Unlike a generator, it runs no Python code for each record."""
+
+    __slots__ = ("__weakref__",)
+
+
+def _registered(iterator: Iterator[Any], loops: _Loops) -> Iterator[Any]:
+    loop = _Loop(iterator)
+    loops[ref(loop, loops.pop)] = iterator
+    return loop
 
 
 class _WatchedList(list[Any]):
@@ -60,7 +67,7 @@ class _WatchedList(list[Any]):
     loops: _Loops
 
     def __iter__(self) -> Iterator[Any]:
-        return _registered(super().__iter__(), getattr(self, "loops", set()))
+        return _registered(super().__iter__(), getattr(self, "loops", {}))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return list, (self[:],)
@@ -72,7 +79,7 @@ class _WatchedDict(dict[Any, Any]):
     loops: _Loops
 
     def __iter__(self) -> Iterator[Any]:
-        return _registered(super().__iter__(), getattr(self, "loops", set()))
+        return _registered(super().__iter__(), getattr(self, "loops", {}))
 
     def items(self) -> Any:
         return _Items(self)
