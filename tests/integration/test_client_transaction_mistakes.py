@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from copy import deepcopy
+from itertools import cycle
 from typing import Any
 
 import pytest
@@ -110,6 +112,35 @@ async def test_an_unrelated_consumer_commits_during_a_transaction(
         assert total(await other.committed()) == 1
 
 
+async def test_a_plain_commit_that_passes_no_record_is_allowed(
+    producer: flyq.Producer, consumer: flyq.Consumer
+) -> None:
+    await copy(producer, consumer, [await consumer.getone()])
+    await consumer.getone()
+    async with producer.transaction() as transaction:
+        transaction.add_offsets(consumer)
+        await consumer.commit({IN: 1})
+    assert total(await consumer.committed()) == 2
+
+
+async def test_a_consumer_commits_while_another_task_uses_its_producer_for_another_consumer(
+    client: Client, producer: flyq.Producer, consumer: flyq.Consumer
+) -> None:
+    async def commit() -> None:
+        await began.wait()
+        await consumer.commit()
+
+    began = asyncio.Event()
+    await copy(producer, consumer, [await consumer.getone()])
+    await consumer.getone()
+    task = asyncio.create_task(commit())
+    async with client.consumer("in2", **MANUAL | {"group_id": "other"}) as other, producer.transaction() as transaction:
+        transaction.add_offsets(other)
+        began.set()
+        await task
+    assert total(await consumer.committed()) == 2
+
+
 async def test_a_consumer_cannot_be_in_two_transactions(
     client: Client, producer: flyq.Producer, consumer: flyq.Consumer
 ) -> None:
@@ -194,6 +225,57 @@ async def test_a_send_that_is_not_awaited(producer: flyq.Producer, consumer: fly
     with pytest.raises(e.UsageError, match="not awaited"):
         await asyncio.wait_for(consumer.run(handle, exactly_once=producer, **DEAD), HANG_SECONDS)
     assert total(await consumer.committed()) == 0
+
+
+async def test_the_send_methods_work_as_coroutine_functions(flyq_broker: FlyqBroker, producer: flyq.Producer) -> None:
+    for method in (producer.send, producer.send_and_wait, producer.send_many):
+        assert inspect.iscoroutinefunction(method)
+    async with producer.transaction():
+        await asyncio.gather(producer.send("out", b"0"), producer.send_many("out", [b"1"]))
+        await asyncio.wait_for(producer.send_and_wait("out", b"2"), HANG_SECONDS)
+        task = asyncio.create_task(producer.send("out", b"3"))
+    assert task.done() and sorted(await values(flyq_broker, "out", 4)) == ALL[:4]
+
+
+LARGE = [value.ljust(40_000) for value in ALL[:3]]
+SMALL_BUFFER: dict[str, Any] = {"transactional_id": "p", "buffer_memory": 100_000, "linger_ms": 200}
+RETRIES = ["send_nowait", "send", "send_many", "another record", "never"]
+
+
+@pytest.mark.parametrize("retry", RETRIES)
+async def test_a_record_that_did_not_fit_into_the_buffer_must_be_sent_again(
+    flyq_broker: FlyqBroker, client: Client, retry: str
+) -> None:
+    async with client.producer(**SMALL_BUFFER) as producer:
+        with nullcontext() if retry.startswith("send") else pytest.raises(e.TransactionAborted, match="BufferFull"):
+            async with producer.transaction():
+                with pytest.raises(e.BufferFull):
+                    for value in LARGE:
+                        producer.send_nowait("out", value)
+                await producer.flush()
+                if retry == "send_nowait":
+                    producer.send_nowait("out", bytes(bytearray(value)))  # an equal object
+                elif retry == "send_many":
+                    await producer.send_many("out", [value])
+                elif retry != "never":
+                    await producer.send("out", value if retry == "send" else b"other")
+        async with producer.transaction():
+            await producer.send("out", b"next")
+    expected = [*LARGE, b"next"] if retry.startswith("send") else [b"next"]
+    assert await values(flyq_broker, "out", len(expected)) == expected
+
+
+@pytest.mark.parametrize("retry", ["send", "send_many", "never"])
+def test_a_sync_record_that_did_not_fit_into_the_buffer_must_be_sent_again(blocking: sync.Client, retry: str) -> None:
+    with blocking.producer(**SMALL_BUFFER) as producer:
+        outcome = pytest.raises(e.TransactionAborted, match="BufferFull") if retry == "never" else nullcontext()
+        with outcome, producer.transaction() as transaction:
+            with pytest.raises(e.BufferFull):
+                for value in cycle(LARGE):
+                    producer.send_nowait("out", value)
+            if retry != "never":
+                getattr(producer, retry)("out", value if retry == "send" else [value])
+        assert transaction.state == ("aborted" if retry == "never" else "committed")
 
 
 async def test_a_task_of_the_block_that_sends_during_the_flush_aborts_it(producer: flyq.Producer) -> None:

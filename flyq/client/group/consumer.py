@@ -258,7 +258,7 @@ class GroupConsumer(Consumer[K, V]):
         session = self._session
         if session.committer.redirect is not None:
             raise misuse("commit() cannot be used while run(exactly_once=...) is active, which commits the offsets")
-        self._offsets_for_transactions.check_plain_commit(has_offsets=bool(offsets))
+        self._offsets_for_transactions.check_plain_commit(offsets)
         to_commit: dict[AssignedPartition, OffsetAndMetadata] = {}
         lost: list[TopicPartition] = []
         if offsets is None:

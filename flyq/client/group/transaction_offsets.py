@@ -159,20 +159,32 @@ class TransactionOffsets:
         """Return the open transactions of the producers that have had this consumer in a transaction."""
         return [found for owner in self._producers if (found := owner._transaction) is not None and found._is_open]
 
-    def check_plain_commit(self, *, has_offsets: bool) -> None:
+    def check_plain_commit(self, offsets: ChosenOffsets | None) -> None:
         """Raise `UsageError` if a commit would survive the abort of a transaction that may have its records' output."""
-        partitions = self._session.assignments.by_key.values()
         transactions = self._open_transactions()
-        if any(self in transaction._sources for transaction in transactions):
-            if has_offsets or any(owned.has_uncommitted for owned in partitions):
+        blocks = [t for t in (*enclosing_transactions.get(), enclosing_sync_block.get()) if t and t._is_open]
+        if not transactions and not blocks:
+            return
+        advanced = self._advanced_by(offsets)
+        if advanced and any(self in transaction._sources for transaction in transactions):
+            raise misuse(_PLAIN_COMMIT)
+        if not any(owned.has_uncommitted for owned in advanced):
+            return
+        # A transaction that has added other consumers is taken to be unrelated, until `join` shows otherwise. In the
+        # block of a producer that has had this consumer, `add_offsets` probably follows.
+        for transaction in (*transactions, *blocks):
+            if not transaction._sources or (transaction in transactions and transaction in blocks):
                 raise misuse(_PLAIN_COMMIT)
-        elif any(owned.has_uncommitted for owned in partitions):
-            blocks = [t for t in (*enclosing_transactions.get(), enclosing_sync_block.get()) if t and t._is_open]
-            # A block that has added other consumers is taken to be unrelated to this one, until `join` shows otherwise.
-            if transactions or not all(block._sources for block in blocks):
-                raise misuse(_PLAIN_COMMIT)
-            for block in blocks:
-                block._plainly_committed.add(self)
+        for transaction in (*transactions, *blocks):
+            transaction._plainly_committed.add(self)
+
+    def _advanced_by(self, offsets: ChosenOffsets | None) -> list[AssignedPartition]:
+        """Return the partitions in which a plain commit would pass records that an abort reads again."""
+        assignments = self._session.assignments
+        if offsets is None:
+            return [owned for owned in assignments.by_key.values() if owned.has_uncommitted]
+        named = ((assignments.by_tp.get(TopicPartition(*tp)), offset) for tp, offset in offsets.items())
+        return [owned for owned, offset in named if owned and checked_offset(offset).offset > owned.rewind_offset]
 
     def is_split(self) -> bool:
         returned = self.returned

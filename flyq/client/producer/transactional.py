@@ -7,10 +7,12 @@ one, so that a batch of one transaction is never sent in the next transaction.
 from __future__ import annotations
 
 import asyncio
+import inspect
+import sys
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar
 
 from flyq.client.arguments import check_records, checked, to_ms
 from flyq.client.cluster.cluster import Cluster
@@ -29,8 +31,19 @@ from flyq.client.settings import ProducerSettings
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, TransactionAborted, UsageError
 from flyq.records.message import HeadersLike
 
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
 _RECORDS_PER_STEP = 5_000
 """How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
+
+
+def _marked_as_coroutine_function(function: F) -> F:
+    """Make `inspect.iscoroutinefunction` true, which retry decorators and `unittest.mock` rely on."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    # In Python 3.11, the flag does not affect a call: an instruction of the function creates the coroutine.
+    function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
+    return function
 
 
 class TransactionalProducer(Producer[Any, Any]):
@@ -192,21 +205,26 @@ class TransactionalProducer(Producer[Any, Any]):
         if attempt is not None and attempt.holder is self._holder:
             return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
         transaction = self._open_transaction()
+        given_key, given_value = key, value
         try:
+            if transaction._refused:
+                transaction._refused.retried(topic, key, value)
             if self._serializer is not None:
                 key, value = self._serializer.key(key), self._serializer.value(value)
             return self._writer.send_nowait(
                 topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
             )
         except BufferFull:
+            transaction._refused.refused(topic, given_key, given_value)
             raise
         except Exception as error:
             if asyncio._get_running_loop() is self._loop:
                 transaction._fail(error)
             raise
 
-    # These three are not coroutine functions, so that they can notice a call whose coroutine is never awaited.
+    # These three are not `async def`, so that they can notice a call whose coroutine is never awaited.
 
+    @_marked_as_coroutine_function
     def send(
         self,
         topic: str,
@@ -223,6 +241,7 @@ class TransactionalProducer(Producer[Any, Any]):
         attempt.unstarted.append(None)
         return self._hold_one(attempt, topic, value, key, headers, partition, timestamp)
 
+    @_marked_as_coroutine_function
     def send_and_wait(
         self,
         topic: str,
@@ -242,6 +261,7 @@ class TransactionalProducer(Producer[Any, Any]):
         attempt.unstarted.append(None)
         return hold()
 
+    @_marked_as_coroutine_function
     def send_many(
         self, topic: str, records: Sequence[Any], *, partition: int | None = None
     ) -> Coroutine[Any, Any, SendResults]:
@@ -280,6 +300,8 @@ class TransactionalProducer(Producer[Any, Any]):
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
+            if transaction._refused:
+                transaction._refused.retried(topic, key, value)
             if self._serializer is not None:
                 key, value = self._serializer.key(key), self._serializer.value(value)
             return await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
@@ -296,6 +318,8 @@ class TransactionalProducer(Producer[Any, Any]):
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
+            if transaction._refused:
+                records = transaction._refused.retried_many(topic, records)
             if self._serializer is not None:
                 records = self._serializer.serialize_many(records)
             results = await self._writer.send_many(topic, records, partition=partition)
