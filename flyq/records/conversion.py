@@ -23,7 +23,19 @@ from flyq.records import budget, kafka_body
 from flyq.records.body import Columns, encode_body
 from flyq.records.bounded import build_batch, open_body
 from flyq.records.compression import NONE
-from flyq.records.header import ALL_FORMATS, HEADER_SIZE, HOLE, MAGIC, MAGIC_KAFKA, PREFIX_SIZE, BatchHeader, seal
+from flyq.records.header import (
+    ALL_FORMATS,
+    CODEC_MASK,
+    HEADER_SIZE,
+    HOLE,
+    MAGIC,
+    MAGIC_KAFKA,
+    PREFIX_SIZE,
+    BatchHeader,
+    parse_header,
+    seal,
+)
+from flyq.records.kafka_compression import has_invalid_start
 from flyq.records.layout import RawRecord, kafka_pieces, native_pieces
 from flyq.records.rewrite import emptied_batch, with_body
 from flyq.records.slices import SLICE_RECORDS, Slices, open_slices
@@ -36,7 +48,7 @@ RUN_BYTES = 8 * MIB
 
 A batch can grow a lot when it is split, because its parts compress worse than the whole.
 """
-_LENGTH_AND_MAGIC = struct.Struct(">8xI4xb").unpack_from
+_LENGTH_MAGIC_ATTRIBUTES = struct.Struct(">8xI4xb4xh").unpack_from
 
 
 class Part(NamedTuple):
@@ -50,16 +62,33 @@ class Part(NamedTuple):
 
 
 def needs_conversion(data: Buffer, formats: tuple[int, ...]) -> bool:
-    """Return whether any of the whole batches in `data` has a known format that is not in `formats`."""
+    """Return whether any of the whole batches in `data` has a known format that is not in `formats`.
+
+    For a reader of Kafka's format alone, a mislabeled batch counts too, so that the conversion reports it.
+    """
     if MAGIC in formats and MAGIC_KAFKA in formats:
         return False
     position, last = 0, len(data) - HEADER_SIZE
     while position <= last:
-        length, magic = _LENGTH_AND_MAGIC(data, position)
+        length, magic, attributes = _LENGTH_MAGIC_ATTRIBUTES(data, position)
         if magic not in formats and magic in ALL_FORMATS:
             return True
+        # The first byte clears an ordinary uncompressed batch, without the cost of parsing its header.
+        if magic == MAGIC_KAFKA and (attributes & CODEC_MASK or position == last or data[position + HEADER_SIZE] & 1):
+            batch = memoryview(data)[position : position + length + PREFIX_SIZE]
+            if is_mislabeled(batch, parse_header(batch)):
+                return True
         position += length + PREFIX_SIZE
     return False
+
+
+def is_mislabeled(batch: memoryview, header: BatchHeader) -> bool:
+    """Return whether a batch wrongly claims Kafka's format. The CRC does not cover the magic byte.
+
+    Some Kafka clients would skip such a batch, or stop at it without an error.
+    """
+    is_kafka = header.magic == MAGIC_KAFKA and header.record_count > 0
+    return is_kafka and has_invalid_start(header.codec, batch[HEADER_SIZE:])
 
 
 def convert(

@@ -14,7 +14,6 @@ from typing import NamedTuple, TypeAlias
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import CorruptLog
 from flyq.records.header import (
     CONTROL,
     CRC_FROM,
@@ -28,7 +27,6 @@ from flyq.records.header import (
     BatchHeader,
     iter_headers,
 )
-from flyq.records.kafka_compression import has_invalid_start
 from flyq.records.markers import commits
 
 IsAborted: TypeAlias = Callable[[BatchHeader], bool] | None
@@ -90,9 +88,6 @@ def with_control_batches(data: Buffer, is_aborted: IsAborted, max_bytes: int) ->
 
     `data` must hold at least one batch. Control batches are larger than markers, so the result may have to end early
     to fit into `max_bytes`, together with its `aborted_transactions`. It always has at least one batch.
-
-    The result also ends before a batch whose body is not in the Kafka format that its magic byte claims, because some
-    clients would skip it or stop without an error. Raises `CorruptLog` if that batch would be the first.
     """
     pieces: list[Buffer] = []
     next_offset = size = 0
@@ -110,32 +105,17 @@ def _for_kafka(view: memoryview, is_aborted: IsAborted) -> Iterator[tuple[Buffer
     """Yield each batch to send, the offset after it, and whether it is an abort control batch."""
     dropped: BatchHeader | None = None
     for position, header in iter_headers(view):
+        dropped = None
         if header.attributes & CONTROL:
-            dropped, commit = None, commits(header)
+            commit = commits(header)
             yield control_batch(header, commit=commit), header.next_offset, not commit
         elif is_aborted and is_aborted(header):
             dropped = header
-        elif _is_mislabeled(view, position, header):
-            if position:
-                break
-            raise CorruptLog(
-                f"offsets {header.base_offset} to {header.last_offset} cannot be decoded: the body of the batch is "
-                "not in the format that its header names",
-                {"offset": header.base_offset, "next": header.next_offset},
-            )
         else:
-            dropped = None
             yield view[position : position + header.size], header.next_offset, False
     if dropped is not None:
         # Without a record at the end, the client would fetch the dropped batches again.
         yield control_batch(dropped), dropped.next_offset, True
-
-
-def _is_mislabeled(view: memoryview, position: int, header: BatchHeader) -> bool:
-    """Return whether a batch claims Kafka's format wrongly. The CRC does not cover the magic byte."""
-    if header.magic != MAGIC_KAFKA or not header.record_count:
-        return False
-    return has_invalid_start(header.codec, view[position + HEADER_SIZE : position + header.size])
 
 
 def control_batch(header: BatchHeader, *, commit: bool = False) -> bytes:

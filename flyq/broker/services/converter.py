@@ -32,7 +32,7 @@ from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.records import budget
-from flyq.records.conversion import Part, convert, needs_conversion
+from flyq.records.conversion import Part, convert, is_mislabeled, needs_conversion
 from flyq.records.header import ALL_FORMATS, BatchHeader, iter_headers
 from flyq.secondary.search import Query, SearchResult
 
@@ -321,7 +321,8 @@ class Converter:
             raise InvalidRequest(f"formats must include 2 or 3, got {list(formats)}")
         for header, batch in batches:
             if header.magic in formats:
-                yield Part(header.base_offset, header.next_offset, batch)
+                error = "the body is not in the format that its header names" if is_mislabeled(batch, header) else ""
+                yield Part(header.base_offset, header.next_offset, batch, error)
                 continue
             cursor = min(start, header.last_offset) if descending else max(start, header.base_offset)
             while header.base_offset <= cursor < header.next_offset:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+import flyq
 from flyq.kafka.errors import Code
 from flyq.model.errors import CorruptBatch
 from flyq.records.header import iter_headers
@@ -66,4 +67,21 @@ async def test_readers_stop_with_an_error_only_at_a_committed_batch(tmp_path: Pa
             stop = header.base_offset if header.base_offset in dict(COMMITTED) else END
             expected = [record for record in COMMITTED if record[0] < stop], stop
             assert await read_native(writer) == expected, header
-            assert await read_kafka(raw) == expected, header
+            records, offset = await read_kafka(raw)
+            # The error may also come at the aborted offsets directly before the batch.
+            assert records == expected[0] and offset <= stop and (offset == END) == (stop == END), header
+
+
+async def test_a_log_without_transactions_is_checked_too(tmp_path: Path) -> None:
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        async with client.producer() as producer:
+            for value in (b"first", b"second", b"third"):
+                await producer.send_and_wait("t", value)
+        path = tmp_path / f"data/t-0/{0:020}.log"
+        at, header = list(iter_headers(path.read_bytes()))[1]
+        with path.open("r+b") as file:
+            file.seek(at + MAGIC_AT)
+            file.write(bytes([header.magic ^ 1]))
+        async with raw_client(broker.kafka_address) as raw:
+            assert await read_kafka(raw) == ([(0, b"first")], 1)
