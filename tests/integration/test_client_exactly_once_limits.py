@@ -10,10 +10,10 @@ import pytest
 
 import flyq
 from flyq import Client, ConsumerRecord, Retry
-from flyq.client.group import rejections
+from flyq.client.group import exactly_once, rejections
 from flyq.model import errors as e
 from flyq.testing import FlyqBroker
-from tests.support.client_transactions import until, values, wait_for_slow_responses
+from tests.support.client_transactions import EndRequests, until, values, wait_for_slow_responses
 from tests.support.timeouts import HANG_SECONDS
 
 COUNT = 200
@@ -168,3 +168,27 @@ async def test_losing_a_topic_that_the_run_has_written_to_is_not_blamed_on_a_rec
         with pytest.raises((e.TransactionAborted, e.HandlerFailed), match="in-0 offset 100"):
             await asyncio.wait_for(run, HANG_SECONDS)
     assert await committed(client) == COUNT
+
+
+async def test_a_handler_that_waited_for_buffer_space_does_not_start_after_its_partition_was_lost(
+    flyq_broker: FlyqBroker, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exactly_once, "_MIN_READY_BYTES", 1)
+    ends, unassigned = EndRequests(client), []
+    ends.lose = "request"
+    async with (
+        client.producer(transactional_id="p", buffer_memory=4096) as producer,
+        client.consumer("in", max_poll_interval_ms=1_000, **GROUP) as consumer,
+    ):
+
+        async def copy(record: ConsumerRecord) -> None:
+            if (record.topic, record.partition) not in consumer.assignment:
+                unassigned.append(record.offset)
+            await producer.send("out", record.value, key=b"k")
+
+        run = asyncio.create_task(consumer.run(copy, exactly_once=producer, concurrency=1, handle_sigterm=False))
+        await until(lambda: client.events.counts["partitions_lost"])
+        ends.lose = None
+        assert await output(flyq_broker, COUNT) == ALL
+    await run
+    assert not unassigned

@@ -138,6 +138,10 @@ class ExactlyOnceRunner(Runner):
             with suppress(TimeoutError):
                 async with asyncio.timeout(COMMIT_INTERVAL):
                     await self._output_taken.wait()
+        while not self._session.may_finish(owned):  # the session may have expired during the wait (O3)
+            if owned.is_removed:
+                raise errors.CommitFailed(f"{owned.tp} was lost")  # the runner leaves the record to the next owner
+            await asyncio.sleep(COMMIT_INTERVAL)
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         """End the run without another commit, which could cover a record that lacks some output."""
