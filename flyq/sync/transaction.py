@@ -11,7 +11,6 @@ from typing import Literal
 
 from flyq.client.arguments import wrong_type
 from flyq.client.producer.misuse import ALREADY_OPEN, misuse
-from flyq.client.producer.refused import RefusedRecords
 from flyq.client.producer.transaction import ChosenOffsets, enclosing_sync_block
 from flyq.client.producer.transaction import Transaction as AsyncTransaction
 from flyq.model.errors import BufferFull, FlyqError, TransactionAborted
@@ -29,7 +28,6 @@ class SendGate:
     def __init__(self, refuse: Callable[[], FlyqError]) -> None:
         self.is_aborted = False
         """Whether the block is still running after its `abort()`."""
-        self.refused = RefusedRecords()
         self._refuse = refuse
         self.in_use = threading.Lock()
         """Held from the start of a transaction's block to its end."""
@@ -38,8 +36,7 @@ class SendGate:
         self._is_open = False
         self._calls = 0
 
-    def open(self, on_failure: Callable[[BaseException], None], refused: RefusedRecords) -> None:
-        self.refused = refused
+    def open(self, on_failure: Callable[[BaseException], None]) -> None:
         self._on_failure, self._is_open, self.is_aborted = on_failure, True, False
 
     def close(self) -> None:
@@ -129,9 +126,7 @@ class Transaction:
             finally:
                 self._gate.in_use.release()
             raise
-        self._gate.open(
-            lambda error: self._background.call_soon(partial(self._inner._fail, error)), self._inner._refused
-        )
+        self._gate.open(lambda error: self._background.call_soon(partial(self._inner._fail, error)))
         self._is_entered, self._outer_block = True, enclosing_sync_block.get()
         enclosing_sync_block.set(self._inner)
         return self

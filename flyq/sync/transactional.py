@@ -12,7 +12,7 @@ from flyq.client.producer.results import SendResults
 from flyq.client.producer.transactional import TransactionalProducer as AsyncTransactionalProducer
 from flyq.client.records import RecordMetadata
 from flyq.client.serialization import RecordSerializer
-from flyq.model.errors import BufferFull, ClientClosed, FlyqError
+from flyq.model.errors import ClientClosed, FlyqError
 from flyq.records.message import HeadersLike
 from flyq.sync.delivery import Delivery
 from flyq.sync.producer import Producer, ProducerOwner
@@ -103,8 +103,6 @@ class TransactionalProducer(Producer[Any, Any]):
                 raise
         self._check_open()
         with self._gate:
-            if self._gate.refused:
-                records = self._gate.refused.retried_many(topic, records)
             return super().send_many(topic, serialize(records), partition=partition)
 
     def _send(
@@ -120,14 +118,8 @@ class TransactionalProducer(Producer[Any, Any]):
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")
         with self._gate:
-            if refused := self._gate.refused:
-                refused.retried(topic, key, value)
-            raw_key, raw_value = self._serializer.key(key), self._serializer.value(value)
-            try:
-                return send(topic, raw_value, key=raw_key, headers=headers, partition=partition, timestamp=timestamp)
-            except BufferFull:
-                refused.refused(topic, key, value)
-                raise
+            key, value = self._serializer.key(key), self._serializer.value(value)
+            return send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
 
     def _hold(
         self,

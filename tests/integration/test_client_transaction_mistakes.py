@@ -7,9 +7,8 @@ import inspect
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from copy import deepcopy
-from itertools import cycle
 from typing import Any
 
 import pytest
@@ -239,43 +238,19 @@ async def test_the_send_methods_work_as_coroutine_functions(flyq_broker: FlyqBro
 
 LARGE = [value.ljust(40_000) for value in ALL[:3]]
 SMALL_BUFFER: dict[str, Any] = {"transactional_id": "p", "buffer_memory": 100_000, "linger_ms": 200}
-RETRIES = ["send_nowait", "send", "send_many", "another record", "never"]
 
 
-@pytest.mark.parametrize("retry", RETRIES)
-async def test_a_record_that_did_not_fit_into_the_buffer_must_be_sent_again(
-    flyq_broker: FlyqBroker, client: Client, retry: str
+async def test_a_record_that_did_not_fit_can_go_into_the_next_transaction(
+    flyq_broker: FlyqBroker, client: Client
 ) -> None:
     async with client.producer(**SMALL_BUFFER) as producer:
-        with nullcontext() if retry.startswith("send") else pytest.raises(e.TransactionAborted, match="BufferFull"):
-            async with producer.transaction():
-                with pytest.raises(e.BufferFull):
-                    for value in LARGE:
-                        producer.send_nowait("out", value)
-                await producer.flush()
-                if retry == "send_nowait":
-                    producer.send_nowait("out", bytes(bytearray(value)))  # an equal object
-                elif retry == "send_many":
-                    await producer.send_many("out", [value])
-                elif retry != "never":
-                    await producer.send("out", value if retry == "send" else b"other")
         async with producer.transaction():
-            await producer.send("out", b"next")
-    expected = [*LARGE, b"next"] if retry.startswith("send") else [b"next"]
-    assert await values(flyq_broker, "out", len(expected)) == expected
-
-
-@pytest.mark.parametrize("retry", ["send", "send_many", "never"])
-def test_a_sync_record_that_did_not_fit_into_the_buffer_must_be_sent_again(blocking: sync.Client, retry: str) -> None:
-    with blocking.producer(**SMALL_BUFFER) as producer:
-        outcome = pytest.raises(e.TransactionAborted, match="BufferFull") if retry == "never" else nullcontext()
-        with outcome, producer.transaction() as transaction:
             with pytest.raises(e.BufferFull):
-                for value in cycle(LARGE):
+                for value in LARGE:
                     producer.send_nowait("out", value)
-            if retry != "never":
-                getattr(producer, retry)("out", value if retry == "send" else [value])
-        assert transaction.state == ("aborted" if retry == "never" else "committed")
+        async with producer.transaction():
+            producer.send_nowait("out", value)
+    assert await values(flyq_broker, "out", len(LARGE)) == LARGE
 
 
 async def test_a_task_of_the_block_that_sends_during_the_flush_aborts_it(producer: flyq.Producer) -> None:

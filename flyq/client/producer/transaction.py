@@ -11,7 +11,6 @@ from typing import Any, Literal, Protocol
 from flyq.client.arguments import wrong_type
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.misuse import NOT_AWAITED, misuse
-from flyq.client.producer.refused import RefusedRecords
 from flyq.client.producer.transaction_driver import PendingOffsets, TransactionDriver
 from flyq.client.producer.transaction_state import Outcome
 from flyq.client.records import OffsetAndMetadata
@@ -136,7 +135,6 @@ class Transaction:
         self._calls_ended: asyncio.Event | None = None
         self._unstarted: list[None] = []
         """One item for each send whose coroutine the block has created and not yet awaited."""
-        self._refused = RefusedRecords()
         self._abort_requested = False
         self._plainly_committed: set[OffsetSource] = set()
         self._on_outcome: Callable[[], None] | None = None
@@ -306,8 +304,6 @@ class Transaction:
         if self._calls:
             self._calls_ended = asyncio.Event()
             await self._calls_ended.wait()
-        if self._refused:
-            self._fail(self._refused.error())
         if self._error is None:
             await self._owner._flush_transaction()
         if self._error is not None:

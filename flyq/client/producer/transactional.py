@@ -205,17 +205,13 @@ class TransactionalProducer(Producer[Any, Any]):
         if attempt is not None and attempt.holder is self._holder:
             return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
         transaction = self._open_transaction()
-        given_key, given_value = key, value
         try:
-            if transaction._refused:
-                transaction._refused.retried(topic, key, value)
             if self._serializer is not None:
                 key, value = self._serializer.key(key), self._serializer.value(value)
             return self._writer.send_nowait(
                 topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
             )
         except BufferFull:
-            transaction._refused.refused(topic, given_key, given_value)
             raise
         except Exception as error:
             if asyncio._get_running_loop() is self._loop:
@@ -300,8 +296,6 @@ class TransactionalProducer(Producer[Any, Any]):
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
-            if transaction._refused:
-                transaction._refused.retried(topic, key, value)
             if self._serializer is not None:
                 key, value = self._serializer.key(key), self._serializer.value(value)
             return await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
@@ -318,8 +312,6 @@ class TransactionalProducer(Producer[Any, Any]):
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
-            if transaction._refused:
-                records = transaction._refused.retried_many(topic, records)
             if self._serializer is not None:
                 records = self._serializer.serialize_many(records)
             results = await self._writer.send_many(topic, records, partition=partition)
