@@ -38,7 +38,9 @@ def test_no_invariant_is_violated(protocol: str) -> None:
 
 
 def test_a_sole_replica_that_proves_corrupt_after_a_failed_flush_is_recovered() -> None:
-    assert run_seed(2_015_218_029).counts["sole replica flush failed"]
+    """Any change to the disk operations changes which seeds reach this, so search for one."""
+    runs = (run_seed(seed, 600, compact=False, trap="failed_flush", backups=False) for seed in range(200))
+    assert any(world.counts["corrupt sole replica restarted"] for world in runs)
 
 
 def test_no_commit_is_expected_after_the_last_topic_was_deleted(monkeypatch: pytest.MonkeyPatch) -> None:

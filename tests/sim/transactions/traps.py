@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -40,6 +41,7 @@ TRAPS = (
     "lost_markers",
     "expired_id",
     "takeover",
+    "failed_flush",
 )
 
 
@@ -128,6 +130,12 @@ class TransactionTraps:
     def expired_id(self) -> None:
         """T2: a transactional id expires while its producers are paused."""
         self._faults.expire_ids()
+
+    def failed_flush(self) -> None:
+        """S3: the next flush of a broker with a sole replica fails."""
+        states = [s for topic in self._world.consensus.image.topics_by_id.values() for s in topic.partitions]
+        if brokers := sorted({state.replicas[0] for state in states if len(state.replicas) == 1}):
+            self._world.nodes[self._rng.choice(brokers)].fs.fail("sync", nth=1, error=errno.EIO)
 
     def takeover(self) -> None:
         """T2: a successor starts just after a commit, of which the leaders learn late."""
