@@ -24,6 +24,8 @@ GROUPS = {
 _TICK = 0.025
 _PRODUCER_SECONDS = 4.0
 """Producers are replaced this often, so that faults also hit a new producer's first batches."""
+_MAX_PRODUCERS = 3
+"""While a partition accepts no writes, replaced producers cannot finish, and a thread of each uses a whole core."""
 _log = logging.getLogger("librdkafka")
 _CLOSE_SECONDS = 120
 _DEADLOCK_SECONDS = 10
@@ -103,7 +105,7 @@ class KafkaClients(threading.Thread):
         producers, replace_at, numbers = [], 0.0, itertools.count()
         while self.running:
             if producing := self.producing:
-                if time.monotonic() > replace_at:
+                if time.monotonic() > replace_at and len(producers) < _MAX_PRODUCERS:
                     replace_at, name = time.monotonic() + _PRODUCER_SECONDS, f"kafka-producer.{next(numbers)}"
                     producers.append(Producer(self._settings | {"enable.idempotence": True}))
                 for number in itertools.islice(numbers, 3):

@@ -13,7 +13,7 @@ from flyq.app.new_broker import plan_join, write_broker
 from flyq.app.new_cluster import parse_broker
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.host.ports import free_ports
-from flyq.model.errors import FlyqError
+from flyq.model.errors import FlyqError, RequestTimedOut
 from flyq.model.limits import KIB, MIB
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext, NoEffect
 from tests.chaos.schedule import Step
@@ -65,6 +65,19 @@ async def _start_moves(make_plan, throttle: int, admin) -> list:
     return await admin.list_reassignments(TOPICS)
 
 
+async def _wait_for_moves(context: FaultContext, admin) -> None:
+    """Wait until no move is in progress, and log those that take long."""
+    while True:
+        try:
+            return await admin.wait_for_reassignments(timeout=10)
+        except RequestTimedOut:
+            for move in await admin.list_reassignments():
+                context.log(
+                    f"moving {move.topic_partition} from {move.original} to {move.target}: "
+                    f"{move.remaining_bytes} of {move.size_bytes} bytes remain {move.problem}"
+                )
+
+
 async def _move(context: FaultContext, step: Step, make_plan, *, cancel: bool = False) -> None:
     """Start slow moves, kill a broker that takes part in one, then cancel them or raise the throttle."""
     moves = await retried(context, partial(_start_moves, make_plan, 16 * KIB))
@@ -101,7 +114,7 @@ async def change_replication_factor(context: FaultContext, step: Step) -> None:
     await retried(
         context, partial(_start_moves, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=2), 0)
     )
-    await retried(context, lambda admin: admin.wait_for_reassignments())
+    await retried(context, partial(_wait_for_moves, context))
     factor = min(step.random().choice((3, 4)), len(context.cluster.brokers))
     await _move(context, step, lambda admin: admin.plan_reassignments(TOPICS, replication_factor=factor))
 
