@@ -259,7 +259,7 @@ def test_every_scenario_is_in_the_document() -> None:
 
 
 def test_no_row_is_without_a_test() -> None:
-    heads = ("| `acks` |", "| producer |", "| consumer |", "| promise |")
+    heads = ("| `acks` |", "| producer |", "| consumer |", "| promise |", "| cause |")
     lines = (ROOT / "docs" / "reference" / "guarantees.md").read_text().splitlines()
     rows = [line for line in lines if line.startswith("| ") and not line.startswith(heads)]
     assert len(rows) > 20
