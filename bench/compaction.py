@@ -20,7 +20,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import encode_batch
-from flyq.records.compression import CODEC_NAMES, codec_number
+from flyq.records.formats.compression import CODEC_NAMES, codec_number
 from flyq.records.header import parse_header
 from flyq.storage.compaction.key_map import KeyMap, slots_for
 from flyq.storage.files.identity import PartitionIdentity

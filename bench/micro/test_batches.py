@@ -7,10 +7,10 @@ from pytest_benchmark.fixture import BenchmarkFixture
 
 from bench.micro.records import NOW, SMALL_RECORDS, TYPICAL, Shape, make_batch, text_values
 from flyq.records.builder import encode_batch
-from flyq.records.compression import codec_number
+from flyq.records.checks.validation import check_produced
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import check_batch
 from flyq.records.reader import decode_records
-from flyq.records.validation import check_produced
 
 shapes = pytest.mark.parametrize("shape", [SMALL_RECORDS, TYPICAL], ids=str)
 codecs = pytest.mark.parametrize("codec", ["none", "lz4"])

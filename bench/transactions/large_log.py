@@ -10,9 +10,9 @@ from typing import NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.records.builder import encode_batch
-from flyq.records.conversion import convert
 from flyq.records.header import HEADER_SIZE, MAGIC, PREFIX_SIZE, TRANSACTIONAL, parse_header
 from flyq.records.markers import marker_batch
+from flyq.records.rewriting.conversion import convert
 
 FIRST_PRODUCER_ID = 1 << 40
 """Far above the ids that a new cluster allocates."""

@@ -35,10 +35,10 @@ from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.addresses import readdress
 from flyq.broker.services.admin.serving_wait import ServingWait
-from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import AllPartitions, ClusterContext, LogContext
+from flyq.broker.services.coordination.offset_rewinder import OffsetRewinder
 from flyq.broker.services.dispatcher import BrokerServices
-from flyq.broker.services.offset_rewinder import OffsetRewinder
+from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.manager import TransactionManager

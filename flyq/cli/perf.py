@@ -16,7 +16,7 @@ from flyq.cli.common.topic_names import ensure_topic, find_partitions
 from flyq.host.clock import stopwatch
 from flyq.model.errors import RequestTimedOut
 from flyq.model.limits import MIB
-from flyq.records.compression import CODEC_NAMES
+from flyq.records.formats.compression import CODEC_NAMES
 
 if TYPE_CHECKING:
     from flyq.client.api import Acks, Client

@@ -19,7 +19,7 @@ from flyq.model.limits import (
     MIB,
 )
 from flyq.model.messages.core import ISOLATION_LEVELS, READ_COMMITTED, READ_UNCOMMITTED
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 
 ACKS: Mapping[int | str, int] = {0: 0, "0": 0, 1: 1, "1": 1, -1: -1, "-1": -1, "all": -1}
 """Maps each accepted spelling of `acks` to its value on the wire (L6)."""

@@ -17,12 +17,12 @@ from flyq.groups.offset_records import decode_offset_record
 from flyq.host.filesystem import Buffer
 from flyq.metadata.image.group_image import OffsetEntry
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
-from flyq.records import kafka_body
-from flyq.records.body import Columns
-from flyq.records.compression import NONE
+from flyq.records.formats import kafka_body
+from flyq.records.formats.body import Columns
+from flyq.records.formats.compression import NONE
 from flyq.records.header import HOLE, MAGIC_KAFKA, BatchHeader
 from flyq.records.reader import decode_columns
-from flyq.records.rewrite import with_body
+from flyq.records.rewriting.rewrite import with_body
 
 _KEY_VERSION = 1
 _VALUE_VERSION = 3

@@ -18,7 +18,7 @@ from fastcrc.crc32 import iscsi
 
 from flyq.model import limits
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
-from flyq.records.compression import decompress
+from flyq.records.formats.compression import decompress
 
 cdef extern from "Python.h":
     Py_buffer* PyMemoryView_GET_BUFFER(object)

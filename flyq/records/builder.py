@@ -15,8 +15,8 @@ from typing import TypeGuard
 
 from flyq.model.errors import InvalidRecord, RecordTooLarge
 from flyq.model.limits import MAX_HEADER_PAIRS_PER_BATCH, MAX_HEADERS_PER_RECORD, MAX_RECORDS_PER_BATCH
-from flyq.records.body import body_parts, encode_body
-from flyq.records.compression import NONE, compress
+from flyq.records.formats.body import body_parts, encode_body
+from flyq.records.formats.compression import NONE, compress
 from flyq.records.header import (
     CRC_FROM,
     HEADER,

@@ -13,9 +13,9 @@ from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, FlyqError, UnsupportedCodec
 from flyq.model.limits import MAX_RECORDS_PER_BATCH
-from flyq.records import kafka_body, kafka_compression
-from flyq.records.body import Columns, decode_body
-from flyq.records.compression import decompress
+from flyq.records.formats import kafka_body, kafka_compression
+from flyq.records.formats.body import Columns, decode_body
+from flyq.records.formats.compression import decompress
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, MAGIC, BatchHeader, check_batch
 from flyq.records.message import StoredRecord
 

@@ -11,7 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
-from flyq.records import budget
+from flyq.records.decoding import budget
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager

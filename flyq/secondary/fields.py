@@ -24,10 +24,10 @@ from flyq.model import cbor
 from flyq.model.errors import CorruptBatch, MalformedCbor, UnsupportedCodec
 from flyq.model.index_fields import CBOR, HEADER, JSON, KEY, IndexField
 from flyq.model.limits import KIB, MIB
-from flyq.records.body import Columns
+from flyq.records.decoding.slices import Slice, Slices, open_slices
+from flyq.records.formats.body import Columns
 from flyq.records.header import BatchHeader
 from flyq.records.message import Headers
-from flyq.records.slices import Slice, Slices, open_slices
 from flyq.secondary.part import MAX_TERM
 
 MAX_DOCUMENT = 256 * KIB

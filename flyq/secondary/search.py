@@ -19,9 +19,9 @@ from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, OffsetOutOfRange, UnsupportedCodec
 from flyq.model.index_fields import IndexField
 from flyq.model.limits import MIB
+from flyq.records.decoding.slices import open_slices
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import record_offsets
-from flyq.records.slices import open_slices
 from flyq.secondary.field_index import AnyPart
 from flyq.secondary.fields import UNINDEXED, Extractor
 from flyq.secondary.index_file import IndexFile

@@ -35,7 +35,8 @@ def test_mypy_strict() -> None:
 
 
 HANDLER_IMPORTS = """\
-from flyq.broker.services import audit, quotas
+from flyq.broker.services.policies import audit
+from flyq.broker.services.policies import quotas
 from flyq.broker.services.metadata import describe_metadata
 from flyq.broker.services.operations import ServiceOperation, _bind
 from flyq.model.messages import core as m

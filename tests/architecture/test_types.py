@@ -27,7 +27,7 @@ from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
 from flyq.model.messages.core import ISOLATION_LEVELS
 from flyq.model.security import QUOTA_LIMITS
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS
-from flyq.records.compression import CODEC_NAMES
+from flyq.records.formats.compression import CODEC_NAMES
 
 ROOT = Path(__file__).parents[2]
 CASES = ROOT / "tests" / "typing_cases"

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 
 HERE = Path(__file__).parent
 BASE = 1_700_000_000_123

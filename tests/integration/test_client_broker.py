@@ -93,7 +93,7 @@ async def test_positions(client: Client) -> None:
 
 
 async def test_a_long_poll_is_woken_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.services.fetch.MAX_WAIT_MS", LONG_MS)
+    monkeypatch.setattr("flyq.broker.services.fetch.handler.MAX_WAIT_MS", LONG_MS)
     await client.admin.create_topics(["t"])
     loop = asyncio.get_running_loop()
     async with client.producer() as producer, client.consumer("t", fetch_max_wait_ms=LONG_MS) as consumer:

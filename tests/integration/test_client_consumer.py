@@ -21,7 +21,7 @@ from flyq.model.messages import core as m
 from flyq.model.messages.core import error_fields
 from flyq.protocol import apis
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc
 from tests.support.fake_broker import DROP, HANG, Events, FakeBroker, FakeLog
 from tests.support.timeouts import HANG_SECONDS, LONG_MS

@@ -15,7 +15,7 @@ import pytest
 import flyq
 from flyq.app.broker import Broker
 from flyq.broker.monitoring import lag as group_lag
-from flyq.broker.services import empty_batches
+from flyq.broker.services.fetch import empty_batches
 from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 from flyq.cli.top.command import _Watch
 from flyq.cli.top.sample import SampleRequest

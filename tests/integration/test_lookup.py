@@ -28,7 +28,7 @@ from flyq.model.messages.lookup import LookupPartition, LookupRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from flyq.records.builder import encode_batch
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.secondary.description import FieldDescription
 from flyq.secondary.offline import find_files
 from tests.support.kafka_batches import produce_batch

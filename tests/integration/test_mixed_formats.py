@@ -20,7 +20,7 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model import errors as e
 from flyq.net.client import ClientConnection
 from flyq.records.builder import encode_batch
-from flyq.records.compression import codec_name
+from flyq.records.formats.compression import codec_name
 from flyq.records.header import iter_headers
 from flyq.records.message import StoredRecord
 from flyq.storage.tools import offline, verify

@@ -15,7 +15,7 @@ import flyq
 from bench.transactions.large_log import LargeLog, write_segment
 from bench.transactions.replay_readers import Replay, read_all
 from flyq.app.broker import Broker
-from flyq.broker.services import visible_reads
+from flyq.broker.services.reads import visible_reads
 from flyq.host.os_filesystem import OsFile
 from flyq.model.limits import KIB
 from flyq.model.messages import core as m

@@ -19,9 +19,9 @@ from contextlib import suppress
 from unittest.mock import patch
 
 from flyq.model.errors import CorruptLog, NotReady, StorageFull
-from flyq.records.aborted_ranges import RANGE_BYTES
 from flyq.records.builder import encode_batch
 from flyq.records.header import TRANSACTIONAL, BatchHeader, parse_header, seal
+from flyq.records.isolation.aborted_ranges import RANGE_BYTES
 from flyq.records.markers import is_marker, is_transactional_data, marker_batch
 from flyq.records.message import StoredRecord
 from flyq.storage.compaction.cleaner import CompactionPass
@@ -59,7 +59,7 @@ class TransactionLogSim(CompactionSim):
     def run(self, steps: int) -> None:
         with (
             patch("flyq.storage.log.transactions.RANGES_PER_FILE", self.rng.choice((1, 1, 3, 1000))),
-            patch("flyq.records.aborted_ranges._BLOCK_BYTES", self.rng.choice((1, 3, 1000)) * RANGE_BYTES),
+            patch("flyq.records.isolation.aborted_ranges._BLOCK_BYTES", self.rng.choice((1, 3, 1000)) * RANGE_BYTES),
         ):
             super().run(steps)
 

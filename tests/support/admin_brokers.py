@@ -16,9 +16,9 @@ from typing import Any
 from flyq.broker.cluster.raft_view import StandaloneRaftView
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.native.pipeline import Pipeline
-from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.dispatcher import BrokerServices
+from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from flyq.broker.groups.driver import GroupDriver
-from flyq.broker.services.groups import committed
+from flyq.broker.services.coordination.groups import committed
 from flyq.groups.commits import CommitResult
 from flyq.host.clock import SystemClock
 from flyq.metadata.commands.commands import Command, decode_command, encode_command

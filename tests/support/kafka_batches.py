@@ -12,10 +12,10 @@ from flyq.model.errors import error_from_code
 from flyq.model.messages.core import FetchPartition, FetchRequest, ProducePartition, ProduceRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
+from flyq.records.checks.record_check import RecordCheck
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER_SIZE, iter_headers, pack_header, parse_header
 from flyq.records.message import StoredRecord
-from flyq.records.record_check import RecordCheck
-from flyq.records.validation import check_produced
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 """Indexed by Kafka's codec id."""

@@ -17,15 +17,15 @@ from typing import NamedTuple, TypeAlias
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
 from flyq.broker.services.context import LogContext, ServedPartition
-from flyq.broker.services.read_pacer import ReadPacer
-from flyq.broker.services.visible_reads import Reader, await_read, read_visible
+from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.broker.services.reads.visible_reads import Reader, await_read, read_visible
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
 from flyq.model.names import group_text
-from flyq.records.slices import find_first_timestamp
+from flyq.records.decoding.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
 from flyq.telemetry.metrics import metric_snapshot, single_snapshot
 

@@ -13,15 +13,15 @@ from typing import Any
 
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.admin.security import SecurityHandlers
-from flyq.broker.services.audit import Auditor
-from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
-from flyq.broker.services.fetch import FetchHandler
-from flyq.broker.services.groups import GroupDirectory
+from flyq.broker.services.coordination.groups import GroupDirectory
+from flyq.broker.services.coordination.transactions import TransactionHandlers
+from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOperation
-from flyq.broker.services.producer_ids import ProducerIds
-from flyq.broker.services.quotas import charge_rates, with_creation_quotas
-from flyq.broker.services.transactions import TransactionHandlers
+from flyq.broker.services.policies.audit import Auditor
+from flyq.broker.services.policies.authorizer import RequestAuthorizer
+from flyq.broker.services.policies.quotas import charge_rates, with_creation_quotas
+from flyq.broker.services.writes.producer_ids import ProducerIds
 from flyq.broker.transactions.manager import Transactions
 from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse

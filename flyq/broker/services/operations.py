@@ -10,7 +10,6 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
 
-from flyq.broker.services import audit, groups, quotas
 from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
@@ -21,20 +20,22 @@ from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import describe_resource_configs
 from flyq.broker.services.admin.security import SecurityHandlers
 from flyq.broker.services.admin.transactions import TransactionAdminHandlers
-from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext, LogContext
-from flyq.broker.services.early_writes import EarlyWrites, TransactionMetadata
-from flyq.broker.services.fetch import FetchHandler
-from flyq.broker.services.kafka_groups import KafkaGroupHandlers
+from flyq.broker.services.coordination import groups
+from flyq.broker.services.coordination.kafka_groups import KafkaGroupHandlers
+from flyq.broker.services.coordination.kafka_offsets import KafkaOffsetHandlers
+from flyq.broker.services.coordination.transactions import TransactionHandlers
+from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.kafka_offsets import KafkaOffsetHandlers
-from flyq.broker.services.list_offsets import list_offsets
-from flyq.broker.services.lookup import lookup
 from flyq.broker.services.metadata import describe_metadata, describe_topics
-from flyq.broker.services.produce import ProduceHandler
-from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
+from flyq.broker.services.policies import audit, quotas
+from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
-from flyq.broker.services.transactions import TransactionHandlers
+from flyq.broker.services.reads.list_offsets import list_offsets
+from flyq.broker.services.reads.lookup import lookup
+from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionMetadata
+from flyq.broker.services.writes.produce import ProduceHandler
+from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.broker.transactions.manager import Transactions
 from flyq.groups.state import GroupStateCache
 from flyq.model.messages import backup as bk

@@ -10,7 +10,7 @@ import msgspec
 from flyq.cli.common.output import Column
 from flyq.model.times import format_time_ms
 from flyq.model.units import format_size
-from flyq.records.compression import codec_name
+from flyq.records.formats.compression import codec_name
 from flyq.records.header import BatchHeader
 from flyq.records.json_form import json_bytes
 from flyq.records.markers import commits, decision_index, is_marker, is_transactional_data

@@ -22,7 +22,7 @@ from flyq.cli.produce.json_splitter import JsonSplitter
 from flyq.cli.produce.record_lines import LineParser, LineSplitter, input_warning, line_parser, parse_header
 from flyq.model.errors import DeserializeError, FlyqError, MetadataError, UnknownPartition, UnknownTopic, UsageError
 from flyq.model.text import Utf8Transcoder
-from flyq.records.compression import CODEC_NAMES
+from flyq.records.formats.compression import CODEC_NAMES
 from flyq.records.message import Headers, Message
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from flyq.host.filesystem import Buffer
 from flyq.records.header import BatchHeader, iter_headers
+from flyq.records.isolation.transactions import TransactionFold
+from flyq.records.isolation.visibility import with_holes
 from flyq.records.markers import COMMIT, decision_index, is_marker, is_transactional_data, without_transaction
-from flyq.records.transactions import TransactionFold
-from flyq.records.visibility import with_holes
 
 
 class PartitionCut:

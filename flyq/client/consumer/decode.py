@@ -11,7 +11,7 @@ from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.ids import TopicPartition
-from flyq.records.compression import NONE, plain_size
+from flyq.records.formats.compression import NONE, plain_size
 from flyq.records.header import HEADER_SIZE, MAGIC, BatchHeader, check_batch, computed_crc, parse_header
 from flyq.records.reader import decode_columns, record_offsets, record_timestamps
 

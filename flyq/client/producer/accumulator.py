@@ -39,7 +39,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_BATCH_BYTES, MAX_HEADER_PAIRS_PER_BATCH
 from flyq.records.builder import RECORD_OVERHEAD, encode_batch, record_size
-from flyq.records.compression import NONE
+from flyq.records.formats.compression import NONE
 from flyq.records.message import HeadersLike, copy_headers
 
 PER_RECORD = RECORD_OVERHEAD + 8

@@ -18,7 +18,7 @@ from flyq.client.producer.columns import NULL, encode_columns
 from flyq.client.records import RecordMetadata
 from flyq.model.errors import FlyqError
 from flyq.records.builder import BODY_OVERHEAD, compress_batch, finish_batch
-from flyq.records.compression import NONE
+from flyq.records.formats.compression import NONE
 from flyq.records.header import HEADER_SIZE, parse_header
 from flyq.records.message import Headers
 from flyq.records.reader import decode_columns

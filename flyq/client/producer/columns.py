@@ -12,8 +12,8 @@ from flyq.host import accelerator
 from flyq.model.cbor import decode, encode
 from flyq.model.errors import InvalidRecord
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
-from flyq.records.body import ARRAY, BYTES_HEADS, body_parts, encode_body, item_head
 from flyq.records.builder import has_large_values, record_size, timestamp_deltas
+from flyq.records.formats.body import ARRAY, BYTES_HEADS, body_parts, encode_body, item_head
 from flyq.records.header import HEADER_SIZE
 from flyq.records.message import Headers, HeadersLike
 

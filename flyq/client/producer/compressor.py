@@ -17,7 +17,7 @@ from flyq.client.producer.batch import Batch
 from flyq.client.producer.queues import PartitionQueue
 from flyq.model.limits import KIB
 from flyq.records.builder import compress_batch
-from flyq.records.compression import NONE
+from flyq.records.formats.compression import NONE
 
 _INLINE_BYTES = 64 * KIB
 """The maximum number of bytes that the event loop compresses in one call."""

@@ -41,7 +41,7 @@ from flyq.model.errors import (
     UsageError,
 )
 from flyq.records.builder import check_timestamp
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 

@@ -12,10 +12,10 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_LOOKUP_VALUE, MIB
+from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import BatchHeader, check_batch, iter_headers
 from flyq.records.json_form import json_bytes
 from flyq.records.message import StoredRecord
-from flyq.records.slices import full_bytes, open_slices
 
 PAGE_BYTES = 4 * MIB
 """The size limit of a page's JSON. The last record may take the page over the limit."""
@@ -91,7 +91,7 @@ def fill_page(data: Buffer, page: Page, page_request: PageRequest, end: int) -> 
     """Extend the page with matching records from `data`, from offset `page.next` up to but excluding `end`.
 
     Stops early once the page is full or `_DECODED_BYTES` were decoded. Call this function through
-    `flyq.records.budget.run`, which limits the memory used for decompression. Raises `CorruptBatch`.
+    `flyq.records.decoding.budget.run`, which limits the memory used for decompression. Raises `CorruptBatch`.
     """
     records, next_offset, size = list(page.records), page.next, page.size
     position = decoded = 0

@@ -25,8 +25,8 @@ from flyq.model.messages import offset as o
 from flyq.model.messages.history import GroupTrend
 from flyq.model.names import group_text, member_text
 from flyq.protocol import apis
+from flyq.records.decoding.slices import find_first_timestamp
 from flyq.records.header import ALL_FORMATS
-from flyq.records.slices import find_first_timestamp
 
 MAX_CONCURRENT_LOOKUPS = 16
 """The limit on concurrent lag lookups for one response. Each may load a record batch into memory."""

@@ -18,10 +18,10 @@ from flyq.model.limits import MAX_BATCH_BYTES, MAX_LOOKUP_HITS, MAX_LOOKUP_VALUE
 from flyq.model.messages import core as m
 from flyq.model.messages.lookup import DEFAULT_START, SEARCH_COMPLETE, LookupPartition, LookupRequest
 from flyq.protocol import apis
-from flyq.records import budget
+from flyq.records.decoding import budget
+from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, iter_headers
 from flyq.records.message import StoredRecord
-from flyq.records.slices import full_bytes, open_slices
 
 _PAGE_SECONDS = 2.0
 """After this time, a partial page is returned with a cursor."""

@@ -23,7 +23,7 @@ from flyq.model.limits import KIB, MIB
 from flyq.model.messages import core as m
 from flyq.model.times import parse_time_ms
 from flyq.protocol import apis
-from flyq.records import budget
+from flyq.records.decoding import budget
 from flyq.records.header import ALL_FORMATS
 
 MAX_PAGE_RECORDS = 500

@@ -16,7 +16,7 @@ from flyq.metadata.image.marker_history import NO_POSITION, LogPosition, MarkerH
 from flyq.metadata.image.transaction_image import TransactionDecision
 from flyq.model.errors import CorruptLog
 from flyq.model.feature_levels import TRANSACTION_HISTORY_LEVEL
-from flyq.records.transactions import OpenTransaction
+from flyq.records.isolation.transactions import OpenTransaction
 from flyq.replica.core.store import ReplicaLog
 from flyq.storage.segment.epochs import UNKNOWN_EPOCH
 

@@ -16,7 +16,7 @@ from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.records.header import BatchHeader
-from flyq.records.transactions import OpenTransaction
+from flyq.records.isolation.transactions import OpenTransaction
 from flyq.replica.core.messages import NONE
 from flyq.replica.core.outputs import (
     ApplyConfig,

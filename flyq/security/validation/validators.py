@@ -19,11 +19,11 @@ from flyq.model.errors import ConfigError, CorruptBatch, FlyqError, InvalidConfi
 from flyq.model.nearest import did_you_mean
 from flyq.model.registry import entry_points
 from flyq.model.units import parse_stored_size
+from flyq.records.decoding.slices import LazyHeaders, full_bytes, open_slices
+from flyq.records.formats.layout import is_utf8
 from flyq.records.header import BatchHeader
-from flyq.records.layout import is_utf8
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, stored_records
-from flyq.records.slices import LazyHeaders, full_bytes, open_slices
 
 
 class ProducedBatch:

@@ -16,11 +16,11 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, NotReady, StorageFull, UnsupportedCodec
+from flyq.records.decoding.slices import Slice, open_slices
 from flyq.records.header import BatchHeader
 from flyq.records.markers import is_transactional_data
 from flyq.records.reader import record_offsets
-from flyq.records.rewrite import emptied_batch
-from flyq.records.slices import Slice, open_slices
+from flyq.records.rewriting.rewrite import emptied_batch
 from flyq.storage.compaction.key_map import MAX_KEY_MAP_OFFSETS, KeyMap, slots_for
 from flyq.storage.compaction.record_filter import CompactionFilter, OutputBatch
 from flyq.storage.compaction.strategy import fits

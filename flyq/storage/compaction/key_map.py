@@ -15,7 +15,7 @@ from array import array
 from collections.abc import Iterable, Mapping, Sequence
 
 from flyq.model.limits import MAX_RECORDS_PER_BATCH, MIN_COMPACTION_KEY_BYTES
-from flyq.records.slices import full_bytes
+from flyq.records.decoding.slices import full_bytes
 
 DIGEST_SIZE = 12
 SLOT_SIZE = DIGEST_SIZE + 4

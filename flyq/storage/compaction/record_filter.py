@@ -20,12 +20,12 @@ from typing import NamedTuple
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.records.builder import hole_batch
+from flyq.records.decoding.slices import Slice, open_slices
 from flyq.records.header import BatchHeader, parse_header
 from flyq.records.markers import is_marker, is_transactional_data, without_transaction
 from flyq.records.reader import record_offsets
-from flyq.records.rewrite import emptied_batch
-from flyq.records.slice_filter import filter_slices
-from flyq.records.slices import Slice, open_slices
+from flyq.records.rewriting.rewrite import emptied_batch
+from flyq.records.rewriting.slice_filter import filter_slices
 from flyq.storage.compaction.key_map import KeyMap
 
 _MAX_HOLE_OFFSETS = 2**31 - 1

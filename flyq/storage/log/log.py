@@ -40,9 +40,9 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MIB, RAFT_DISK_MARGIN
 from flyq.model.topic_config import FOREVER, TopicConfig
-from flyq.records.aborted_ranges import AbortedRange
 from flyq.records.header import CONTROL, TRANSACTIONAL, BatchHeader, stamp
-from flyq.records.transactions import OpenTransaction
+from flyq.records.isolation.aborted_ranges import AbortedRange
+from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE

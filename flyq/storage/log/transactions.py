@@ -18,10 +18,10 @@ import msgspec
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import CorruptState, NotReady
 from flyq.model.limits import MIB
-from flyq.records.aborted_ranges import RANGE_BYTES
 from flyq.records.header import TRANSACTIONAL, BatchHeader
+from flyq.records.isolation.aborted_ranges import RANGE_BYTES
+from flyq.records.isolation.transactions import OpenTransaction, TransactionFold
 from flyq.records.markers import is_transactional_data
-from flyq.records.transactions import OpenTransaction, TransactionFold
 from flyq.storage.files.checked_file import decode_checked, encode_checked
 from flyq.storage.files.failures import is_full
 from flyq.storage.log.log_state import NO_TRANSACTIONS

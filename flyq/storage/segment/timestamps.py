@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
+from flyq.records.decoding.slices import offsets_and_timestamps, open_slices
 from flyq.records.header import BatchHeader
-from flyq.records.slices import offsets_and_timestamps, open_slices
 from flyq.storage.segment.scan import BASE_OFFSET, MAX_TIMESTAMP
 from flyq.storage.segment.segment import Segment
 

@@ -10,7 +10,7 @@ import msgspec
 
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import CorruptBatch, CorruptState, ForeignFolder, UnsupportedCodec
-from flyq.records.record_check import check_stored
+from flyq.records.checks.record_check import check_stored
 from flyq.storage.datadir.checkpoint import read_checkpoint
 from flyq.storage.datadir.incarnation import ended_in_power_failure
 from flyq.storage.files.identity import read_identity

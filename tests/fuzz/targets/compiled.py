@@ -25,8 +25,8 @@ from flyq.protocol.codec import decode_message, encode_message
 from flyq.protocol.frame import pack_frame
 from flyq.records.batch_scan import MAX_OFFSET, python_scan_run, scan_run
 from flyq.records.builder import encode_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
-from flyq.records.validation import check_produced
 from tests.fuzz.target import CBOR, Target, exact
 from tests.fuzz.targets import kafka_records
 from tests.fuzz.targets.records import batches, seal_batches

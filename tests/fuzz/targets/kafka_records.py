@@ -8,15 +8,16 @@ from unittest.mock import patch
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADERS_PER_RECORD, MIB
-from flyq.records import kafka_body, kafka_compression, slices
-from flyq.records.body import decode_body, encode_body
-from flyq.records.compression import plain_size
-from flyq.records.conversion import convert
+from flyq.records.checks.record_check import python_scan
+from flyq.records.checks.validation import check_produced
+from flyq.records.decoding import slices
+from flyq.records.formats import kafka_body, kafka_compression
+from flyq.records.formats.body import decode_body, encode_body
+from flyq.records.formats.compression import plain_size
 from flyq.records.header import HEADER_SIZE, MAGIC, MAGIC_KAFKA, BatchHeader, check_batch, parse_header
 from flyq.records.reader import decode_columns, decode_records, read_records
-from flyq.records.record_check import python_scan
-from flyq.records.rewrite import filter_batch
-from flyq.records.validation import check_produced
+from flyq.records.rewriting.conversion import convert
+from flyq.records.rewriting.rewrite import filter_batch
 from tests.fuzz.target import Target, exact
 from tests.fuzz.targets.records import batches, seal_batches
 from tests.support.kafka_batches import checked_records

@@ -9,15 +9,15 @@ from unittest.mock import patch
 from fastcrc.crc32 import iscsi as crc32c
 from msgspec.structs import astuple
 
-from flyq.records import body
-from flyq.records.body import decode_body, encode_body
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.compression import compress, decompress, is_known, plain_size
+from flyq.records.checks.validation import check_produced
+from flyq.records.decoding.slices import first_timestamp
+from flyq.records.formats import body
+from flyq.records.formats.body import decode_body, encode_body
+from flyq.records.formats.compression import compress, decompress, is_known, plain_size
 from flyq.records.header import HEADER_SIZE, check_batch, iter_headers
 from flyq.records.reader import decode_columns, decode_records
-from flyq.records.rewrite import filter_batch
-from flyq.records.slices import first_timestamp
-from flyq.records.validation import check_produced
+from flyq.records.rewriting.rewrite import filter_batch
 from tests.fuzz.target import CBOR, Target
 from tests.support.kafka_batches import checked_records
 

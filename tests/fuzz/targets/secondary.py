@@ -8,7 +8,7 @@ from typing import Any, cast
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.model.index_fields import parse_index_field
-from flyq.records.body import Columns
+from flyq.records.formats.body import Columns
 from flyq.secondary.fields import Extractor
 from flyq.secondary.file_format import FOOTER_SIZE, ROW, Block, Postings, decode_footer, encode_block
 from flyq.secondary.file_writer import PartSummary, write_index

@@ -84,7 +84,8 @@ async def test_partitions_of_one_request_fail_independently(rig: Any) -> None:
 
 async def test_a_long_poll_wakes_with_the_record(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     await rig.create("orders", 2)
-    monkeypatch.setattr("flyq.broker.services.fetch.MAX_WAIT_MS", LONG_MS)  # Far beyond the rig's request timeout.
+    # Far beyond the rig's request timeout.
+    monkeypatch.setattr("flyq.broker.services.fetch.handler.MAX_WAIT_MS", LONG_MS)
     waiting = asyncio.ensure_future(rig.fetch("orders", partition=1, max_wait_ms=LONG_MS))
     # responses on one connection may be reordered: this one proves that the fetch is in flight
     await rig.call(apis.API_VERSIONS, m.ApiVersionsRequest())

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 import flyq
-from flyq.broker.services.audit import Auditor
+from flyq.broker.services.policies.audit import Auditor
 from flyq.kafka.apis import APIS
 from flyq.kafka.codec import Message
 from flyq.kafka.config_names import BROKER, GROUP, TOPIC

@@ -11,7 +11,7 @@ import kafka
 import pytest
 
 import flyq
-from flyq.broker.services import kafka_offsets
+from flyq.broker.services.coordination import kafka_offsets
 from flyq.model.errors import NotAvailable
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker

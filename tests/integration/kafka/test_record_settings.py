@@ -9,12 +9,12 @@ import aiohttp
 import pytest
 
 import flyq
-from flyq.broker.services import batch_rewriter
+from flyq.broker.services.writes import batch_rewriter
 from flyq.kafka.tables import list_offsets as o
 from flyq.kafka.tables import topics as t
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from flyq.model.errors import InvalidBatch
-from flyq.records.compression import codec_name
+from flyq.records.formats.compression import codec_name
 from flyq.records.header import TIMESTAMP_LOG_APPEND, iter_headers
 from tests.support.backups import back_up, contents, restore
 from tests.support.kafka import kafka_broker, raw_client

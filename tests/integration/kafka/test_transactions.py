@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 import flyq
 from flyq.app.broker import Broker
-from flyq.broker.services.transactions import TransactionHandlers
+from flyq.broker.services.coordination.transactions import TransactionHandlers
 from flyq.broker.transactions.timeouts import TransactionTimeouts
 from flyq.kafka.codec import Message
 from flyq.kafka.session import KafkaBroker

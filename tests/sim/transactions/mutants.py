@@ -29,7 +29,7 @@ from flyq.client.backup.cut import PartitionCut
 from flyq.metadata.controller import transaction_offsets, transaction_topics, transactions
 from flyq.metadata.controller.transaction_draft import TransactionsDraft
 from flyq.metadata.image.transaction_image import TransactionsImage
-from flyq.records import visibility
+from flyq.records.isolation import visibility
 from flyq.replica.core import admission, lost_markers
 from flyq.replica.core.backup_cuts import BackupCuts
 from flyq.replica.core.leader import Leader

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from flyq.model.errors import CorruptLog, FlyqError, NotReady
 from flyq.model.ids import PartitionId
-from flyq.records import visibility
 from flyq.records.header import HEADER_SIZE, parse_header
+from flyq.records.isolation import visibility
 from flyq.records.markers import decision_index, is_marker
 from flyq.records.message import StoredRecord
 from flyq.storage.log.log import Log

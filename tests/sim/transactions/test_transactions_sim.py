@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from flyq.metadata.commands.commands import DeleteTopic
-from flyq.records import visibility
+from flyq.records.isolation import visibility
 from tests.sim.replication.faults import Faults
 from tests.sim.transactions.mutants import MUTANTS, Mutant, applied, hunt
 from tests.sim.transactions.run import run_seed

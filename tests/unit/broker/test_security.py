@@ -11,8 +11,8 @@ import pytest
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.recent_events import ADMIN, RecentEvents
 from flyq.broker.security import SecurityServices
-from flyq.broker.services.audit import Auditor
 from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.settings import BrokerSettings
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.host.os_filesystem import OsFileSystem

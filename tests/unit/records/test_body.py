@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flyq.model.cbor import encode
-from flyq.records.body import body_parts, encode_body
 from flyq.records.builder import build_batch
+from flyq.records.formats.body import body_parts, encode_body
 from flyq.records.message import Message
 from flyq.records.reader import read_records
 

@@ -10,9 +10,9 @@ import pytest
 
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES, MEDIUM_BODY_BYTES, MIB, SMALL_BODY_BYTES
-from flyq.records import budget
-from flyq.records.bounded import build_batch, open_body, small_body
-from flyq.records.compression import codec_number
+from flyq.records.decoding import budget
+from flyq.records.decoding.bounded import build_batch, open_body, small_body
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, BatchHeader, parse_header, seal
 from flyq.records.reader import plain_body
 

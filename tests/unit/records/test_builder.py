@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from flyq.model.errors import InvalidRecord, RecordTooLarge
 from flyq.model.limits import MAX_HEADERS_PER_RECORD, MAX_RECORDS_PER_BATCH
 from flyq.records.builder import BatchBuilder, build_batch, clip_hole, encode_batch, hole_batch, record_size
-from flyq.records.compression import CODEC_NAMES, codec_number
+from flyq.records.formats.compression import CODEC_NAMES, codec_number
 from flyq.records.header import check_batch, parse_header
 from flyq.records.message import Message, StoredRecord
 from flyq.records.reader import decode_records, read_records, serialize_body, serialize_with_len

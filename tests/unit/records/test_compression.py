@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import MAX_DECOMPRESSED_BYTES
-from flyq.records.compression import (
+from flyq.records.formats.compression import (
     CODEC_NAMES,
     codec_name,
     codec_number,
@@ -98,7 +98,7 @@ def test_any_bytes_inflate_or_are_corrupt(data: bytes, codec: str) -> None:
 BOMB = """
 import resource, sys
 from flyq.model.errors import CorruptBatch
-from flyq.records.compression import codec_number, compress, decompress
+from flyq.records.formats.compression import codec_number, compress, decompress
 number = codec_number(sys.argv[1])
 bomb = (1000).to_bytes(4, "big") + compress(number, bytes(256 << 20))[4:]
 size = int(open("/proc/self/statm").read().split()[0]) * resource.getpagesize()

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.slices import first_timestamp
+from flyq.records.decoding.slices import first_timestamp
 
 
 def batch(base: int, times: list[int]) -> bytearray:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from flyq.model.cbor import encode
 from flyq.model.errors import CorruptBatch
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
-from flyq.records.body import decode_body, encode_body
-from flyq.records.header_scan import check_header_column
+from flyq.records.formats.body import decode_body, encode_body
+from flyq.records.formats.header_scan import check_header_column
 
 MIB = 1 << 20
 

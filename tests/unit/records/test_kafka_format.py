@@ -14,17 +14,17 @@ from msgspec.structs import replace
 
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch, InvalidBatch, UnsupportedCodec
-from flyq.records import kafka_compression
-from flyq.records.body import encode_body
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.compression import codec_name, codec_number
-from flyq.records.conversion import Part, convert
+from flyq.records.checks.validation import check_produced
+from flyq.records.decoding.slices import first_timestamp
+from flyq.records.formats import kafka_compression
+from flyq.records.formats.body import encode_body
+from flyq.records.formats.compression import codec_name, codec_number
 from flyq.records.header import CONTROL, HEADER_SIZE, HOLE, TRANSACTIONAL, check_batch, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, read_records
-from flyq.records.rewrite import emptied_batch, filter_batch
-from flyq.records.slices import first_timestamp
-from flyq.records.validation import check_produced
+from flyq.records.rewriting.conversion import Part, convert
+from flyq.records.rewriting.rewrite import emptied_batch, filter_batch
 from tests.fuzz.targets.kafka_records import BODIES, scanned, transcoded
 from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
 

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from flyq.model.cbor import encode
 from flyq.model.errors import CorruptBatch, UnsupportedCodec
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
-from flyq.records.body import decode_body
 from flyq.records.builder import encode_batch
+from flyq.records.formats.body import decode_body
 from flyq.records.header import HEADER, BatchHeader, check_batch, computed_crc
 from flyq.records.reader import decode_columns, decode_records
 

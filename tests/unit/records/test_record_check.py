@@ -11,15 +11,15 @@ from msgspec.structs import replace
 
 from flyq.host import accelerator
 from flyq.model.errors import CorruptBatch, InvalidBatch, KeyRequired, RecordTooLarge
-from flyq.records.body import encode_body
 from flyq.records.builder import encode_batch
-from flyq.records.compression import codec_number
+from flyq.records.checks.record_check import INLINE_BYTES, InlineCheck, RecordCheck, check_stored
+from flyq.records.checks.validation import check_produced
+from flyq.records.formats.body import encode_body
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import HEADER_SIZE, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
-from flyq.records.record_check import INLINE_BYTES, InlineCheck, RecordCheck, check_stored
-from flyq.records.rewrite import with_body
-from flyq.records.validation import check_produced
+from flyq.records.rewriting.rewrite import with_body
 from tests.support.kafka_batches import CODECS, changed, checked_records, kafka_batch, kafka_records, sample
 
 

@@ -9,15 +9,16 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import CorruptBatch, KeyRequired, RejectedByValidator
 from flyq.model.limits import MIB
-from flyq.records import conversion, slices
 from flyq.records.builder import encode_batch
-from flyq.records.conversion import convert
+from flyq.records.checks.record_check import RecordCheck
+from flyq.records.decoding import slices
+from flyq.records.decoding.slices import full_bytes, open_slices
 from flyq.records.header import ALL_FORMATS, HEADER_SIZE, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_records, read_records
-from flyq.records.record_check import RecordCheck
-from flyq.records.slice_filter import filter_slices
-from flyq.records.slices import full_bytes, open_slices
+from flyq.records.rewriting import conversion
+from flyq.records.rewriting.conversion import convert
+from flyq.records.rewriting.slice_filter import filter_slices
 from flyq.security.validation.validators import chain_of
 from flyq.storage.compaction.key_map import KeyMap
 from flyq.storage.compaction.record_filter import CompactionFilter

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from flyq.model.errors import InvalidBatch, RecordTooLarge
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
-from flyq.records.compression import codec_name, codec_number
-from flyq.records.conversion import convert
+from flyq.records.formats.compression import codec_name, codec_number
 from flyq.records.header import MAGIC, MAGIC_KAFKA, TIMESTAMP_LOG_APPEND, check_batch, parse_header, seal
 from flyq.records.message import Message, StoredRecord
 from flyq.records.reader import read_records
-from flyq.records.stored_form import check_timestamps, needs_rewrite, rewrite
+from flyq.records.rewriting.conversion import convert
+from flyq.records.rewriting.stored_form import check_timestamps, needs_rewrite, rewrite
 from tests.support.kafka_batches import CODECS, kafka_batch, kafka_records, sample
 
 NOW = 1_800_000_000_000

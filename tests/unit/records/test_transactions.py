@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from flyq.records import aborted_ranges
-from flyq.records.aborted_ranges import RANGE_BYTES, AbortedRange, AbortedRanges
 from flyq.records.header import TRANSACTIONAL, BatchHeader, check_batch, parse_header
+from flyq.records.isolation import aborted_ranges
+from flyq.records.isolation.aborted_ranges import RANGE_BYTES, AbortedRange, AbortedRanges
+from flyq.records.isolation.transactions import NONE_OPEN, OpenTransaction, TransactionFold
 from flyq.records.markers import marker_batch, without_transaction
 from flyq.records.reader import read_records
-from flyq.records.transactions import NONE_OPEN, OpenTransaction, TransactionFold
 from tests.unit.storage.log_helpers import transactional
 
 

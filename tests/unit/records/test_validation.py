@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from flyq.model.errors import CorruptBatch, DeserializeError, InvalidBatch, RecordTooLarge, UnsupportedCodec
 from flyq.records.builder import encode_batch, hole_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import HEADER, computed_crc
-from flyq.records.validation import check_produced
 from tests.support.kafka_batches import checked_records
 
 

@@ -37,9 +37,9 @@ from flyq.model.errors import (
 )
 from flyq.model.ids import PartitionId
 from flyq.records.builder import build_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
-from flyq.records.validation import check_produced
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.manager import PartitionManager
 from flyq.replica.partition import Partition

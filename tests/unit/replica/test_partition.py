@@ -26,10 +26,10 @@ from flyq.model.errors import (
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch, encode_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import TRANSACTIONAL, parse_header, seal
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.records.validation import check_produced
 from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.state import Limits

@@ -12,8 +12,8 @@ from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.index_fields import index_fields
 from flyq.model.limits import MIB
 from flyq.model.topic_config import TopicConfig
-from flyq.records import slices
 from flyq.records.builder import encode_batch
+from flyq.records.decoding import slices
 from flyq.records.header import parse_header
 from flyq.secondary import fields
 from flyq.secondary.partition_index import PartitionIndex

@@ -24,9 +24,9 @@ from flyq.broker.native.forwarding.split import (
     select_partitions,
     split_by_sizes,
 )
-from flyq.broker.services.fetch import MAX_MIN_BYTES, MAX_WAIT_MS
-from flyq.broker.services.fetch_limits import partition_limit
-from flyq.broker.services.fetch_source import EXHAUSTED_THRESHOLD_BYTES
+from flyq.broker.services.fetch.handler import MAX_MIN_BYTES, MAX_WAIT_MS
+from flyq.broker.services.fetch.limits import partition_limit
+from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MAX_FETCH_BYTES, MIB

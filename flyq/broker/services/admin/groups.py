@@ -9,7 +9,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from flyq.broker.services.context import ClusterContext
-from flyq.broker.services.groups import GroupDirectory, committed
+from flyq.broker.services.coordination.groups import GroupDirectory, committed
 from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flyq.broker.services.context import LogContext, ServedPartition
-from flyq.broker.services.lookup import indexed_field, require_secondary_indexes
 from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.reads.lookup import indexed_field, require_secondary_indexes
 from flyq.model.errors import FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.index_fields import index_fields

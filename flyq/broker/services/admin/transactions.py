@@ -6,10 +6,10 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
-from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.coordination.transactions import TransactionHandlers, unknown_id
+from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
-from flyq.broker.services.transactions import TransactionHandlers, unknown_id
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.decisions import check_producer
 from flyq.metadata.commands.transaction_commands import AbortTransaction

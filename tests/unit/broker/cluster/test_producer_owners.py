@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.cluster.producer_owners import check_owner, owned_producer_number, producer_id_for
-from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
+from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.commands.commands import RegisterBroker, encode_command
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine

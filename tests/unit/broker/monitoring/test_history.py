@@ -13,8 +13,8 @@ from flyq.broker.monitoring.history import MAX_TREND_POINTS, History, sum_trends
 from flyq.broker.monitoring.lag import Lag
 from flyq.broker.monitoring.recent_events import ADMIN, MAX_EVENTS_PER_KIND, RecentEvents
 from flyq.broker.monitoring.recent_metrics import Totals, quantile_us, read_totals, sample
-from flyq.broker.services.audit import Auditor
 from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.image import BrokerState, MetadataImage, PartitionState, TopicState
 from flyq.model.errors import FlyqError, UnknownTopic

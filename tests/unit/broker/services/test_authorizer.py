@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from flyq.broker.native.forwarding.split import NAMED_BROKER_APIS
-from flyq.broker.services.authorizer import RequestAuthorizer
 from flyq.broker.services.operations import OPERATIONS
+from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.telemetry import BrokerMetrics
 from flyq.metadata.image.group_image import GroupsImage, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
@@ -493,7 +493,7 @@ def test_decisions_are_cached_per_principal_api_and_topic(monkeypatch: pytest.Mo
 
 
 def test_the_decision_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.broker.services.authorizer.MAX_CACHED_GRANTS", 10)
+    monkeypatch.setattr("flyq.broker.services.policies.authorizer.MAX_CACHED_GRANTS", 10)
     world = World(allow(OP.READ, KIND.TOPIC, "*", "User:*"))
     for number in range(50):
         world.send_request(apis.FETCH, CASES[apis.FETCH].message, Peer(principal=f"User:{number}"))

@@ -10,19 +10,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from flyq.broker.services import converter
-from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.fetch.handler import FetchHandler
+from flyq.broker.services.reads import converter
 from flyq.model.errors import CorruptLog
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest
 from flyq.model.request import Peer, Reply, ServiceRequest
-from flyq.records import budget, conversion
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.conversion import convert
+from flyq.records.decoding import budget
 from flyq.records.header import iter_headers, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import read_records
+from flyq.records.rewriting import conversion
+from flyq.records.rewriting.conversion import convert
 from tests.support.kafka_batches import changed, kafka_batch
 
 

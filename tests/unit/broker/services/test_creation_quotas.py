@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.services.operations import OPERATIONS
-from flyq.broker.services.quotas import with_creation_quotas
+from flyq.broker.services.policies.quotas import with_creation_quotas
 from flyq.metadata.commands.commands import MAX_PRODUCER_EPOCH
 from flyq.metadata.image.image import ProducerIds
 from flyq.model.errors import NotAvailable, QuotaExceeded

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services import early_writes
-from flyq.broker.services.early_writes import EarlyWrites, TransactionMetadata
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.produce import ProduceHandler
+from flyq.broker.services.writes import early_writes
+from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionMetadata
+from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.metadata.commands.transaction_commands import AbortTransaction, AddToTransaction, OperationResult
 from flyq.metadata.image.image import MetadataImage

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.fetch import FetchHandler
+from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
 from flyq.model.messages import core as m
 from flyq.protocol import apis

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.fetch_scheduler import FetchScheduler
+from flyq.broker.services.fetch.scheduler import FetchScheduler
 
 
 class Loop:

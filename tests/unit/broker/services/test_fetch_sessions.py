@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from flyq.broker.services.fetch import FetchHandler
-from flyq.broker.services.fetch_limits import OversizedBatches
-from flyq.broker.services.fetch_session_cache import FetchSessionCache
-from flyq.broker.services.visible_reads import Reader
+from flyq.broker.services.fetch.handler import FetchHandler
+from flyq.broker.services.fetch.limits import OversizedBatches
+from flyq.broker.services.fetch.session_cache import FetchSessionCache
+from flyq.broker.services.reads.visible_reads import Reader
 from flyq.metadata.image.image import MetadataImage
 from flyq.model import limits
 from flyq.model.errors import (

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.audit import DENIALS_ONLY, AuditPolicy
 from flyq.broker.services.operations import OPERATIONS, ServiceOperation
-from flyq.broker.services.quotas import QuotaPolicy
+from flyq.broker.services.policies.audit import DENIALS_ONLY, AuditPolicy
+from flyq.broker.services.policies.quotas import QuotaPolicy
 from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.protocol import apis
 from flyq.protocol.request import Peer, Request

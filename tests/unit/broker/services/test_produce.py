@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services import batch_rewriter
 from flyq.broker.services.kafka_level import KafkaLevel
-from flyq.broker.services.produce import ProduceHandler
+from flyq.broker.services.writes import batch_rewriter
+from flyq.broker.services.writes.produce import ProduceHandler
 from flyq.model.errors import (
     FencedLeaderEpoch,
     InternalTopic,
@@ -25,9 +25,9 @@ from flyq.model.messages import core as m
 from flyq.protocol import apis
 from flyq.protocol.request import Reply
 from flyq.records.builder import build_batch
-from flyq.records.compression import codec_number
+from flyq.records.checks.record_check import INLINE_BYTES
+from flyq.records.formats.compression import codec_number
 from flyq.records.message import Message
-from flyq.records.record_check import INLINE_BYTES
 from flyq.security.validation.isolation import Isolation
 from flyq.security.validation.validators import RULES
 

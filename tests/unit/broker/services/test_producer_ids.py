@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.producer_ids import ProducerIds, init_producer_id
+from flyq.broker.services.writes.producer_ids import ProducerIds, init_producer_id
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, OutcomeUnknown
 from flyq.model.messages.producer import InitProducerIdRequest, InitProducerIdResponse

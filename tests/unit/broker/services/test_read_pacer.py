@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from flyq.broker.services.read_pacer import BATCHES_PER_ITERATION, ReadPacer
+from flyq.broker.services.reads.read_pacer import BATCHES_PER_ITERATION, ReadPacer
 
 
 def exhausted_pacer() -> ReadPacer:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from flyq.broker.services.audit import Auditor
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.dispatcher import BrokerServices
+from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.transactions.activity import TransactionActivity
 from flyq.broker.transactions.changes import TransactionChanges
 from flyq.broker.transactions.manager import Transactions

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from flyq.broker.services import groups, transactions
 from flyq.broker.services.admin import transactions as admin
+from flyq.broker.services.coordination import groups, transactions
 from flyq.metadata.commands.transaction_commands import AddToTransaction, ReportMarker
 from flyq.metadata.image.transaction_image import LAST_EPOCH
 from flyq.model import errors

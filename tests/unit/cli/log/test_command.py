@@ -13,7 +13,7 @@ from flyq.cli.root import run
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.topic_config import TopicConfig
 from flyq.records.builder import build_batch
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import iter_headers
 from flyq.records.message import Message
 from flyq.storage.files.identity import PartitionIdentity

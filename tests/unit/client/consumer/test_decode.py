@@ -10,7 +10,7 @@ import pytest
 from flyq.client.consumer.decode import check, needs_thread, to_records
 from flyq.model.errors import CorruptBatch
 from flyq.records.builder import encode_batch, hole_batch
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.records.header import CRC_FROM, HEADER_SIZE, computed_crc, parse_header
 
 

@@ -30,7 +30,7 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_BATCH_BYTES, MIB
 from flyq.records.builder import check_timestamp
-from flyq.records.compression import codec_number
+from flyq.records.formats.compression import codec_number
 from flyq.records.reader import read_records
 
 INF = float("inf")

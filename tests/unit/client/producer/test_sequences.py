@@ -30,9 +30,9 @@ from flyq.model.errors import (
     StorageFailed,
     UnknownProducer,
 )
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import BatchHeader, iter_headers, parse_header
 from flyq.records.reader import read_records
-from flyq.records.validation import check_produced
 from flyq.storage.producers.sequence_check import NEW, check_sequences
 from flyq.storage.producers.state import ProducerTable
 

@@ -11,7 +11,7 @@ import pytest
 
 from flyq.host.os_filesystem import OsFile
 from flyq.model.errors import FlyqError, NotLeader, StorageFailed, StorageFull
-from flyq.records.validation import check_produced
+from flyq.records.checks.validation import check_produced
 from flyq.storage.producers.sequence_check import ResumingBatches
 from tests.unit.replica.core.test_duplicates import numbered, outcome, values
 

@@ -15,10 +15,10 @@ from flyq.model.errors import (
     UnknownProducer,
 )
 from flyq.records.builder import build_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.header import stamp_producer
 from flyq.records.message import Message
 from flyq.records.reader import read_records
-from flyq.records.validation import check_produced
 from flyq.replica.core.leader import DISK_FULL_BACKOFF_SECONDS
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.partition import Partition

@@ -20,8 +20,8 @@ from flyq.model.errors import StorageFull
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MIB
 from flyq.records.builder import encode_batch
+from flyq.records.checks.validation import check_produced
 from flyq.records.reader import read_records
-from flyq.records.validation import check_produced
 from flyq.replica.core.outputs import WriteOutcome
 from flyq.replica.core.push import Pusher
 from flyq.replica.maintenance.compactor import CompactionSettings

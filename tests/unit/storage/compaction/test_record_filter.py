@@ -11,7 +11,7 @@ from flyq.records.builder import encode_batch, hole_batch
 from flyq.records.header import HOLE, check_batch, parse_header
 from flyq.records.message import StoredRecord
 from flyq.records.reader import decode_columns, decode_records
-from flyq.records.rewrite import emptied_batch, filter_batch
+from flyq.records.rewriting.rewrite import emptied_batch, filter_batch
 from flyq.storage.compaction.key_map import KeyMap
 from flyq.storage.compaction.record_filter import CompactionFilter, OutputBatch
 

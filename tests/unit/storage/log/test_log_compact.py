@@ -12,10 +12,10 @@ import pytest
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, CorruptState, RecordTooLarge, StorageFailed, StorageFull
 from flyq.model.topic_config import TopicConfig
-from flyq.records import rewrite
 from flyq.records.builder import encode_batch
 from flyq.records.header import iter_headers, parse_header
 from flyq.records.reader import read_records
+from flyq.records.rewriting import rewrite
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PreparedSwap
 from flyq.storage.files.identity import PartitionIdentity
 from flyq.storage.files.log_types import RecoveryPoint

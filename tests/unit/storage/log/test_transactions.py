@@ -10,12 +10,12 @@ import pytest
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import CorruptLog, FencedProducer, NotReady, UnknownProducer
 from flyq.model.limits import PRODUCER_EXPIRY_MS
-from flyq.records.aborted_ranges import AbortedRange
 from flyq.records.builder import encode_batch
 from flyq.records.header import BatchHeader, iter_headers, parse_header
+from flyq.records.isolation.aborted_ranges import AbortedRange
+from flyq.records.isolation.transactions import OpenTransaction
 from flyq.records.markers import is_marker, is_transactional_data
 from flyq.records.reader import decode_records
-from flyq.records.transactions import OpenTransaction
 from flyq.storage.compaction.backlog import OPEN_TRANSACTION, compaction_status
 from flyq.storage.files.log_types import RecoveryPoint
 from flyq.storage.log import recovery

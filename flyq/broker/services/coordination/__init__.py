@@ -1,0 +1,1 @@
+"""Requests for groups, committed offsets and transactions."""

@@ -1,0 +1,217 @@
+"""Commits, reads and deletes offsets by topic name, with Kafka's rules (O9)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.coordination.groups import GroupDirectory
+from flyq.broker.services.policies.authorizer import RequestAuthorizer
+from flyq.broker.services.proposer import Proposer
+from flyq.groups.classic.consumer_protocol import CONSUMER, decode_subscription
+from flyq.groups.commits import ENTRY_BYTES, MAX_COMMIT_BYTES_PER_COMMAND, CommitResult
+from flyq.metadata.commands.group_commands import DeleteOffsets, KafkaCommit, KafkaOffset
+from flyq.metadata.image.group_image import NO_OFFSETS, GroupState, OffsetsPartition, PartitionKey
+from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import (
+    GroupHasMembers,
+    GroupSubscribedToTopic,
+    OffsetMetadataTooLarge,
+    UnknownGroup,
+    UnknownPartition,
+    UnstableOffset,
+)
+from flyq.model.feature_levels import KAFKA_LEVEL
+from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET
+from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.messages.kafka_group import (
+    DeleteOffsetsRequest,
+    KafkaCommitRequest,
+    KafkaOffsetsRequest,
+    NamedOffset,
+    NamedOffsetsResponse,
+)
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import ResourceKind
+
+T = TypeVar("T")
+
+TIMEOUT_SECONDS = 5.0
+"""The default of Kafka's `offsets.commit.timeout.ms`. Kafka's offset requests carry no timeout of their own."""
+
+
+class KafkaOffsetHandlers:
+    """Each handler returns one result per partition, and raises the errors that concern the whole group."""
+
+    def __init__(self, context: ClusterContext, directory: GroupDirectory, authorizer: RequestAuthorizer) -> None:
+        self._context = context
+        self._directory = directory
+        self._authorizer = authorizer
+        self._proposer = Proposer(context)
+
+    def commit(self, request: ServiceRequest[KafkaCommitRequest]) -> Awaitable[Reply[NamedOffsetsResponse]]:
+        """Commit offsets. Only the coordinator accepts them. The common case creates no asyncio task."""
+        # Number the commit at once, so that pipelined commits keep their order.
+        number = next(self._directory.driver.commit_numbers)
+        image, items = self._context.image(), request.message.partitions
+        if image.groups is None or image.feature_level < KAFKA_LEVEL or not (offsets := _single_part(image, items)):
+            return self._prepare_and_commit(request, number)
+        partition = image.groups.partition_of(request.message.group)
+        self._directory.check_coordinator(partition, request)
+        return self._submit(request.message, partition, number, offsets, partial(_commit_reply, items))
+
+    async def _prepare_and_commit(
+        self, request: ServiceRequest[KafkaCommitRequest], number: int
+    ) -> Reply[NamedOffsetsResponse]:
+        partition = (await self._directory.kafka_groups()).partition_of(request.message.group)
+        self._directory.check_coordinator(partition, request)
+        named = await NamedCommit.resolve(self._context, request.message.partitions)
+        for part in named.parts():
+            outcomes = await self._submit(request.message, partition, number, part, lambda result: result.outcomes)
+            named.record(part, [outcome.error.code if outcome.error else 0 for outcome in outcomes])
+        return Reply(named.response())
+
+    def _submit(
+        self,
+        message: KafkaCommitRequest,
+        partition: OffsetsPartition,
+        number: int,
+        offsets: list[KafkaOffset],
+        make_response: Callable[[CommitResult], T],
+    ) -> asyncio.Future[T]:
+        commit = KafkaCommit(
+            partition.leader_epoch, number, message.group, message.member, message.instance, message.generation,
+            self._context.wall_ms(), offsets,
+        )  # fmt: skip
+        return self._directory.driver.commit(commit, make_response, TIMEOUT_SECONDS)
+
+    async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
+        """Read offsets (O2). A group or partition that does not exist has no committed offset."""
+        message, image = request.message, await _latest_image(self._context)
+        group = image.groups.group(message.group) if image.groups is not None else None
+        offsets, requested = group.offsets if group is not None else NO_OFFSETS, message.partitions
+        unstable = image.transactions.pending_partitions(message.group) if message.require_stable else {}
+        if requested is None:
+            keys = sorted({*offsets, *unstable})
+            requested = [NamedOffset(topic=image.topics_by_id[t].name, partition=p) for t, p in keys]
+            requested = [
+                named
+                for named in requested
+                if self._authorizer.can_describe(request.peer, ResourceKind.TOPIC, named.topic)
+            ]
+        results = []
+        for item in requested:
+            result = NamedOffset(topic=item.topic, partition=item.partition)
+            if (key := _key(image, item)) in unstable:  # an open transaction may change this offset (T6)
+                result.error = UnstableOffset.code
+            elif key is not None and (entry := offsets.get(key)) is not None:
+                result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
+                # Each offset is stored with its committer's member id. This reserved id instead marks a commit of
+                # Kafka's special offset for "earliest".
+                if entry.member == KAFKA_EARLIEST_MEMBER:
+                    result.offset = KAFKA_EARLIEST_OFFSET
+            results.append(result)
+        return Reply(NamedOffsetsResponse(results))
+
+    async def delete(self, request: ServiceRequest[DeleteOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
+        """Delete the offsets of topics that no member subscribes to."""
+        # This call upgrades the cluster's feature level to the one that Kafka groups need.
+        await self._directory.kafka_groups()
+        message, image = request.message, await _latest_image(self._context)
+        group = image.groups.group(message.group) if image.groups is not None else None
+        if group is None:
+            raise UnknownGroup
+        subscribed, keys, results = _subscribed_topics(group), [], []
+        for item in message.partitions:
+            key = _key(image, item)
+            if key is None or item.topic in subscribed:
+                results.append(replace(item, error=(UnknownPartition if key is None else GroupSubscribedToTopic).code))
+            else:
+                keys.append(key)
+                results.append(item)
+        if keys:
+            command = DeleteOffsets(message.group, keys, image.index, self._context.wall_ms())
+            await self._proposer.propose(command, int(TIMEOUT_SECONDS * 1000))
+        return Reply(NamedOffsetsResponse(results))
+
+
+class NamedCommit:
+    """The offsets of one commit, inside a transaction or not, and the result for each partition."""
+
+    def __init__(self, image: MetadataImage, items: list[NamedOffset]) -> None:
+        self._items = items
+        self._keys = [_key(image, item) for item in items]
+        self._codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
+        self._offsets = []
+        for key, item in dict(zip(self._keys, items, strict=True)).items():
+            if key is not None and len(item.metadata) > MAX_OFFSET_METADATA:
+                self._codes[key] = OffsetMetadataTooLarge.code
+            elif key is not None:
+                self._offsets.append(KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata))
+
+    @classmethod
+    async def resolve(cls, context: ClusterContext, items: list[NamedOffset]) -> NamedCommit:
+        """Look up the topics, after a Raft barrier if any partition is unknown here. Raises `NotAvailable`."""
+        image = context.image()
+        return cls(image if all(_key(image, item) for item in items) else await _latest_image(context), items)
+
+    def parts(self) -> list[list[KafkaOffset]]:
+        """Split the valid offsets so that each part fits into one Raft command."""
+        offsets = self._offsets
+        step = MAX_COMMIT_BYTES_PER_COMMAND // (ENTRY_BYTES + max((len(o.metadata) for o in offsets), default=0))
+        return [offsets[start : start + step] for start in range(0, len(offsets), step)]
+
+    def record(self, part: list[KafkaOffset], codes: Iterable[int]) -> None:
+        """Record the error code of each offset in `part`."""
+        for offset, code in zip(part, codes, strict=True):
+            self._codes[offset.topic_id, offset.partition] = code
+
+    def response(self) -> NamedOffsetsResponse:
+        """Return the results in request order, once every part is recorded."""
+        pairs = zip(self._keys, self._items, strict=True)
+        return NamedOffsetsResponse([replace(item, error=self._codes[key]) for key, item in pairs])
+
+
+def _single_part(image: MetadataImage, items: list[NamedOffset]) -> list[KafkaOffset] | None:
+    """Return the offsets if all are valid, no partition is repeated and they fit into one Raft command."""
+    offsets, size = {}, 0
+    for item in items:
+        key, length = _key(image, item), len(item.metadata)
+        size += ENTRY_BYTES + length
+        if key is None or key in offsets or length > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
+            return None
+        offsets[key] = KafkaOffset(*key, item.offset, item.leader_epoch, item.metadata)
+    return list(offsets.values())
+
+
+def _commit_reply(items: list[NamedOffset], result: CommitResult) -> Reply[NamedOffsetsResponse]:
+    results = items.copy()
+    for position, outcome in enumerate(result.outcomes):
+        if outcome.error is not None:
+            results[position] = replace(items[position], error=outcome.error.code)
+    return Reply(NamedOffsetsResponse(results))
+
+
+async def _latest_image(context: ClusterContext) -> MetadataImage:
+    await context.within(asyncio.get_running_loop().time() + TIMEOUT_SECONDS).barrier()
+    return context.image()
+
+
+def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
+    topic = image.topic(item.topic)
+    return (topic.topic_id, item.partition) if topic and 0 <= item.partition < len(topic.partitions) else None
+
+
+def _subscribed_topics(group: GroupState) -> set[str]:
+    topics = {topic for member in group.members.values() for topic in member.topics}
+    for metadata in {m.classic.protocols[0][1] for m in group.members.values() if m.classic is not None}:
+        names = decode_subscription(metadata) if group.classic and group.classic.protocol_type == CONSUMER else None
+        if names is None:
+            raise GroupHasMembers("the group has members whose subscriptions are unknown; stop them first")
+        topics.update(names)
+    return topics

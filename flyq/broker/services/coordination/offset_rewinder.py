@@ -1,0 +1,126 @@
+"""Moves committed offsets back after a partition that this broker leads has lost records (O10)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import suppress
+
+from flyq.broker.services.context import ClusterContext, Partitions
+from flyq.broker.services.proposer import Proposer
+from flyq.broker.services.reads.divergence import divergence
+from flyq.metadata.commands.group_commands import Rewind, RewindOffsets
+from flyq.metadata.image.group_image import OffsetEntry, PartitionKey
+from flyq.metadata.image.image import MetadataImage, PartitionState, TopicState
+from flyq.model.errors import FlyqError
+from flyq.model.feature_levels import DATA_LOSS_LEVEL
+from flyq.model.names import group_text
+
+_log = logging.getLogger("flyq.broker")
+
+_CHECK_SECONDS = 0.25
+_TIMEOUT_SECONDS = 10.0
+_REWINDS_PER_COMMAND = 500
+"""Keeps a command below its size limit, even with the longest group ids."""
+
+
+class OffsetRewinder:
+    """Checks committed offsets continually, because a running consumer can commit the offset of a lost record later.
+
+    A *recovery* is a leader election that may have lost records. A partition's `recovery_epoch` is the leader epoch of
+    its last recovery, or -1 if it has had none.
+    """
+
+    def __init__(self, context: ClusterContext, partitions: Partitions) -> None:
+        self._context = context
+        self._partitions = partitions
+        self._proposer = Proposer(context)
+        self._topics: Mapping[int, TopicState] | None = None
+        self._recovered_partitions: dict[PartitionKey, PartitionState] = {}
+        """The partitions that this broker leads and that have had at least one recovery."""
+        self._recovered_at: dict[tuple[PartitionKey, int], int] = {}
+        """Maps (partition, recovery epoch) to the metadata index at which this broker first saw that recovery."""
+        self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-offset-rewinder")
+
+    async def stop(self) -> None:
+        """Stop checking. A proposal in flight may still be applied."""
+        self._task.cancel()
+        await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self) -> None:
+        checked = None
+        while True:
+            image = self._context.image()
+            if image is not checked and await self._check(image):
+                checked = image
+            await asyncio.sleep(_CHECK_SECONDS)
+
+    async def _check(self, image: MetadataImage) -> bool:
+        """Rewind the offsets that need it, and return whether every partition could be handled."""
+        self._find_recovered_partitions(image)
+        entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
+        for offsets in image.groups.partitions if image.groups is not None and self._recovered_partitions else ():
+            for group_id, group in offsets.groups.items():
+                for key in (
+                    self._recovered_partitions
+                    if len(self._recovered_partitions) < len(group.offsets)
+                    else group.offsets
+                ):
+                    if key in self._recovered_partitions and (entry := group.offsets.get(key)) is not None:
+                        entries[key][group_id] = entry
+            await asyncio.sleep(0)
+        results = await asyncio.gather(*(self._rewind(key, group_entries) for key, group_entries in entries.items()))
+        return all(results)
+
+    def _find_recovered_partitions(self, image: MetadataImage) -> None:
+        if image.topics_by_id is self._topics:
+            return
+        self._topics = image.topics_by_id
+        self._recovered_partitions = {
+            (state.topic_id, state.partition): state
+            for topic in image.topics_by_id.values()
+            for state in topic.partitions
+            if state.recovery_epoch >= 0 and state.leader == self._context.broker_id
+        }
+        previous, self._recovered_at = self._recovered_at, {}
+        for key, state in self._recovered_partitions.items():
+            recovery = key, state.recovery_epoch
+            if recovery in previous or state.leader_epoch == state.recovery_epoch:
+                self._recovered_at[recovery] = previous.get(recovery, image.index)
+
+    async def _rewind(self, key: PartitionKey, entries: Mapping[bytes, OffsetEntry]) -> bool:
+        state = self._recovered_partitions[key]
+        recovered_at = self._recovered_at.get((key, state.recovery_epoch), 0)
+        with suppress(FlyqError):
+            partition = self._partitions.get(state.id)
+            rewinds = []
+            for group_id, entry in entries.items():
+                epoch = entry.leader_epoch
+                # `entry.index` is the metadata index of the commit. An offset committed before the recovery refers to
+                # records from before the recovery epoch, whatever leader epoch was committed with it.
+                if entry.index <= recovered_at and not 0 <= epoch < state.recovery_epoch:
+                    epoch = state.recovery_epoch - 1
+                # `divergence` returns the first lost offset if the group has read lost records.
+                if (offset := divergence(state, partition, entry.offset, epoch)) is not None:
+                    rewinds.append(Rewind(group_id, entry.index, offset))
+            for start in range(0, len(rewinds), _REWINDS_PER_COMMAND):
+                for rewind in await self._propose(state, rewinds[start : start + _REWINDS_PER_COMMAND]):
+                    _log.warning(
+                        "%s-%d has lost records: the offset of group %r was moved back from %d to %d",
+                        partition.topic, state.partition, group_text(rewind.group), entries[rewind.group].offset,
+                        rewind.offset, extra={"fields": {"event": "offset_rewound"}},
+                    )  # fmt: skip
+            return True
+        return False
+
+    async def _propose(self, state: PartitionState, rewinds: list[Rewind]) -> list[Rewind]:
+        """Propose the rewinds and return the applied ones. Does nothing until all brokers support the command."""
+        deadline = asyncio.get_running_loop().time() + _TIMEOUT_SECONDS
+        await self._proposer.raise_feature_level(DATA_LOSS_LEVEL, deadline)
+        if self._context.image().feature_level < DATA_LOSS_LEVEL:
+            return []
+        command = RewindOffsets(state.topic_id, state.partition, state.leader_epoch, rewinds)
+        changed = (await self._proposer.propose(command, deadline=deadline))["changed"]
+        return [rewind for rewind, applied in zip(rewinds, changed, strict=True) if applied]

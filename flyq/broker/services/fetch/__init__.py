@@ -1,0 +1,1 @@
+"""Fetch requests and fetch sessions."""

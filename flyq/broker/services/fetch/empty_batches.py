@@ -1,0 +1,91 @@
+"""Extends a read to the next record if the read found only empty batches.
+
+Compaction leaves empty batches behind, and so does hiding transaction markers and aborted records (T10). Some Kafka
+clients advance only by the records that they receive, and would fetch the same empty batches for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from flyq.broker.services.context import Read
+from flyq.broker.services.reads.converter import ConvertedRead
+from flyq.broker.services.reads.visible_reads import Reader, await_read
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError
+from flyq.model.limits import KIB
+from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
+from flyq.records.isolation.visibility import MAX_SPAN, control_batch
+from flyq.records.rewriting.rewrite import emptied_batch
+
+_SCAN_BYTES = 64 * KIB
+_MAX_SCANS = 64
+"""Limits the reads for a FlyQ client, whose request would otherwise time out in a large aborted transaction. A Kafka
+client needs no limit, because it gets a control record for aborted batches."""
+_MAX_UNMERGED_BATCHES = 4
+"""Empty batches beyond this count are merged, because librdkafka accepts only 512 bytes over `fetch.max.bytes`."""
+_NO_RECORDS = bytes(4)
+"""A record count of zero. The count is the last field of a batch header."""
+
+
+def has_no_records(data: Buffer) -> bool:
+    """Return whether `data` holds at least one batch and all of its batches are empty."""
+    if data[HEADER_SIZE - 4 : HEADER_SIZE] != _NO_RECORDS:
+        return False
+    return not any(header.record_count for _, header in iter_headers(data))
+
+
+async def read_to_records(
+    first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int, reader: Reader
+) -> Read:
+    """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
+
+    That batch is included even if it exceeds `max_bytes`; later batches are included if they fit.
+    `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
+    """
+    empty: list[BatchHeader] = []
+    result, scans = first, 0
+    try:
+        while len(result.data):
+            for _, header in iter_headers(result.data):
+                if header.record_count:
+                    empty_bytes = _encoded(empty)
+                    result = await await_read(read(header.base_offset, max(max_bytes - len(empty_bytes), 0)))
+                    plain_size = result.plain_size if isinstance(result, ConvertedRead) else 0
+                    return ConvertedRead(b"".join((empty_bytes, result.data)), result.next_offset, plain_size)
+                _append(empty, header)
+            if (scans := scans + 1) > _MAX_SCANS and not reader.kafka:
+                break
+            await asyncio.sleep(0)
+            result = await await_read(read(result.next_offset, _SCAN_BYTES))
+    except FlyqError:
+        pass
+    return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
+
+
+def as_control_batch(empty: Read) -> Read:
+    """Replace the empty batches at the end of a log with a control batch, which every Kafka client moves past.
+
+    A restored partition usually ends in such batches, in place of its last transaction marker (T12).
+    """
+    *_, (_, last) = iter_headers(empty.data)
+    return ConvertedRead(control_batch(last._replace(producer_id=NO_PRODUCER, producer_epoch=-1)), empty.next_offset, 0)
+
+
+def _append(empty: list[BatchHeader], header: BatchHeader) -> None:
+    if len(empty) >= _MAX_UNMERGED_BATCHES and header.next_offset - empty[-1].base_offset <= MAX_SPAN:
+        base = empty.pop().base_offset
+        header = header._replace(
+            base_offset=base,
+            last_offset_delta=header.last_offset - base,
+            producer_id=NO_PRODUCER,
+            producer_epoch=-1,
+            base_sequence=-1,
+        )
+    empty.append(header)
+
+
+def _encoded(empty: list[BatchHeader]) -> bytes:
+    return b"".join(map(emptied_batch, empty))

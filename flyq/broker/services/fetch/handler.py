@@ -1,0 +1,202 @@
+"""Reads whole batches below the high watermark (C1) or the last stable offset (T7), forwards or backwards.
+
+A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the request's
+partitions, or those of its `FetchSession` that have changed. Buffers are returned without copying, unless `Converter`
+changes their format or `read_visible` hides transaction markers and aborted batches.
+
+A request that uses a session need not name its partitions, so this handler calls the authorizer for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from flyq.broker.groups.offsets_topic import topic_named
+from flyq.broker.services.context import LogContext, Read, ServedPartition
+from flyq.broker.services.fetch.empty_batches import has_no_records
+from flyq.broker.services.fetch.limits import partition_limit
+from flyq.broker.services.fetch.scheduler import FetchScheduler
+from flyq.broker.services.fetch.session import uses_names
+from flyq.broker.services.fetch.session_cache import FetchSessionCache
+from flyq.broker.services.fetch.slots import Slot, SlotSet
+from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES, FetchSource
+from flyq.broker.services.fetch.waiting_fetch import WaitingFetch
+from flyq.broker.services.reads.visible_reads import Reader, read_visible_backwards
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest
+from flyq.model.limits import MAX_FETCH_BYTES, MIB
+from flyq.model.messages.core import (
+    NEW_SESSION,
+    NO_SESSION,
+    NO_TOPIC_ID,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    FetchResult,
+    KafkaFetchPartition,
+    KafkaFetchRequest,
+)
+from flyq.model.request import Reply, ServiceRequest
+from flyq.model.security import Operation, ResourceKind
+from flyq.security.authz.permissions import Need
+
+MAX_WAIT_MS = 60_000
+"""The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
+MAX_MIN_BYTES = MIB
+"""The cap on `min_bytes`. A sleeping fetch drops its data, so up to this much is read twice."""
+
+_Outcome = Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]
+
+
+class FetchHandler:
+    """Handles fetch requests. Returns the reply if it is available immediately, and otherwise a future of it.
+
+    `require` is `RequestAuthorizer.require`.
+    """
+
+    def __init__(self, context: LogContext, require: Callable[[str, ServiceRequest, Iterable[Need]], None]) -> None:
+        self._context = context
+        self._require = require
+        self._source = FetchSource(context)
+        self._loop = asyncio.get_running_loop()
+        self._scheduler = FetchScheduler(self._loop, self._source.converter.sharing_reads)
+        self._sessions = FetchSessionCache(context.metrics, lambda: context.lease_held())
+        self.converter = self._source.converter
+        self.sleeping: set[WaitingFetch] = set()
+
+    def stop(self) -> None:
+        """Complete all sleeping fetches without records, at shutdown."""
+        for fetch in list(self.sleeping):
+            fetch.respond_empty()
+
+    def fetch(self, request: ServiceRequest[FetchRequest]) -> _Outcome:
+        """Start a fetch. Partition errors are in the reply.
+
+        Raises `FetchSessionNotFound` or `InvalidFetchSessionEpoch`.
+        """
+        message = request.message
+        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.response_size_limit())
+        reader = Reader(message.formats, not message.read_uncommitted, type(message) is KafkaFetchRequest)
+        if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
+            self._sessions.close(request.peer, message.session_id)
+        if message.uses_session:
+            return self._fetch_in_session(request, reader, max_bytes)
+        if message.backwards:
+            if message.session_epoch > NEW_SESSION:
+                raise InvalidRequest("a backwards fetch cannot be incremental")
+            return asyncio.ensure_future(_fetch_backwards(self._source, message, reader, max_bytes))
+        if len(message.partitions) == 1 and not self._lacks_memory(max_bytes):
+            return self._fetch_single_partition(message, message.partitions[0], reader, max_bytes)
+        return self._start(message, SlotSet(reader, message.partitions), max_bytes)
+
+    def _lacks_memory(self, max_bytes: int) -> bool:
+        return max_bytes <= EXHAUSTED_THRESHOLD_BYTES and self._source.response_memory_exhausted()
+
+    def _start(
+        self,
+        message: FetchRequest,
+        slots: SlotSet,
+        max_bytes: int,
+        first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None,
+    ) -> _Outcome:
+        min_bytes, wait_ms = message.min_bytes, message.max_wait_ms
+        if min_bytes > 1 or not max_bytes or wait_ms > MAX_WAIT_MS:  # `min` is slow, and rarely needed
+            min_bytes, wait_ms = min(min_bytes, max_bytes, MAX_MIN_BYTES), min(wait_ms, MAX_WAIT_MS)
+        fetch = WaitingFetch(self._loop, self._source, self._scheduler, self.sleeping, slots, min_bytes, max_bytes)
+        if first is not None:
+            return fetch.start_with(wait_ms, *first)
+        if self._lacks_memory(max_bytes):
+            return fetch.start_waiting_for_memory(wait_ms)
+        # In an incremental fetch, the session rotates its partitions, so each one eventually comes first.
+        return fetch.start(wait_ms, oversized_first=message.session_epoch <= NEW_SESSION)
+
+    def _fetch_single_partition(
+        self, message: FetchRequest, wanted: FetchPartition, reader: Reader, max_bytes: int
+    ) -> _Outcome:
+        """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
+        source = self._source
+        try:
+            partition = source.partition(wanted)
+            limit = min(max_bytes, wanted.max_bytes)
+            result = self.converter.read(
+                partition, reader, wanted.offset, limit, wanted.leader_epoch, wanted.last_epoch
+            )
+        except FlyqError as error:
+            return Reply(FetchResponse([source.error_result(wanted, error)]))
+        if not isinstance(result, asyncio.Future):
+            data = result.data
+            size = len(data)
+            if not (message.max_wait_ms and (not size or size < message.min_bytes)) and not has_no_records(data):
+                success = source.success_result(wanted, partition, reader, size, reader.aborted_in(data))
+                return Reply(FetchResponse([success]), (data,) if size else ())
+        return self._start(message, SlotSet(reader, message.partitions), max_bytes, (partition, result))
+
+    def _fetch_in_session(self, request: ServiceRequest[FetchRequest], reader: Reader, max_bytes: int) -> _Outcome:
+        message, acls, now = request.message, self._context.image().security, self._loop.time()
+        slots: SlotSet | None
+        if message.session_epoch == NEW_SESSION:
+            slots = self._sessions.create(request.peer, message, reader, acls, now)
+            if slots is None:
+                slots = SlotSet(reader, message.partitions)
+        elif (slots := self._sessions.resume(request.peer, message, reader, acls, now)) is None:
+            return Reply(FetchResponse([]))
+        denials: dict[int, FlyqError | None] = {}
+        for slot in slots.changed:
+            if not slot.checked:
+                self._check(request, slot, denials)
+        return self._start(message, slots, max_bytes)
+
+    def _check(self, request: ServiceRequest[FetchRequest], slot: Slot, denials: dict[int, FlyqError | None]) -> None:
+        """Resolve and authorize a slot's topic. `denials` has the request's decisions so far, by topic id."""
+        if uses_names(request.message):
+            topic = topic_named(self._context.image(), cast(str, cast(KafkaFetchPartition, slot.wanted).topic))
+            slot.wanted = replace(slot.wanted, topic_id=NO_TOPIC_ID if topic is None else topic.topic_id)
+        topic_id = slot.wanted.topic_id
+        if topic_id not in denials:
+            denials[topic_id] = None
+            try:
+                self._require("fetch", request, ((Operation.READ, ResourceKind.TOPIC, topic_id),))
+            except FlyqError as error:
+                denials[topic_id] = error.with_traceback(None)
+        slot.error, slot.checked = denials[topic_id], True
+
+
+async def _fetch_backwards(
+    source: FetchSource, message: FetchRequest, reader: Reader, max_bytes: int
+) -> Reply[FetchResponse]:
+    """Read backwards from each partition in turn, without waiting for new records.
+
+    Once the response is full, the remaining partitions get no records. The first partition with data always gets at
+    least one batch.
+    """
+    results: list[FetchResult] = []
+    payload: list[Buffer] = []
+    remaining_bytes, pacer = max_bytes, source.converter.pacer
+    for fetch_partition in message.partitions:
+        try:
+            partition = source.partition(fetch_partition)
+            if source.response_memory_exhausted():
+                raise BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
+            batches: list[Buffer] = []
+            if remaining_bytes > 0:
+                size_limit = min(remaining_bytes, fetch_partition.max_bytes)
+                batches = await read_visible_backwards(
+                    pacer, partition, reader, fetch_partition.offset, size_limit, fetch_partition.leader_epoch
+                )
+                batches = await source.converter.backwards(
+                    partition.id, batches, fetch_partition.offset, size_limit, message.formats
+                )
+            size = sum(map(len, batches))
+            if payload and size > min(remaining_bytes, partition_limit(fetch_partition, size)):
+                batches, size, remaining_bytes = [], 0, 0
+            results.append(source.success_result(fetch_partition, partition, reader, size))
+        except FlyqError as error:
+            results.append(source.error_result(fetch_partition, error))
+            continue
+        payload += batches
+        remaining_bytes -= size
+    return Reply(FetchResponse(results), payload)

@@ -1,0 +1,135 @@
+"""The partitions of a fetch, and which of them must be read. No I/O.
+
+Each partition has a `Slot`. Invariant: either the slot is in `SlotSet.changed`, or its partition had nothing to return
+and will notify the slot of its next change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Protocol
+
+from flyq.broker.services.context import ServedPartition
+from flyq.broker.services.reads.visible_reads import Reader
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import FlyqError
+from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult
+
+
+class RunningFetch(Protocol):
+    """The fetch that is using a `SlotSet`."""
+
+    def wake(self) -> None:
+        """Schedule a read of the slots that are not idle."""
+
+    def abort(self, outcome: FetchResponse | BaseException) -> None:
+        """End with `outcome`, and leave the changes for the next fetch to report. Runs no callback of the caller."""
+
+
+class Slot:
+    """One partition of a fetch or a fetch session: its offset, and what the current fetch has read."""
+
+    __slots__ = (
+        "aborted", "checked", "data", "error", "has_records", "idle", "next_offset", "order", "owner", "partition",
+        "reported", "scanned", "served_to", "size", "wanted",
+    )  # fmt: skip
+
+    def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
+        self.owner = owner
+        self.wanted = wanted
+        self.partition: ServedPartition | None = None
+        self.next_offset = wanted.offset
+        self.data: Buffer = b""
+        """The result of the latest read. A sleeping fetch drops it."""
+        self.aborted: Sequence[bytes] = ()
+        """The aborted transactions to list with `data`."""
+        self.size = 0
+        """The bytes that the current fetch has read, including dropped ones."""
+        self.has_records = False
+        self.scanned = False
+        """Whether the pending read scans past empty batches (`read_to_records`). If so, no second scan follows it."""
+        self.idle = False
+        """Whether the partition is unchanged since the current fetch read it."""
+        self.error: FlyqError | None = None
+        self.order = order
+        """A session reads its slots in ascending order."""
+        self.checked = False
+        """Whether a session has resolved and authorized the topic since the last call of `changed`."""
+        self.reported: tuple[object, ...] | None = None
+        """The offsets in a session's last successful result. None after an error."""
+        self.served_to: int | None = None
+        """The partition's readable end, if the session's latest fetch returned records from it."""
+
+    def advanced(self, stable: int, watermark: int) -> None:
+        """See `Watcher`."""
+        owner = self.owner
+        owner.changed[self] = None
+        if owner.fetch is None:
+            self.idle = False
+        elif (stable if owner.reader.committed else watermark) > self.next_offset:
+            self.idle = False
+            owner.fetch.wake()
+        elif self.partition is not None:  # an open transaction holds the new records back
+            self.partition.watchers[self] = None
+
+    def changed(self) -> None:
+        """See `Watcher`."""
+        owner = self.owner
+        owner.changed[self] = None
+        self.idle = self.checked = False
+        if owner.fetch is None:
+            self.partition = None  # an idle session must not keep a deleted partition in memory
+        else:
+            owner.fetch.wake()
+
+    def rewind(self) -> None:
+        """Discard what was read."""
+        self.next_offset, self.data, self.aborted, self.size = self.wanted.offset, b"", (), 0
+        self.has_records = self.scanned = self.idle = False
+
+    def release(self) -> None:
+        """Stop watching the partition."""
+        if self.partition is not None:
+            self.partition.watchers.pop(self, None)
+            self.partition = None
+
+
+class SlotSet:
+    """The slots of a fetch without a session. `FetchSession` extends it."""
+
+    __slots__ = ("changed", "fetch", "incremental", "reader")
+
+    def __init__(self, reader: Reader, partitions: Iterable[FetchPartition] = ()) -> None:
+        self.reader = reader
+        self.fetch: RunningFetch | None = None
+        self.incremental = False
+        """Whether the latest request is an incremental fetch of a session."""
+        self.changed: dict[Slot, None] = {}
+        """The slots that the next response must consider."""
+        for wanted in partitions:
+            self.changed[Slot(self, wanted)] = None
+
+    def partition_count(self) -> int:
+        """Return the number of slots, changed or not."""
+        return len(self.changed)
+
+    def to_read(self) -> list[Slot]:
+        """Return the changed slots in the order of the response."""
+        return list(self.changed)
+
+    def to_report(self) -> list[Slot]:
+        """Return the slots for which `response` needs a result, in order."""
+        return list(self.changed)
+
+    def response(self, slots: list[Slot], results: list[FetchResult]) -> FetchResponse:
+        """Build the response from one result per slot."""
+        return FetchResponse(results)
+
+    def end_fetch(self) -> None:
+        """Release what the fetch held, whether or not it has responded."""
+        self.fetch = None
+        for slot in self.changed:
+            if slot.partition is not None:
+                slot.partition.watchers.pop(slot, None)
+            slot.error = None  # its traceback refers to the slot
+        self.changed.clear()

@@ -1,0 +1,85 @@
+"""Finds the partitions that fetches read, and builds their results."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import asdict
+
+from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.fetch.limits import OversizedBatches
+from flyq.broker.services.partition_errors import partition_error_fields
+from flyq.broker.services.reads.converter import Converter
+from flyq.broker.services.reads.divergence import check_position
+from flyq.broker.services.reads.visible_reads import Reader
+from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
+from flyq.model.ids import PartitionId
+from flyq.model.limits import KIB
+from flyq.model.messages.core import FetchPartition, FetchResult, KafkaFetchPartition, KafkaFetchResult
+
+_API = "fetch"
+EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
+"""Response memory counts as exhausted when the size limit for a response is at or below this."""
+
+
+class FetchSource:
+    """The broker operations that all kinds of fetch share."""
+
+    def __init__(self, context: LogContext) -> None:
+        self._context = context
+        self._partitions = context.partitions
+        self._metrics = context.metrics
+        self.converter = Converter(lambda: context.response_size_limit())
+        self.oversized = OversizedBatches()
+
+    def response_memory_exhausted(self) -> bool:
+        """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
+        return self._context.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES
+
+    def success_result(
+        self,
+        fetch_partition: FetchPartition,
+        partition: ServedPartition,
+        reader: Reader,
+        size: int,
+        aborted: Sequence[bytes] = (),
+    ) -> FetchResult:
+        """Build the result of a successful partition read, and update the metrics. See `Reader.aborted_in`."""
+        if size:
+            self.oversized.remove(fetch_partition)
+            self._metrics.topic(partition.topic).sent_bytes.value += size
+        stable, watermark = partition.last_stable_offset, partition.high_watermark
+        # Positional arguments, for speed. The first three are the error fields.
+        result = FetchResult(
+            0, "", None, fetch_partition.topic_id, fetch_partition.partition, size,
+            stable if reader.committed else watermark, partition.log_start_offset, partition.lease_held,
+            None if stable == watermark else (stable, watermark),
+        )  # fmt: skip
+        return KafkaFetchResult(**asdict(result), aborted=aborted) if aborted else result
+
+    def error_result(self, fetch_partition: FetchPartition, error: FlyqError) -> FetchResult:
+        """Build the result of a failed partition read, and update the metrics."""
+        self._metrics.item_error(_API, error.code)
+        if isinstance(error, CorruptLog | CorruptBatch):
+            self._metrics.corrupt_batches.value += 1
+        fields = partition_error_fields(
+            self._context, PartitionId(fetch_partition.topic_id, fetch_partition.partition), error
+        )
+        return FetchResult(topic_id=fetch_partition.topic_id, partition=fetch_partition.partition, **fields)
+
+    def partition(self, fetch_partition: FetchPartition) -> ServedPartition:
+        """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
+        partition = self._partitions.get(
+            tuple.__new__(PartitionId, (fetch_partition.topic_id, fetch_partition.partition))
+        )
+        # Detect truncation from `last_epoch`, the leader epoch of the last record that the client read. A client that
+        # has read no record sends `position_epoch` instead: a leader epoch in which its offset was valid.
+        epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
+        if epoch >= 0 and (epoch < partition.leader_epoch or fetch_partition.offset > partition.log_end_offset):
+            state = self._context.image().partition(partition.id)
+            if state is not None:
+                check_position(state, partition, fetch_partition.offset, epoch)
+        if isinstance(partition, OffsetsPartition) and isinstance(fetch_partition, KafkaFetchPartition):
+            return KafkaOffsetsPartition(partition)
+        return partition

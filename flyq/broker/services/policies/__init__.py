@@ -1,0 +1,1 @@
+"""The ACL, audit and quota policies that the dispatcher applies."""

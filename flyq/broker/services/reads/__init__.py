@@ -1,0 +1,1 @@
+"""Reads one partition for a client: records, offsets and index lookups."""

@@ -1,0 +1,133 @@
+"""Reads a partition for a client, hiding the transactional data that its isolation level excludes (T10).
+
+Batches are filtered after they are read. If compaction, retention or truncation removes the outcome of their
+transaction in between, the read fails with `NotReady`, which every client retries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, cast
+
+import msgspec
+
+from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import NotReady
+from flyq.model.limits import MAX_READ_BATCHES
+from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA, count_batches
+from flyq.records.isolation.visibility import Visible, aborted_transactions, with_control_batches, with_holes
+from flyq.storage.log.log import Log
+
+_MAX_BUFFERS = 64
+"""A backward read with more batches joins them, because each buffer of a response takes time to send."""
+
+
+class Reader(msgspec.Struct, frozen=True, gc=False):
+    """The batch formats that a client reads, its isolation level, and whether it uses the Kafka protocol."""
+
+    formats: tuple[int, ...] = ALL_FORMATS
+    committed: bool = True
+    kafka: bool = False
+
+    def end(self, partition: ServedPartition) -> int:
+        """Return the offset below which this client may read (T7)."""
+        return partition.last_stable_offset if self.committed else partition.high_watermark
+
+    def aborted_in(self, data: Buffer) -> Sequence[bytes]:
+        """Return the aborted transactions that a response must list with `data` (T10)."""
+        return aborted_transactions(data) if self.kafka and self.committed else ()
+
+
+def read_visible(
+    pacer: ReadPacer,
+    partition: ServedPartition,
+    reader: Reader,
+    offset: int,
+    max_bytes: int,
+    leader_epoch: int,
+    last_epoch: int,
+) -> Read | asyncio.Future[Any]:
+    """Like `ServedPartition.read`, but filtered for `reader`. Also returns a future if `pacer` delays the read."""
+    if pacer.exhausted and offset < reader.end(partition):
+        read = partial(read_visible, pacer, partition, reader, offset, max_bytes, leader_epoch, last_epoch)
+        return asyncio.ensure_future(_read_later(pacer, read))
+    result = partition.read(offset, max_bytes, leader_epoch, last_epoch, reader.committed)
+    log = partition.log
+    if not isinstance(result, asyncio.Future):
+        return _filtered(pacer, result, log, reader, max_bytes)
+    return asyncio.ensure_future(
+        _filter_when_read(pacer, result, partition, log, partition.leader_epoch, reader, max_bytes)
+    )
+
+
+async def _read_later(pacer: ReadPacer, read: Callable[[], Read | asyncio.Future[Any]]) -> Read:
+    return await await_read(await pacer.run(read))
+
+
+async def _filter_when_read(
+    pacer: ReadPacer,
+    result: asyncio.Future[Any],
+    partition: ServedPartition,
+    log: Log,
+    epoch: int,
+    reader: Reader,
+    max_bytes: int,
+) -> Read:
+    read = await await_read(result)
+
+    def filter_read() -> Read:
+        if log.has_transactions:
+            check_not_truncated(partition, epoch)
+        return _filtered(pacer, read, log, reader, max_bytes)
+
+    return await pacer.run(filter_read)
+
+
+async def read_visible_backwards(
+    pacer: ReadPacer, partition: ServedPartition, reader: Reader, before: int, max_bytes: int, leader_epoch: int
+) -> list[Buffer]:
+    """Like `ServedPartition.read_backwards`, but filtered for `reader`."""
+    log, epoch, end = partition.log, partition.leader_epoch, reader.end(partition)
+    batches = await partition.read_backwards(before, max_bytes, leader_epoch, reader.committed)
+
+    def filter_batches() -> list[Buffer]:
+        pacer.charge(len(batches))
+        if not log.has_transactions:
+            return [b"".join(batches)] if len(batches) > _MAX_BUFFERS else batches
+        check_not_truncated(partition, epoch)
+        # A new leader's last stable offset may briefly be below `before`. Return nothing then, so that the client
+        # retries (C2). It would treat batches that end below `before` as corruption.
+        return [] if before > end else [_with_holes(b"".join(batches), log, reader)]
+
+    return await pacer.run(filter_batches) if batches else batches
+
+
+def check_not_truncated(partition: ServedPartition, leader_epoch: int) -> None:
+    """Raise `NotReady` if the log may have lost an abort marker since a read began in `leader_epoch`."""
+    if partition.leader_epoch != leader_epoch:
+        raise NotReady(f"the leader of partition {partition.id.partition} of {partition.topic} has changed; retry")
+
+
+async def await_read(result: Read | asyncio.Future[Any]) -> Read:
+    """Wait for a read if it is a future."""
+    return cast(Read, await result) if isinstance(result, asyncio.Future) else result
+
+
+def _filtered(pacer: ReadPacer, read: Read, log: Log, reader: Reader, max_bytes: int) -> Read:
+    if not len(read.data):
+        return read
+    pacer.charge(count_batches(read.data, MAX_READ_BATCHES)[0])
+    if not log.has_transactions:
+        return read
+    if reader.kafka:
+        return with_control_batches(read.data, log.is_aborted if reader.committed else None, max_bytes)
+    return Visible(_with_holes(read.data, log, reader), read.next_offset)
+
+
+def _with_holes(data: Buffer, log: Log, reader: Reader) -> Buffer:
+    magic = MAGIC if MAGIC in reader.formats else MAGIC_KAFKA
+    return with_holes(data, log.is_aborted if reader.committed else None, magic)

@@ -1,0 +1,1 @@
+"""Produce requests and producer ids."""

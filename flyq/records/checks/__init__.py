@@ -1,0 +1,1 @@
+"""Validates produced batches."""

@@ -1,0 +1,233 @@
+"""Validates the records of produced batches, whose headers `flyq.records.checks.validation` has checked.
+
+A malformed batch is refused. As in Kafka, a wrong maximum timestamp and wrong offset deltas are corrected instead,
+because some clients send them. A correction keeps the sequence numbers, so a retried batch is still deduplicated.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Sequence
+from concurrent.futures import Executor
+from contextlib import nullcontext
+from typing import TypeAlias
+
+from flyq.host import accelerator
+from flyq.host.filesystem import Buffer
+from flyq.model.errors import CorruptBatch, FlyqError, InvalidBatch, KeyRequired, RecordTooLarge
+from flyq.model.limits import KIB, MAX_BATCH_BYTES, SMALL_BODY_BYTES
+from flyq.records.builder import LARGEST_TIMESTAMP
+from flyq.records.decoding import bounded, budget
+from flyq.records.decoding.slices import Slices, slice_body
+from flyq.records.formats import compression, kafka_body
+from flyq.records.formats.kafka_body import Scan
+from flyq.records.header import CODEC_MASK, HEADER_SIZE, MAGIC, PREFIX_SIZE, BatchHeader, parse_header, seal
+from flyq.records.reader import decode_records, plain_body, undecodable_error
+
+if accelerator.ENABLED:
+    from flyq.records import _transcode
+
+Batches: TypeAlias = list[tuple[int, BatchHeader]]
+
+INLINE_BYTES = 256 * KIB
+"""Uncompressed bytes that one request may decompress or scan in Python on the event loop: a few milliseconds' work."""
+MAX_REPORTED_RECORDS = 10_000
+"""Most record positions listed in one error. By default, librdkafka's batches have at most this many records."""
+
+_MIN_COST_BYTES = 2 * KIB  # each decompression has a fixed cost
+_PYTHON_RECORD_COST_BYTES = 128  # without the accelerator, each record also has a fixed cost
+_TYPICAL_COMPRESSION_RATIO = 4
+_LZ4 = compression.codec_number("lz4")
+_LZ4_FLAGS_AT, _LZ4_INDEPENDENT_BLOCKS = HEADER_SIZE + 4, 0x20
+_LINKED_BLOCKS_MESSAGE = "Kafka's Java client cannot read lz4 frames with linked blocks"
+
+
+class InlineCheck:
+    """Validates the batches of one request on the event loop, as long as that is cheaper than using a worker."""
+
+    __slots__ = ("_remaining_bytes",)
+
+    def __init__(self) -> None:
+        self._remaining_bytes = INLINE_BYTES
+
+    def accepts(self, data: memoryview, batches: Batches, keyed: bool) -> bool:
+        """Return True if all records are valid, after correcting maximum timestamps in `data` and `batches`.
+
+        False means that the records are invalid or too expensive to check here. The caller must then use `RecordCheck`.
+        `keyed` is whether every record needs a key.
+        """
+        for number, (position, header) in enumerate(batches):
+            end = position + header.batch_length + PREFIX_SIZE
+            if accelerator.ENABLED and not header.attributes & CODEC_MASK:  # the scan is about as cheap as the CRC
+                delta = _transcode.scan(data[position + HEADER_SIZE : end], header.magic, header.record_count, keyed)
+            else:
+                delta = self._scan(data[position:end], header, keyed)
+            if delta is None or not 0 <= (largest := header.base_timestamp + delta) <= LARGEST_TIMESTAMP:
+                return False
+            if largest != header.max_timestamp:
+                batches[number] = position, _set_max_timestamp(data[position:end], header, largest)
+        return True
+
+    def _scan(self, batch: memoryview, header: BatchHeader, keyed: bool) -> int | None:
+        codec, limit = header.codec, self._remaining_bytes
+        cost = max(
+            _MIN_COST_BYTES if codec else 0,
+            0 if accelerator.ENABLED else _PYTHON_RECORD_COST_BYTES * header.record_count,
+        )
+        if max(cost, len(batch) * (_TYPICAL_COMPRESSION_RATIO if codec else 1)) > limit or _has_linked_blocks(
+            batch, header
+        ):
+            return None
+        # The allowance stays at 0 if reading the body fails, because the attempt may have done all the allowed work.
+        self._remaining_bytes = 0
+        try:
+            body = bounded.small_body(batch, header, limit)
+            if body is None:
+                return None
+            self._remaining_bytes = limit - max(len(body), cost)
+            if accelerator.ENABLED:
+                return _transcode.scan(body, header.magic, header.record_count, keyed)
+            scan = python_scan(body, header.magic, header.record_count, keyed)
+        except FlyqError:
+            return None
+        return scan.largest_timestamp_delta if scan.sequential and not scan.keyless else None
+
+
+class RecordCheck:
+    """Validates and corrects the records of one partition's batches, of any size.
+
+    Args:
+        data: The batches, whose maximum timestamps may be corrected in place.
+        batches: The position in `data` and the header of each batch, as returned by `check_produced`.
+        keyed: Whether every record needs a key (S8).
+        now_ms: The current time. It becomes the maximum timestamp of a batch without timestamps, which retention would
+            otherwise delete at once.
+        max_batch_bytes: The size limit of a rewritten batch.
+    """
+
+    def __init__(
+        self, data: memoryview, batches: Batches, *, keyed: bool, now_ms: int, max_batch_bytes: int = MAX_BATCH_BYTES
+    ) -> None:
+        self._data, self._batches = data, batches
+        self._keyed, self._now_ms, self._max_batch_bytes = keyed, now_ms, max_batch_bytes
+        self._parts: list[memoryview | bytearray] = []
+
+    async def run(self, executor: Executor | None) -> tuple[memoryview, Batches]:
+        """Call `step` in `executor` until all batches are checked, within the memory budget for decompression."""
+        while (checked := await budget.run(executor, self.step)) is None:
+            pass
+        return checked
+
+    def step(self) -> tuple[memoryview, Batches] | None:
+        """Check the next batches, about `SMALL_BODY_BYTES` at a time, so that other requests get the worker in between.
+
+        Returns:
+            The bytes and headers to append, or None if batches remain.
+
+        Raises:
+            CorruptBatch: A body is malformed.
+            InvalidBatch: A timestamp is too large.
+            KeyRequired: A batch has records without a key. `details["records"]` lists their positions, where 0 is the
+                first record of the first batch in `data`.
+            RecordTooLarge: A rewritten batch exceeds the limit.
+        """
+        parts, remaining_bytes = self._parts, SMALL_BODY_BYTES
+        while len(parts) < len(self._batches):
+            if remaining_bytes <= 0:
+                return None
+            position, header = self._batches[len(parts)]
+            batch = self._data[position : position + header.size]
+            try:
+                with bounded.open_body(batch, header) as body:
+                    remaining_bytes -= max(len(body), _MIN_COST_BYTES)
+                    parts.append(self._check_batch(batch, header, body))
+            except CorruptBatch as error:
+                # The traceback's stack frames would keep the decompressed body in memory.
+                budget.release_frames(error)
+                raise undecodable_error(header, error) from None
+        checked, position = [], 0
+        for part in parts:
+            checked.append((position, parse_header(part)))
+            position += len(part)
+        in_place = all(isinstance(part, memoryview) for part in parts)
+        return self._data if in_place else memoryview(bytearray().join(parts)), checked
+
+    def _check_batch(self, batch: memoryview, header: BatchHeader, body: Buffer) -> memoryview | bytearray:
+        """Return `batch`, or a rewritten copy."""
+        if _has_linked_blocks(batch, header):
+            raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
+        magic, count, limit = header.magic, header.record_count, self._max_batch_bytes
+        delta = _transcode.scan(body, magic, count, self._keyed) if accelerator.ENABLED else None
+        scan = python_scan(body, magic, count, self._keyed) if delta is None else Scan(delta)
+        if scan.keyless:
+            first = sum(earlier.record_count for _, earlier in self._batches[: len(self._parts)])
+            raise _key_required(scan.keyless, header, first)
+        largest = header.base_timestamp + scan.largest_timestamp_delta
+        if largest > LARGEST_TIMESTAMP:
+            raise InvalidBatch(f"invalid timestamps: base {header.base_timestamp}, maximum {largest}")
+        if largest < 0:
+            largest = self._now_ms
+        if scan.sequential:  # the offset deltas are 0, 1, 2, ... and need no correction
+            if largest != header.max_timestamp:
+                _set_max_timestamp(batch, header, largest)
+            return batch
+        pieces = kafka_body.renumber_records(body, count)
+        rewritten = bounded.build_batch(header._replace(max_timestamp=largest), pieces, header.codec, limit)
+        if rewritten is None:
+            raise RecordTooLarge(
+                f"with corrected offset deltas, a batch exceeds the topic's max.message.bytes={limit}", {"limit": limit}
+            )
+        return rewritten
+
+
+def check_stored(batch: Buffer, header: BatchHeader) -> None:
+    """Check that every client can decode a stored batch. Raises `CorruptBatch` and `UnsupportedCodec`."""
+    if decode_records(batch, header) and header.magic != MAGIC:
+        try:
+            if _has_linked_blocks(batch, header):
+                raise CorruptBatch(_LINKED_BLOCKS_MESSAGE)
+            kafka_body.scan_body(plain_body(batch, header), header.record_count, keyed=False)
+        except CorruptBatch as error:
+            raise undecodable_error(header, error) from None
+
+
+def lacks_max_timestamp(header: BatchHeader) -> bool:
+    """Return whether the header alone shows that the maximum timestamp is wrong."""
+    return header.max_timestamp < max(header.base_timestamp, 0)
+
+
+def python_scan(body: Buffer, magic: int, count: int, keyed: bool) -> Scan:
+    """Check the structure of a produced batch's uncompressed body. Raises `CorruptBatch`."""
+    if magic != MAGIC:
+        return kafka_body.scan_body(body, count, keyed)
+    header = BatchHeader(0, 0, 0, MAGIC, 0, 0, count - 1, 0, 0, -1, -1, -1, count)
+    largest, keyless, first = -(2**63), array("i"), 0
+    # A small body skips `slice_body`, which may wait for the memory budget, because the event loop may be the caller.
+    with nullcontext(Slices(header, body)) if len(body) <= INLINE_BYTES else slice_body(header, body) as slices:
+        for _, columns, _ in slices:
+            largest = max(largest, max(columns.timestamps or (0,)))
+            if keyed and (columns.keys is None or None in columns.keys):
+                keys = columns.keys or [None] * len(columns.values)
+                keyless.extend([first + number for number, key in enumerate(keys) if key is None])
+            first += len(columns.values)
+    return Scan(largest, keyless)
+
+
+def _has_linked_blocks(batch: Buffer, header: BatchHeader) -> bool:
+    if header.magic == MAGIC or header.codec != _LZ4 or len(batch) <= _LZ4_FLAGS_AT:
+        return False
+    return not batch[_LZ4_FLAGS_AT] & _LZ4_INDEPENDENT_BLOCKS
+
+
+def _set_max_timestamp(batch: memoryview, header: BatchHeader, timestamp: int) -> BatchHeader:
+    seal(batch, header._replace(max_timestamp=timestamp), header.codec)
+    return parse_header(batch)
+
+
+def _key_required(keyless: Sequence[int], header: BatchHeader, first: int) -> KeyRequired:
+    others = f", nor do {len(keyless) - 1} more" if len(keyless) > 1 else ""
+    # Report fewer positions for a smaller batch, so that a small batch cannot cause a large response.
+    positions = [first + number for number in keyless[: min(MAX_REPORTED_RECORDS, header.size // 8)]]
+    return KeyRequired(
+        f"record {keyless[0]} of a batch has no key{others}; compacted topics require keys", {"records": positions}
+    )

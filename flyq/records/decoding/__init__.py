@@ -1,0 +1,1 @@
+"""Decompresses and decodes batches within the broker's memory budget."""

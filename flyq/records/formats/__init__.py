@@ -1,0 +1,1 @@
+"""The bodies of both batch formats, and their compression."""

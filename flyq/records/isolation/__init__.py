@@ -1,0 +1,1 @@
+"""Tracks open and aborted transactions, and hides their records from readers."""

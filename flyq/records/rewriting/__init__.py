@@ -1,0 +1,1 @@
+"""Builds new batches from existing ones, for conversion, compaction and topic settings."""
