@@ -78,8 +78,8 @@ def p2_truncation_keeps_producer_state() -> Patches:
     """P2, F5: truncation does not roll back producer state."""
     truncate = Log._truncate
 
-    def keep_producers(self: Log, kept: Any, dropped: Any, truncated: Any, _: Any, transactions: Any) -> None:
-        truncate(self, kept, dropped, truncated, self.producers, transactions)
+    def keep_producers(self: Log, kept: Any, dropped: Any, truncated: Any, _: Any, *transactions: Any) -> None:
+        truncate(self, kept, dropped, truncated, self.producers, *transactions)
 
     yield Log, "_truncate", keep_producers
 
