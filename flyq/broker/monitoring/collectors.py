@@ -126,7 +126,7 @@ class BrokerCollector:
         yield single_snapshot("flyq_partitions_reassigning", reassigning)
         yield single_snapshot("flyq_reassignments_stuck", stuck)
         yield single_snapshot("flyq_partitions_led", led)
-        # Without a sample, the alert stays quiet on a cluster that has never made a backup.
+        # There is no sample before the first backup, which the alert FlyqBackupMissing detects.
         last_backup = [((), image.last_backup_ms // 1000)] if image.last_backup_ms else []
         yield metric_snapshot("flyq_last_backup_timestamp_seconds", last_backup)
 

@@ -33,7 +33,7 @@ from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_nam
 from flyq.client.backup.manifest import Manifest
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restore import RestoreRun, plan_restore
 from flyq.client.backup.retention import Retention
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.clock import SystemClock
@@ -56,6 +56,7 @@ _LIST_COLUMNS = (
     Column("TOPICS", "topics", lambda topics: str(len(topics)), number=True),
     Column("SIZE", "size_bytes", format_size, number=True),
     Column("HELD", "held", lambda held: "yes" if held else "no"),
+    Column("CLUSTER", "cluster_id"),
 )
 _COLUMNS = (
     Column("TOPIC", "name"),
@@ -101,6 +102,7 @@ def backup() -> None:
     is_flag=True,
     help="Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2. Needed at most once.",
 )
+@click.option("--take-over", is_flag=True, help="Continue another cluster's backups. Not needed after a full restore.")
 @dry_run_option
 @progress_option
 @format_option
@@ -111,6 +113,7 @@ def create(
     keep: int | None,
     keep_for: str | None,
     raise_feature_level: bool,
+    take_over: bool,
     dry_run: bool,
     no_progress: bool,
     form: str,
@@ -129,7 +132,7 @@ def create(
     retention = Retention(keep, None if keep_for is None else _parse_age(keep_for))
     directory = BackupDirectory(path)
     if dry_run:
-        target.run(_preview_backup, directory, form)
+        target.run(_preview_backup, directory, take_over, form)
         return
     use_one_heap()  # otherwise each upload thread keeps its freed buffers
 
@@ -142,6 +145,7 @@ def create(
                 full=full,
                 retention=retention,
                 raise_feature_level=raise_feature_level,
+                take_over=take_over,
             )
             manifest = await job.run(SystemClock().wall_ms())
             reused = {file.name for file in job.previous.files()} if job.previous else set()
@@ -250,7 +254,8 @@ def restore(
 ) -> None:
     """Restore a backup, or some of its topics, into a running cluster.
 
-    Requires a superuser, and never overwrites data. If it is interrupted, run it again.
+    Requires a superuser, and never overwrites data. If it is interrupted, run it again. Unless topics are named,
+    existing topics that have never had a record are replaced.
 
     \b
     Examples:
@@ -263,7 +268,7 @@ def restore(
 
     async def run(client: Client, manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
         remote = Remote(client)
-        plan = RestorePlan(manifest, await remote.metadata(), options, remote.principal, SystemClock().wall_ms())
+        plan = await plan_restore(remote, manifest, options, SystemClock().wall_ms())
         job = RestoreRun(remote, directory, plan)
         await job.validate()
         document = _preview(plan, form)
@@ -287,9 +292,9 @@ def restore(
         print(f"{result}: " + ", ".join(f"{kind} {count}" for kind, count in document["added"].items()))
 
 
-async def _preview_backup(client: Client, directory: BackupDirectory, form: str) -> None:
+async def _preview_backup(client: Client, directory: BackupDirectory, take_over: bool, form: str) -> None:
     with directory.opened():
-        metadata = await BackupRun(Remote(client), directory, lambda size: None).validate()
+        metadata = await BackupRun(Remote(client), directory, lambda size: None, take_over=take_over).validate()
     # A backup skips any topic that is itself only partly restored from a backup.
     rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
     emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])

@@ -1242,6 +1242,7 @@ class Admin:
         keep_for_ms: int | timedelta | None = None,
         full: bool = False,
         raise_feature_level: bool = False,
+        take_over: bool = False,
     ) -> BackupInfo:
         """Add a backup of the cluster, and remove the backups that have expired. Requires a superuser.
 
@@ -1254,6 +1255,7 @@ class Admin:
             keep_for_ms: Keep each backup for this long after the next one replaced it.
             full: Copy all records again, instead of sharing them with the previous backup.
             raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
+            take_over: Continue the backups of another cluster. This is not needed after a full restore from them.
 
         Returns:
             The new backup, with any warnings.
@@ -1273,6 +1275,7 @@ class Admin:
             to_ms(keep_for_ms),
             full=full,
             raise_feature_level=raise_feature_level,
+            take_over=take_over,
         )
 
     async def list_backups(self, location: str | os.PathLike[str]) -> list[BackupInfo]:
@@ -1336,7 +1339,8 @@ class Admin:
         Raises:
             CorruptState: The backup is damaged. Nothing was restored.
             UnknownTopic: The backup lacks one of `topics`, or a topic in `rename` is not being restored.
-            TopicExists: A topic exists in the cluster, and `replace` is not set.
+            TopicExists: A topic exists in the cluster, and `replace` is not set. Without `topics`, a topic that has
+                never had a record is replaced anyway.
             GroupHasMembers: A group whose offsets would be restored has members.
         """
         from flyq.client.backup import operations

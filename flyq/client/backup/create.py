@@ -18,6 +18,7 @@ from flyq.client.backup.manifest import Manifest, PartitionBackup
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import Retention
+from flyq.client.backup.takeover import is_successor
 from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic, UnsupportedVersion
 from flyq.model.feature_levels import BACKUP_LEVEL
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, RecordBackupRequest
@@ -31,7 +32,8 @@ class BackupRun:
 
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
     previous backup is reused. `retention` selects the earlier backups to keep. `raise_feature_level` lets the cluster
-    record the backup's time even if that prevents a rollback. The constructor does blocking I/O.
+    record the backup's time even if that prevents a rollback. `take_over` permits continuing the backups of any other
+    cluster. The constructor does blocking I/O.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class BackupRun:
         full: bool = False,
         retention: Retention | None = None,
         raise_feature_level: bool = False,
+        take_over: bool = False,
     ) -> None:
         self._remote = remote
         self._directory = directory
@@ -50,6 +53,7 @@ class BackupRun:
         self._full = full
         self._retention = retention or Retention()
         self._raise_feature_level = raise_feature_level
+        self._take_over = take_over
         directory.check_destination()
         self._history = History(directory)
         self.previous = self._history.latest
@@ -67,11 +71,19 @@ class BackupRun:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
         metadata = await self._remote.metadata()
         if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
-            raise ForeignFolder(
-                f"{self._directory.path} holds a backup of cluster {self.previous.metadata.cluster_id}, not "
-                f"{metadata.cluster_id}; use another directory"
-            )
+            if not self._take_over:
+                await asyncio.to_thread(self._require_successor, self.previous, metadata)
+            self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
         return metadata
+
+    def _require_successor(self, latest: Manifest, cluster: ClusterMetadata) -> None:
+        sources = {topic.restored_from for topic in cluster.topics} & set(self._directory.earlier_ids(latest))
+        if not is_successor(cluster, latest, [latest, *filter(None, map(self._directory.read_earlier, sources))]):
+            raise ForeignFolder(
+                f"{self._directory.path} holds a backup of cluster {latest.metadata.cluster_id}, not "
+                f"{cluster.cluster_id}; restore all of it first, use another location, or pass --take-over if this "
+                "cluster replaces that one"
+            )
 
     async def run(self, now_ms: int) -> Manifest:
         """Write the backup. Raises `FlyqError` or `OSError`, in which case the earlier backups stay valid."""
@@ -168,6 +180,8 @@ class BackupRun:
         self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
         deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
+        if self.previous is not None and self.previous.metadata.cluster_id != manifest.metadata.cluster_id:
+            losses.append(f"this cluster takes over the location from cluster {self.previous.metadata.cluster_id}")
         listing = self._history.commit(manifest, self._retention, hold_previous=bool(losses))
         if losses and self.previous is not None:
             fate = f"is kept as {manifest_name(self.previous.backup_id)}"

@@ -14,9 +14,9 @@ from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.info import BackupInfo
 from flyq.client.backup.manifest import Manifest
-from flyq.client.backup.plan import RestoreOptions, RestorePlan
+from flyq.client.backup.plan import RestoreOptions
 from flyq.client.backup.remote import Remote
-from flyq.client.backup.restore import RestoreRun
+from flyq.client.backup.restore import RestoreRun, plan_restore
 from flyq.client.backup.retention import Retention
 from flyq.client.cluster.cluster import Cluster
 from flyq.host.clock import SystemClock
@@ -25,7 +25,14 @@ from flyq.model.errors import CorruptState, FlyqError
 
 
 async def create(
-    cluster: Cluster, location: str, keep: int | None, keep_for_ms: int | None, *, full: bool, raise_feature_level: bool
+    cluster: Cluster,
+    location: str,
+    keep: int | None,
+    keep_for_ms: int | None,
+    *,
+    full: bool,
+    raise_feature_level: bool,
+    take_over: bool,
 ) -> BackupInfo:
     remote, retention = Remote(cluster), Retention(keep, keep_for_ms)
     async with _opened(location, write=True) as directory:
@@ -37,6 +44,7 @@ async def create(
             full=full,
             retention=retention,
             raise_feature_level=raise_feature_level,
+            take_over=take_over,
         )
         manifest = await job.run(SystemClock().wall_ms())
     return catalog.describe(manifest, warnings=tuple(job.warnings))
@@ -61,7 +69,7 @@ async def restore(cluster: Cluster, location: str, backup_id: str | None, option
     async with _opened(location) as directory:
         topics = None if options.topics is None else list(options.topics)
         manifest = await asyncio.to_thread(_verified, directory, backup_id, topics)
-        plan = RestorePlan(manifest, await remote.metadata(), options, remote.principal, SystemClock().wall_ms())
+        plan = await plan_restore(remote, manifest, options, SystemClock().wall_ms())
         job = RestoreRun(remote, directory, plan)
         await job.validate()
         await job.run(_ignore)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -57,17 +57,29 @@ class TopicPlan(NamedTuple):
 class RestorePlan:
     """The changes that a restore by the user `principal` will make.
 
+    `unused` names the topics of `target` that have never had a record, such as those that `flyq admin apply` has just
+    created. They are replaced without `options.replace`.
+
     Raises `TopicExists`, `GroupHasMembers`, or for a wrong new name `UnknownTopic`, `InvalidName` or `UsageError`.
     """
 
     def __init__(
-        self, manifest: Manifest, target: ClusterMetadata, options: RestoreOptions, principal: str, now_ms: int
+        self,
+        manifest: Manifest,
+        target: ClusterMetadata,
+        options: RestoreOptions,
+        principal: str,
+        now_ms: int,
+        unused: Collection[str] = (),
     ) -> None:
         self._manifest, self._source, self._target = manifest, manifest.metadata, target
         self._options, self._now_ms = options, now_ms
         self._existing = {topic.name: topic for topic in target.topics}
         self.backup_id, self.cut = manifest.backup_id, manifest.cut
         self.replace = options.replace
+        self.replaced: list[ExportedTopic] = []
+        """The existing topics that will be replaced."""
+        self._unused = unused
         self.warnings: list[str] = []
         self._new_names = list(options.rename.items())
         self.additions = ClusterMetadata(target.cluster_id, configs=self._cluster_configs())
@@ -76,6 +88,8 @@ class RestorePlan:
         self._check_renames(selected)
         self.topics = [self._topic(topic) for topic in self._source.topics if topic.name in selected]
         self.pending = [topic for topic in self.topics if not topic.complete]
+        if count := sum(topic.name in unused for topic in self.replaced):
+            self.warnings.append(f"{count} existing topic(s) have never had a record, and will be replaced")
         self.additions.groups = self._groups()
         if options.access:
             self._add_access(principal)
@@ -85,12 +99,18 @@ class RestorePlan:
                 "the original cluster enforced ACLs, but this one does not: anyone can access the restored topics"
             )
 
+    def may_replace(self, topic: ExportedTopic) -> bool:
+        return self.replace or topic.name in self._unused
+
     def _cluster_configs(self) -> dict[str, str]:
         if self._options.topics is not None:
             return {}
         missing = {key: value for key, value in self._source.configs.items() if key not in self._target.configs}
-        # Add no defaults to a cluster that has topics: a new default such as retention.ms could delete their records.
-        if self._target.topics:
+        # A new default such as retention.ms could delete the records of a topic that stays.
+        replacing = self._manifest.partitions if self.replace else ()
+        markers = dict(map(self._name_and_marker, replacing))
+        staying = (t for t in self._target.topics if t.name not in markers or t.restored_from == markers[t.name])
+        if any(topic.name not in self._unused for topic in staying):
             missing = {}
         for key, value in self._source.configs.items():
             if (self._target.configs | missing).get(key) != value:
@@ -120,6 +140,9 @@ class RestorePlan:
                     "records again, use --rename"
                 )
             return existing
+        self.replaced.append(existing)
+        if name in self._unused:
+            return None
         if not self.replace:
             raise topic_in_the_way(existing)
         self._new_names.append((name, kept_name(existing)))
@@ -129,10 +152,14 @@ class RestorePlan:
         )
         return None
 
+    def _name_and_marker(self, original: str) -> tuple[str, str]:
+        name, marker = self._options.rename.get(original, original), self.backup_id
+        if name != original:  # so that a later run cannot continue this topic with the records of another
+            marker = hashlib.sha256(f"{marker} {original}".encode()).hexdigest()[: len(marker)]
+        return name, marker
+
     def _topic(self, topic: ExportedTopic) -> TopicPlan:
-        name, marker = self._options.rename.get(topic.name, topic.name), self.backup_id
-        if name != topic.name:  # so that a later run cannot continue this topic with the records of another
-            marker = hashlib.sha256(f"{marker} {topic.name}".encode()).hexdigest()[: len(marker)]
+        name, marker = self._name_and_marker(topic.name)
         source, target, existing = self._source, self._target, self._resumed(name, marker)
         # `broker_configs` are the topic defaults in a broker's config file. Older brokers also report
         # min.insync.replicas, which has no effect in that file, so `broker_defaults` removes the setting.

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from flyq.client.backup.cut import PartitionCut
 from flyq.client.backup.directory import BackupDirectory, Chunk, leading_batches
-from flyq.client.backup.manifest import DataFile, PartitionBackup
-from flyq.client.backup.plan import RestorePlan, TopicPlan, topic_in_the_way
+from flyq.client.backup.manifest import DataFile, Manifest, PartitionBackup
+from flyq.client.backup.plan import RestoreOptions, RestorePlan, TopicPlan, topic_in_the_way
 from flyq.client.backup.remote import Remote, for_each
 from flyq.client.backup.set_aside import MAX_HOLE_OFFSETS, SetAside, kept_name
 from flyq.model.errors import (
@@ -32,6 +32,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
 from flyq.model.messages.cluster import AlterConfigsRequest
 from flyq.model.messages.core import NO_EPOCH, Result
+from flyq.model.topic_config import FROZEN
 from flyq.protocol import apis
 from flyq.records.builder import hole_batch
 from flyq.records.header import parse_header
@@ -42,6 +43,36 @@ _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
 _CREATE_ATTEMPTS = 5
 _END: tuple[Chunk | None, int] = None, 0
+
+
+async def plan_restore(remote: Remote, manifest: Manifest, options: RestoreOptions, now_ms: int) -> RestorePlan:
+    """Compare a backup with the cluster, without changing it. Raises `FlyqError`."""
+    cluster, unused = await remote.metadata(), set()
+    names = {options.rename.get(name, name) for name in manifest.partitions}
+
+    async def check(topic: b.ExportedTopic) -> None:
+        try:
+            if await _is_unused(remote, topic):
+                unused.add(topic.name)
+        except FlyqError:
+            if topic.name in names:  # any other topic counts as used
+                raise
+
+    if options.topics is None:
+        adds_defaults = manifest.metadata.configs.keys() - cluster.configs.keys()
+        candidates = (topic for topic in cluster.topics if topic.restored_from in ("", FROZEN))
+        await for_each((topic for topic in candidates if adds_defaults or topic.name in names), check)
+    return RestorePlan(manifest, cluster, options, remote.principal, now_ms, unused)
+
+
+async def _is_unused(remote: Remote, topic: b.ExportedTopic) -> bool:
+    """Whether the topic has never had a record. One that arrives later is kept by `SetAside`."""
+    for number in range(topic.partitions):
+        request = b.ExportRecordsRequest(topic.topic_id, number, max_bytes=1, cut=remote.index, frozen=topic.incomplete)
+        log, _ = await remote.call_leader(topic.name, apis.EXPORT_RECORDS, request)
+        if log.log_end_offset:
+            return False
+    return True
 
 
 class RestoreRun:
@@ -62,7 +93,7 @@ class RestoreRun:
 
     async def validate(self) -> None:
         """Check that the cluster would accept the topics, without changing it."""
-        cluster = await self._remote.metadata() if self._plan.replace else None
+        cluster = await self._remote.metadata() if self._plan.replaced else None
 
         async def check(topic: TopicPlan) -> None:
             if cluster is not None and (existing := _in_the_way(topic, cluster)) is not None:
@@ -78,6 +109,9 @@ class RestoreRun:
         """Restore everything. `on_progress` receives the size of each restored chunk."""
         remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
         if additions.configs:
+            # Freeze first, so that the new defaults cannot delete the records that are to be set aside.
+            cluster = await remote.metadata()
+            await for_each(self._plan.replaced, lambda topic: SetAside(remote, topic, cluster).freeze())
             await remote.call(apis.ALTER_CONFIGS, AlterConfigsRequest(additions.configs))
         await for_each(topics, self._create_topic)
         await remote.metadata()  # so that the client knows the new topics
@@ -97,7 +131,7 @@ class RestoreRun:
         for attempts_left in reversed(range(_CREATE_ATTEMPTS)):
             cluster = await self._remote.metadata()
             existing, replaces = _in_the_way(topic, cluster), None
-            if existing is not None and not self._plan.replace:
+            if existing is not None and not self._plan.may_replace(existing):
                 raise topic_in_the_way(existing)
             with suppress(MetadataConflict) if attempts_left else nullcontext():  # a leader changed
                 if existing is not None:

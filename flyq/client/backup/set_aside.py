@@ -51,9 +51,8 @@ class SetAside:
         self._remote, self._topic = remote, topic
         factor = min(topic.replication_factor, cluster.brokers)
         # No consumer reads the copy, so its records must stay until an operator has dealt with them.
-        self._kept = NewTopic(
-            kept_name(topic), topic.partitions, factor, topic.configs | {"retention.strategy": "none"}
-        )
+        configs = topic.configs | {"retention.strategy": "none", "cleanup.policy": "delete"}
+        self._kept = NewTopic(kept_name(topic), topic.partitions, factor, configs)
         self._marker = _marker(topic.topic_id)
         self._was_complete = False
         self._logs: dict[int, b.ExportRecordsResponse] = {}
@@ -73,11 +72,15 @@ class SetAside:
         if not topic.incomplete:  # a partition may be offline, or an ACL may deny reading it
             await for_each(range(topic.partitions), check_readable)
 
+    async def freeze(self) -> None:
+        """Close the topic to clients, which also suspends its retention and compaction."""
+        await self.validate()
+        await self._remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(self._topic.topic_id))
+
     async def run(self) -> b.ReplacedTopic:
         """Freeze and copy the topic. Raises `MetadataConflict` if a leader changes; another attempt then continues."""
         remote, topic_id = self._remote, self._topic.topic_id
-        await self.validate()
-        await remote.call(apis.FREEZE_TOPIC, b.FreezeTopicRequest(topic_id))
+        await self.freeze()
         # Partitions can be added until the freeze.
         frozen = next((topic for topic in (await remote.metadata()).topics if topic.topic_id == topic_id), self._topic)
         self._kept, numbers = replace(self._kept, partitions=frozen.partitions), range(frozen.partitions)

@@ -53,6 +53,7 @@ BACKUP = "flyq_last_backup_timestamp_seconds"
 CASES = [
     Case("FlyqTargetDown", 1, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
     Case("FlyqBackupTooOld", 15, {BACKUP: (-37 * 3600, 0)}, {BACKUP: (-30 * 3600, 0)}),
+    Case("FlyqBackupMissing", 36 * 60, {"flyq_cluster_topics": (1, 0)}, {BACKUP: (0, STEP)}),
     Case("FlyqClusterUnreachable", 1, {"flyq_up": (0, 0)}, {"flyq_up": (1, 0)}),
     Case(
         "FlyqBrokersMissing", 1,

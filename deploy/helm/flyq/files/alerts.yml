@@ -24,6 +24,16 @@ groups:
           description: "No backup has been completed for {{ $value | humanizeDuration }}."
           runbook: docs/runbook.md#backup-too-old
 
+      - alert: FlyqBackupMissing
+        # Remove this rule if you make no backups. The range keeps a restart from resetting the 36 hours.
+        expr: max by (cluster) (max_over_time(flyq_cluster_topics[1h])) unless on (cluster) max_over_time(flyq_last_backup_timestamp_seconds[1h])
+        for: 36h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has never been backed up"
+          description: "The cluster has run for 36 hours without completing its first backup."
+          runbook: docs/runbook.md#backup-too-old
+
       - alert: FlyqClusterUnreachable
         expr: flyq_up == 0
         for: 1m
