@@ -38,6 +38,7 @@ from flyq.model.errors import (
 )
 from flyq.model.request import Peer
 from flyq.model.security import Session as Login
+from flyq.net.closing import Event
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.server import TURN_SECONDS, BaseServerConnection
 from flyq.net.throttle import ThrottlePolicy
@@ -127,7 +128,7 @@ class KafkaConnection(BaseServerConnection):
         # Connections are also refused while the broker starts: it has not loaded its users yet, so logins would fail,
         # and Kafka clients never retry a failed login.
         if counts.open > counts.limit or not (remote and local and session.broker.is_serving):
-            self._closing = True
+            self._handle(Event.REFUSE)
             self._loop.call_soon(self.abort)
             return
         peer.remote = f"[{remote[0]}]:{remote[1]}" if ":" in remote[0] else f"{remote[0]}:{remote[1]}"
@@ -199,7 +200,7 @@ class KafkaConnection(BaseServerConnection):
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break
             expired = self._expired_login is not None and self._expired_login is self.peer.session
-            if expired and not (key in _HANDSHAKE_APIS or self._session.mechanism or self._closing):
+            if expired and self._state.is_open and not (key in _HANDSHAKE_APIS or self._session.mechanism):
                 super()._session_expired()
                 break
             if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
@@ -290,8 +291,7 @@ class KafkaConnection(BaseServerConnection):
             ):
                 result = api.error_response(call, result) or result
         if isinstance(result, Exception) or self._session.closing:
-            self._stop_receiving(drain=False)
-            self._drop_waiting()
+            self._handle(Event.REFUSE)
         exchange.done, exchange.result = True, result
         if exchange.stages is not None:
             # Marking with an empty stage name excludes the time since the previous mark from the stage metrics.
@@ -311,7 +311,7 @@ class KafkaConnection(BaseServerConnection):
                 self._has_written = True
                 self._has_acks0_writes |= result is None
             if isinstance(result, list):
-                if self._responses_in_sequence and (self._failure is None or exchange.key == _PRODUCE):
+                if self._responses_in_sequence and (self._state.responds_to_all or exchange.key == _PRODUCE):
                     self._send(exchange.key, exchange.response_header, result)
             elif result is not None:
                 if not isinstance(result, FlyqError):
@@ -322,7 +322,7 @@ class KafkaConnection(BaseServerConnection):
             self._release(exchange.cost, None if exchange.call is None else exchange.call.payload_released)
 
     def _send(self, key: int, header: bytes, body: list[Buffer]) -> None:
-        if self._transport is None or self._transport.is_closing() or self._linger_timer is not None:
+        if self._transport is None or self._transport.is_closing() or not self._state.can_send:
             return
         size = len(header) + (len(body[0]) if len(body) == 1 else sum(map(len, body)))
         if self._registry.meter is not None:

@@ -2,10 +2,7 @@
 
 Reading pauses while too many requests are in flight, the client is not reading responses, or request memory is
 unavailable. A large frame that has already reserved memory is read to its end.
-
-Closing must neither duplicate nor lose writes. Writes in flight get their responses first, or the client would resend
-them. Writes with acks=0 are never resent, so they are still read and appended ("drained") if the connection closes
-because of a shutdown, a quota or an expired session. They are dropped after an error or a revoked login.
+`net/closing.py` decides how a connection closes.
 """
 
 from __future__ import annotations
@@ -32,6 +29,7 @@ from flyq.model.errors import (
     QuotaExceeded,
 )
 from flyq.model.messages.core import Message, ProduceRequest
+from flyq.net.closing import Action, Event, State, keeps_lingering, transition
 from flyq.net.congestion import LARGE_RESPONSE_BYTES, avoid_bbr_on_loopback
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
@@ -68,9 +66,9 @@ class BaseServerConnection(FrameConnection):
     """Flow control, memory accounting and timeouts for any protocol."""
 
     __slots__ = (
-        "_arrived_at", "_cancel_wait", "_closing", "_deadlines", "_draining", "_early_data", "_eof", "_failure",
-        "_has_acks0_writes", "_has_sent_large_response", "_has_written", "_in_flight", "_linger_timer", "_outbox",
-        "_produce_key", "_reading", "_registry", "_scheduler", "_serving", "_throttle", "_unsent", "_waiting",
+        "_arrived_at", "_cancel_wait", "_deadlines", "_early_data", "_failure", "_has_acks0_writes",
+        "_has_sent_large_response", "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key",
+        "_reading", "_registry", "_scheduler", "_serving", "_state", "_throttle", "_unsent", "_waiting",
         "_waiting_for_budget", "_writes_in_flight", "peer",
     )  # fmt: skip
 
@@ -93,11 +91,9 @@ class BaseServerConnection(FrameConnection):
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
         self._has_sent_large_response = False
         self._serving = False
-        self._closing = False
-        self._failure: FlyqError | None = None  # the reason for closing; once set, only writes get responses
-        self._draining = False  # closing, but writes with acks=0 are still read and appended
-        self._linger_timer: asyncio.TimerHandle | None = None  # the delayed close; once set, nothing more can be sent
-        self._eof = False
+        self._state = State.OPEN
+        self._failure: FlyqError | None = None  # the error to report to the client
+        self._linger_timer: asyncio.TimerHandle | None = None
         self._produce_key = policy.produce
         self._writes_in_flight = 0
         self._has_written = False  # a produce request has finished on this connection
@@ -113,7 +109,7 @@ class BaseServerConnection(FrameConnection):
         self._registry.add(self)
 
     def buffer_updated(self, nbytes: int) -> None:
-        if self._closing and not self._draining:
+        if not self._state.reads_frames:
             return
         self.last_received = self._loop.time()
         try:
@@ -126,7 +122,7 @@ class BaseServerConnection(FrameConnection):
             self._arrived_at = stopwatch()
             deadlines.has_first_frame = True
             self._waiting.extend(frames)
-            if self._draining:
+            if self._state.is_draining:
                 self._drop_waiting(keep_acks0_writes=True)
         if self._assembler.is_idle:
             deadlines.frame_started_at = None
@@ -149,7 +145,7 @@ class BaseServerConnection(FrameConnection):
         self._process_early_data()
 
     def _process_early_data(self) -> None:
-        while self._early_data and not (self._assembler.awaited_bytes or self._closing or self.is_closed):
+        while self._early_data and self._state.is_open and not self._assembler.awaited_bytes:
             buffer = self.get_buffer(len(self._early_data))
             count = min(len(buffer), len(self._early_data))
             buffer[:count] = self._early_data[:count]
@@ -162,10 +158,9 @@ class BaseServerConnection(FrameConnection):
         # Finish what the scheduler has deferred: the transport may close now, and quotas do not apply while closing.
         self._serve()
         self._outbox.send()
-        self._eof = True
+        self._handle(Event.EOF)
         if not self._in_flight and not self._waiting:
             return False
-        self._closing = True  # close after the last response
         # TLS transports cannot stay half-open.
         return self._transport is None or self._transport.get_extra_info("sslcontext") is None
 
@@ -181,9 +176,9 @@ class BaseServerConnection(FrameConnection):
     def _update_reading(self) -> None:
         """Pause or resume reading, depending on whether there is room for more input."""
         assembler = self._assembler
-        if self._eof or (self._closing and not self._draining and self._linger_timer is None):
-            return
-        if self._closing and not self._draining:
+        if not self._state.reads_frames:
+            if self._state is not State.LINGERING:
+                return
             should_read = True  # the input is discarded
         elif assembler.awaited_bytes or self._early_data:
             should_read = False
@@ -193,7 +188,7 @@ class BaseServerConnection(FrameConnection):
             should_read = not (
                 self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
             )
-            if self._throttle.reads_paused and not self._draining:
+            if self._throttle.reads_paused and not self._state.is_draining:
                 # Although throttled, finish a frame that has reserved memory if other connections need that memory.
                 should_read = should_read and assembler.reserved > 0 and self._registry.budget.is_contended
             if should_read and self._registry.budget.is_overcommitted and not assembler.reserved:
@@ -242,7 +237,7 @@ class BaseServerConnection(FrameConnection):
 
     def _is_held_by_quota(self, frame: Frame) -> bool:
         """Return whether a quota keeps the next frame from starting. Call it only if quotas are configured."""
-        if self._closing:
+        if not self._state.is_open:
             return False
         if (
             frame.header.api_key == self._produce_key
@@ -273,7 +268,7 @@ class BaseServerConnection(FrameConnection):
             budget.release(cost)
         else:
             payload_released.add_done_callback(lambda _: budget.release(cost))
-        if self._closing:
+        if not self._state.is_open:
             self._close_when_done()
         if not self._serving and (self._waiting or not self._reading):
             # Serve the next request later, or consecutive responses would recurse inside a handler's stack. Waiting
@@ -281,7 +276,7 @@ class BaseServerConnection(FrameConnection):
             self._loop.call_soon(self._serve)
 
     def _write(self, data: bytes) -> None:
-        if self._transport is not None and not self.is_closed and self._linger_timer is None:
+        if self._transport is not None and self._state.can_send:
             self._transport.write(data)
             if self._writing_paused:
                 self._count_unsent()
@@ -291,6 +286,8 @@ class BaseServerConnection(FrameConnection):
             self._has_sent_large_response = True
             avoid_bbr_on_loopback(self._transport)
         super().send_buffers(buffers)
+
+    # -- closing ------------------------------------------------------------------------------------------
 
     def close(self) -> None:
         self._outbox.send()
@@ -303,61 +300,70 @@ class BaseServerConnection(FrameConnection):
         if self._failure is None:
             _log.info("connection from %s closed: %s", self.peer.remote, error.message)
             self._failure, self._deadlines.failed_at = error, self._loop.time()
-        self._stop_receiving(drain)
-        self._drop_waiting(keep_acks0_writes=drain)
+        self._handle(Event.FAIL_AND_DRAIN if drain and self._uses_acks0() else Event.FAIL)
         self._close_when_done()
 
     def shut_down(self) -> None:
         """Close after responding to the requests received. Drop unstarted ones if the client reads no responses."""
-        if not self._closing:
-            self._stop_receiving(self._registry.is_closing)
+        self._handle(Event.STOP_AND_DRAIN if self._registry.is_closing and self._uses_acks0() else Event.STOP)
         if self._writing_paused:
             self._drop_waiting()
         self._close_when_done()
 
-    def _stop_receiving(self, drain: bool) -> None:
-        self._closing = True
-        self._throttle.close()
-        self._draining = drain and (self._has_acks0_writes or any(map(self._is_acks0_write, self._waiting)))
-        if not self._draining:
-            self._cancel_memory_wait()
-            self._assembler.close()
-        self._loop.call_soon(self._serve)
+    def _uses_acks0(self) -> bool:
+        return self._has_acks0_writes or any(map(self._is_acks0_write, self._waiting))
 
     def _close_when_done(self) -> None:
-        transport, failure = self._transport, self._failure
-        if transport is None or transport.is_closing():
+        if self._transport is None or self._transport.is_closing():
             return
-        if self._waiting or (self._in_flight if failure is None else self._writes_in_flight):
-            return
-        if self._linger_timer is not None:
-            if self._eof:
-                self.close()
-            return
-        self._outbox.send()
-        self._deadlines.closing_since = self._loop.time()
-        # Send no error frame while draining, because it would make the client discard its unsent acks=0 writes.
-        if failure is not None and not self._draining:
-            self._report(failure)
-        # TLS cannot be half-closed.
-        if self._eof or not (self._draining or (self._has_written and self._tls_transport is None)):
-            self.close()
-            return
-        # Delay the close. Closing a socket with unread data resets it, and the client may then miss the last responses.
+        if self._state.is_finished(len(self._waiting), self._in_flight, self._writes_in_flight):
+            self._outbox.send()
+            if self._deadlines.closing_since is None:
+                self._deadlines.closing_since = self._loop.time()
+            can_half_close = self._tls_transport is None
+            self._handle(Event.FINISHED_AFTER_WRITES if self._has_written and can_half_close else Event.FINISHED)
+
+    def _handle(self, event: Event) -> None:
+        """Enter the next state and perform its actions. No other method changes `_state`."""
+        self._state, actions = transition(self._state, event)
+        for action in actions:
+            match action:
+                case Action.UNTHROTTLE:
+                    self._throttle.close()
+                    self._loop.call_soon(self._serve)
+                case Action.DISCARD_INPUT:
+                    self._cancel_memory_wait()
+                    self._early_data = _NO_DATA
+                    self._assembler.close()
+                case Action.DROP_QUEUED:
+                    self._drop_waiting()
+                case Action.KEEP_ONLY_ACKS0:
+                    self._drop_waiting(keep_acks0_writes=True)
+                case Action.START_QUEUED:
+                    while self._waiting:
+                        self._start(self._waiting.popleft())
+                case Action.REPORT:
+                    assert self._failure is not None
+                    self._report(self._failure)
+                case Action.LINGER:
+                    self._linger()
+                case Action.CLOSE:
+                    self.close()
+
+    def _linger(self) -> None:
         self._linger_timer = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000, self._end_linger)
-        if self._tls_transport is None:
+        if self._transport is not None and self._tls_transport is None:
             with suppress(OSError):
-                transport.write_eof()
+                self._transport.write_eof()
         self._update_reading()
 
     def _end_linger(self) -> None:
-        """Close, or wait a few seconds longer while writes with acks=0 are still arriving."""
-        now, seconds = self._loop.time(), limits.LINGER_TIMEOUT_MS / 1000
-        arriving = self._draining and (not self._reading or now - self.last_received < seconds)
-        if arriving and now - (self._deadlines.closing_since or now) < 4 * seconds:
-            self._linger_timer = self._loop.call_later(seconds / 10, self._end_linger)
+        now = self._loop.time()
+        silent = now - self.last_received if self._reading else 0.0
+        if keeps_lingering(self._state, now - (self._deadlines.closing_since or now), silent):
+            self._linger_timer = self._loop.call_later(limits.LINGER_TIMEOUT_MS / 1000 / 10, self._end_linger)
         else:
-            self.close()
+            self._handle(Event.LINGER_ENDED)
 
     # -- slow peers ---------------------------------------------------------------------------------------
 
@@ -383,7 +389,7 @@ class BaseServerConnection(FrameConnection):
 
     @property
     def is_at_rest(self) -> bool:
-        return self._deadlines.none_running and self._failure is None and not (self._waiting or self._has_acks0_writes)
+        return self._deadlines.none_running and not (self._waiting or self._has_acks0_writes)
 
     def check_deadlines(self, now: float) -> None:
         deadlines = self._deadlines
@@ -394,8 +400,9 @@ class BaseServerConnection(FrameConnection):
             self.abort()
             return
         stall_timeout = self._registry.stall_timeout(now, self._assembler.reserved > RECEIVE_BUFFER)
-        if self._failure is not None:
-            if self._draining and (revoked := self._registry.session_error(self.peer, now - deadlines.connected_at)):
+        if not self._state.responds_to_all:
+            may_append = self._state.is_draining or self._waiting
+            if may_append and (revoked := self._registry.session_error(self.peer, now - deadlines.connected_at)):
                 self._fail(revoked)
             return
         error = deadlines.timeout_error(now, self.last_received, self._reading, stall_timeout, self._has_acks0_writes)
@@ -411,16 +418,13 @@ class BaseServerConnection(FrameConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         self._registry.unsent -= self._unsent
         self._unsent = 0
-        self._cancel_memory_wait()
-        self._early_data = _NO_DATA
         if self._linger_timer is not None:
             self._linger_timer.cancel()
-        self._closing, self._draining = True, False
-        self._throttle.close()
+        self._cancel_memory_wait()  # first, or the memory that this connection releases could be granted to it
         super().connection_lost(exc)
-        self._drop_waiting(keep_acks0_writes=not self._registry.is_closing)
-        while self._waiting:
-            self._start(self._waiting.popleft())
+        if self._registry.is_closing:  # the logs may already be closed
+            self._handle(Event.REFUSE)
+        self._handle(Event.LOST)
         self._throttle.close()
         self._registry.remove(self)
 
@@ -556,7 +560,7 @@ class ServerConnection(BaseServerConnection):
         self._release(cost, payload_released)
 
     def _send(self, header: FrameHeader, kind: int, message: Message, payload: Sequence[Buffer] = ()) -> None:
-        if self._linger_timer is not None or (self._failure is not None and header.api_key != PRODUCE.key):
+        if not (self._state.responds_to_all or (self._state.can_send and header.api_key == PRODUCE.key)):
             return
         if self.peer.listener:
             self._registry.readdress(self.peer.listener, message)

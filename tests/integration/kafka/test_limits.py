@@ -16,6 +16,7 @@ from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRe
 from flyq.kafka.tables.metadata import MetadataRequest
 from flyq.model.errors import DeliveryTimeout
 from flyq.model.limits import KIB, MIB
+from flyq.net.closing import State
 from tests.support.kafka import kafka_broker, raw_client
 from tests.support.kafka_requests import batch, produce_request, produced
 from tests.unit.net.test_server_connection import until
@@ -124,7 +125,7 @@ async def test_writes_in_flight_get_their_responses_before_the_connection_closes
             await until(lambda: rig.registry.budget.used > used)
             rig.sweep(11)
         raw.send(write(bytes(MIB)))
-        await until(lambda: any(connection._closing for connection in rig.registry.connections))
+        await until(lambda: any(not connection._state.is_open for connection in rig.registry.connections))
         rig.released.set()
         assert [produced(await raw.receive()) for _ in range(2)] == [(0, 0), (0, 1)]
         assert await raw.is_closed() and rig.delayed == 2
@@ -223,13 +224,13 @@ async def test_a_closing_connection_is_read_while_writes_arrive_and_the_password
         (connection,) = (one for one in rig.registry.connections if one.peer.session is not None)
         rig.expire_sessions()
         raw.send(write(b"a", 0))
-        await until(lambda: connection._linger_timer is not None)
+        await until(lambda: connection._state is State.LINGERING_DRAINING)
         connection._end_linger()
         raw.send(write(b"b", 0))
         assert await rig.stored(2) == [b"a", b"b"]
         await rig.client.admin.alter_user("app", "another-password")
         rig.sweep()
-        assert not connection._draining
+        assert connection._state is State.LINGERING
 
 
 async def test_a_request_quota_does_not_keep_heartbeats_waiting_behind_other_requests(rig, monkeypatch) -> None:
