@@ -64,7 +64,9 @@ from flyq.telemetry.metrics import Metrics
 _log = logging.getLogger("flyq.broker")
 
 _WORKERS = 2
-"""Threads for CPU-bound work (validators, rendering). Disk I/O has its own threads."""
+"""Threads that check and rewrite produced batches."""
+_MONITOR_THREADS = 2
+"""Threads for health checks and metrics. A hung disk blocks one of them."""
 _RESIGN_SECONDS = 5.0
 """How long a clean shutdown waits for the partitions that this broker leads to get new leaders (B4)."""
 _LEAVE_SECONDS = 2.0
@@ -106,6 +108,7 @@ class BrokerCore:
         self.failure: FlyqError | None = None
         self._failed: asyncio.Future[FlyqError] = asyncio.get_running_loop().create_future()
         self._workers = ThreadPoolExecutor(_WORKERS, thread_name_prefix="flyq-work")
+        self._monitor_threads = ThreadPoolExecutor(_MONITOR_THREADS, thread_name_prefix="flyq-monitor")
         self._services: BrokerServices | None = None
         self._pipeline: Pipeline | None = None
         self._logs: LogManager | None = None
@@ -305,9 +308,12 @@ class BrokerCore:
             self._disk_reserve,
             settings.certificates,
             manager.transactions.activity,
+            self._monitor_threads,
             by_topic=settings.metrics_by_topic,
         )
-        describer = BrokerDescriber(logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text)
+        describer = BrokerDescriber(
+            logs, self.cluster_id, settings, self.registry, self.facts, self.metrics.text, self._monitor_threads
+        )
         self._history = History(
             settings.broker_id,
             self.metrics,
@@ -397,6 +403,7 @@ class BrokerCore:
         clean = clean and self.failure is None
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(asyncio.to_thread, self._workers.shutdown)
+            stack.push_async_callback(asyncio.to_thread, self._monitor_threads.shutdown)
             if services is not None:
                 stack.push_async_callback(asyncio.to_thread, services.join)
             stack.push_async_callback(asyncio.to_thread, self._security.isolation.join)
@@ -463,6 +470,7 @@ class BrokerCore:
             disk_total=total,
             disk_full=self._partitions is not None and self._partitions.disk_full,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
+            slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.
             # `peers_exposed`: brokers on other machines can connect without TLS.
             warnings=warnings(

@@ -11,7 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from flyq.host.clock import Clock
 from flyq.model.errors import FlyqError, StorageFull
-from flyq.records.decoding import budget
+from flyq.replica.read_pool import ReadPool
 from flyq.storage.datadir.disk_reserve import DiskReserve
 from flyq.storage.flusher import Flusher
 from flyq.storage.manager import LogManager
@@ -20,6 +20,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _log = logging.getLogger("flyq.replica")
+
+REPLICATION_READ_THREADS = 4
 
 
 class ReplicaContext:
@@ -54,17 +56,14 @@ class ReplicaContext:
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=workers, thread_name_prefix="flyq-log")
+        self.step_threads = ThreadPoolExecutor(workers, thread_name_prefix="flyq-step")
+        """For the disk operations that appends wait for, such as segment rolls."""
+        self.replication_read_threads = ThreadPoolExecutor(REPLICATION_READ_THREADS, thread_name_prefix="flyq-push")
+        self.reads = ReadPool(clock)
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run `job` in a worker thread."""
+        """Apply a metadata change to the disk, or do housekeeping, in a worker. Reads for clients must use `reads`."""
         return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
-
-    async def run_decoding(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like `run`, for a job that decodes records.
-
-        The job must be safe to repeat: `budget.run` restarts it if it has to wait for decoding memory.
-        """
-        return await budget.run(self._pool, lambda: job(*args, **kwargs))
 
     @property
     def disk_full(self) -> str:
@@ -129,4 +128,6 @@ class ReplicaContext:
 
     def close(self) -> None:
         """Wait for running jobs and accept no new ones."""
-        self._pool.shutdown(wait=True)
+        for pool in (self._pool, self.step_threads, self.replication_read_threads):
+            pool.shutdown()
+        self.reads.close()

@@ -36,6 +36,7 @@ from flyq.replica.core.state import Limits, ReplicationState
 from flyq.replica.directory import PartitionDirectory
 from flyq.replica.disk_failure import flush_all, mark_all_untrusted, mark_untrusted_replicas
 from flyq.replica.driver import FrameSender, ReplicationDriver
+from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
 from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
@@ -163,9 +164,12 @@ class PartitionManager:
         """Whether records are refused for lack of space (S7)."""
         return bool(self.context.disk_full)
 
-    def oldest_write_age(self) -> float:
-        """Seconds for which the oldest flush or other disk operation has been executing (B6)."""
-        return 0.0 if self.driver is None else self.driver.runner.oldest_write_age()
+    def disk_waits(self) -> DiskWaits:
+        """Return how long the unfinished disk operations have taken so far (B6)."""
+        if self.driver is None:
+            return DiskWaits()
+        runner = self.driver.runner
+        return DiskWaits(runner.oldest_write_age(), runner.write_queue_age(), self.context.reads.oldest_read_age())
 
     # -- start --------------------------------------------------------------------------------------------
 

@@ -133,7 +133,7 @@ class Partition:
 
     async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
         """See `Log.segment_details`."""
-        return await self._context.run(self.log.segment_details, seconds)
+        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
         """Return the extent to which the segment indexes match the configuration, without I/O."""
@@ -143,7 +143,7 @@ class Partition:
         """See `Log.verify_indexes`. Log corruption is handled as in a read."""
         self._check_open()
         try:
-            return await self._context.run(self.log.verify_indexes, offset, max_bytes)
+            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes)
         except CorruptLog as error:
             self.report_corruption(error)
             raise
@@ -296,7 +296,7 @@ class Partition:
 
     async def _from_disk(self, read: Callable[[int, int, int], T], offset: int, max_bytes: int, watermark: int) -> T:
         try:
-            return await self._context.run(read, offset, max_bytes, watermark)
+            return await self._context.reads.read(self.topic, read, offset, max_bytes, watermark)
         except CorruptLog as error:
             self.report_corruption(error)
             raise
@@ -326,7 +326,7 @@ class Partition:
         self._check_open()
         self.check_restored()
         end = self._readable_end(committed)
-        return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, end, committed)
+        return await self._context.reads.scan(self.topic, self.log.offset_for_timestamp, timestamp_ms, end, committed)
 
     def latest_offset(self, committed: bool = True) -> int:
         """Return the LSO if `committed`, and otherwise the high watermark, for ListOffsets.

@@ -2,6 +2,9 @@
 
 Flushes go to the flusher instead, which batches them. If a log is set aside (moved to `set-aside/` and replaced by an
 empty one), a flush that was requested earlier does not apply to the new log.
+
+Reads for followers have their own threads. A read joins its partition's queue only once one of them is free, so that
+a write never waits for the reads of other partitions.
 """
 
 from __future__ import annotations
@@ -16,10 +19,11 @@ from typing import Any, NamedTuple
 
 from flyq.model.errors import LogClosed, StorageFailed, StorageFull
 from flyq.model.ids import PartitionId
-from flyq.replica.context import ReplicaContext
+from flyq.replica.context import REPLICATION_READ_THREADS, ReplicaContext
 from flyq.replica.core.outputs import (
     MarkDamaged,
     MoveStart,
+    ReadAhead,
     ReleaseReserve,
     Reset,
     Roll,
@@ -55,7 +59,10 @@ class StepRunner:
         self._done = done
         self._loop = asyncio.get_running_loop()
         self._queues: dict[PartitionId, deque[Step]] = {}
+        self._waiting_reads: deque[tuple[PartitionId, Step]] = deque()
+        self._free_read_threads = REPLICATION_READ_THREADS
         self._flushes: dict[PartitionId, _Flush] = {}
+        self._queued_at: dict[int, float] = {}
         self._started_at: dict[int, float] = {}
         self._idle_waiters: dict[PartitionId, list[asyncio.Future[None]]] = {}
         self._stopped = False
@@ -66,7 +73,21 @@ class StepRunner:
             return
         if isinstance(step, Sync):
             self._flush(partition, step)
-            return
+        elif not isinstance(step, ReadAhead):
+            self._enqueue(partition, step)
+        elif self._free_read_threads:
+            self._free_read_threads -= 1
+            self._enqueue(partition, step)
+        else:
+            self._waiting_reads.append((partition, step))
+
+    def _release_read_thread(self) -> None:
+        if self._waiting_reads:
+            self._enqueue(*self._waiting_reads.popleft())
+        else:
+            self._free_read_threads += 1
+
+    def _enqueue(self, partition: PartitionId, step: Step) -> None:
         queue = self._queues.get(partition)
         if queue is not None:
             queue.append(step)
@@ -75,12 +96,14 @@ class StepRunner:
         self._begin(partition, step)
 
     def oldest_write_age(self) -> float:
-        """Return how many seconds the oldest running step or flush has been executing, or 0.
-
-        Queue time does not count: a failover of thousands of partitions causes long queues on a healthy disk.
-        """
+        """Return how many seconds the oldest running step or flush has been executing, or 0."""
         now = self._context.clock.monotonic()
         return now - min(list(self._started_at.values()) + self._context.flusher.running_since(), default=now)
+
+    def write_queue_age(self) -> float:
+        """Return how many seconds the oldest queued write or flush has been waiting for a thread, or 0."""
+        now = self._context.clock.monotonic()
+        return now - min([now, *self._queued_at.values(), *self._context.flusher.queued_since()])
 
     async def idle(self, partition: PartitionId) -> None:
         """Wait until no step of this partition is running or queued."""
@@ -92,6 +115,7 @@ class StepRunner:
     async def stop(self) -> None:
         """Drop the queued steps, accept no new ones, and wait for the running ones."""
         self._stopped = True
+        self._waiting_reads.clear()
         for queue in self._queues.values():
             queue.clear()
         for partition in list(self._queues):
@@ -102,12 +126,23 @@ class StepRunner:
     def _begin(self, partition: PartitionId, step: Step) -> None:
         log = self._log_of(partition)
         if log is None:  # the partition was removed while the step was queued
+            if isinstance(step, ReadAhead):
+                self._loop.call_soon(self._release_read_thread)  # a direct call could recurse once per waiting read
             self._start_next(partition)
             return
-        task = self._loop.create_task(self._context.run(self._perform_timed, log, step))
+        task = self._loop.create_task(self._run_in_thread(log, step))
         task.add_done_callback(partial(self._on_step_done, partition, step))
 
+    async def _run_in_thread(self, log: Log, step: Step) -> Any:
+        if isinstance(step, ReadAhead):
+            threads = self._context.replication_read_threads
+        else:
+            threads = self._context.step_threads
+            self._queued_at[id(log)] = self._context.clock.monotonic()
+        return await self._loop.run_in_executor(threads, self._perform_timed, log, step)
+
     def _perform_timed(self, log: Log, step: Step) -> Any:
+        self._queued_at.pop(id(log), None)
         self._started_at[id(log)] = self._context.clock.monotonic()
         try:
             return self._perform(log, step)
@@ -136,6 +171,8 @@ class StepRunner:
         return result
 
     def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
+        if isinstance(step, ReadAhead):
+            self._release_read_thread()
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_unexpected_failure(partition, step, error))

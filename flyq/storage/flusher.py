@@ -35,10 +35,11 @@ class Flushable(Protocol):
 class _Request:
     """A log that is waiting for a sync, and the callbacks to run afterwards."""
 
-    __slots__ = ("callbacks", "log")
+    __slots__ = ("callbacks", "log", "submitted_at")
 
-    def __init__(self, log: Flushable) -> None:
+    def __init__(self, log: Flushable, submitted_at: float) -> None:
         self.log = log
+        self.submitted_at = submitted_at
         self.callbacks: list[FlushCallback] = []
 
 
@@ -95,7 +96,7 @@ class Flusher:
                 raise LogClosed("the flusher is closed: the broker is stopping")
             request = self._waiting.get(key)
             if request is None:
-                request = self._waiting[key] = _Request(log)
+                request = self._waiting[key] = _Request(log, 0.0 if self._clock is None else self._clock.monotonic())
                 if key not in self._running:
                     self._queued_log_ids.append(key)
                     self._changed.notify()
@@ -109,6 +110,14 @@ class Flusher:
     def running_since(self) -> list[float]:
         """Return the start time of each sync in progress."""
         return list(self._start_times.values())
+
+    def queued_since(self) -> list[float]:
+        """Return when the first request of each queue was submitted. These requests are waiting for a thread."""
+        with self._changed:
+            first = [self._written_back[0]] if self._written_back else []
+            if self._queued_log_ids:
+                first.append(self._waiting[self._queued_log_ids[0]])
+        return [request.submitted_at for request in first]
 
     def close(self) -> None:
         """Finish the submitted requests, then stop the threads. Idempotent."""

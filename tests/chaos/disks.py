@@ -39,13 +39,13 @@ async def slow_flushes(context: FaultContext, step: Step) -> None:
         node.inject_disk_fault()
 
 
-async def _replay(context: FaultContext) -> None:
+async def _replay(context: FaultContext, topic: str) -> None:
     """Read the start of a topic again and again, until cancelled."""
     while True:
         with contextlib.suppress(FlyqError):
             async with (
                 flyq.connect(context.cluster.bootstrap, client_id="replay", close_timeout_ms=100) as client,
-                client.consumer("exact", auto_offset_reset="earliest", max_partition_fetch_bytes=4096) as consumer,
+                client.consumer(topic, auto_offset_reset="earliest", max_partition_fetch_bytes=4096) as consumer,
             ):
                 for _ in range(20):
                     await consumer.getmany(timeout_ms=200)
@@ -54,9 +54,11 @@ async def _replay(context: FaultContext) -> None:
 
 
 @contextlib.asynccontextmanager
-async def reading_slowly(context: FaultContext, node: Node, seconds: float) -> AsyncIterator[None]:
+async def reading_slowly(
+    context: FaultContext, node: Node, seconds: float, topic: str = "exact"
+) -> AsyncIterator[None]:
     """Each read of older records takes `seconds`, while several consumers replay a topic."""
-    readers = [asyncio.create_task(_replay(context)) for _ in range(_REPLAYING_READERS)]
+    readers = [asyncio.create_task(_replay(context, topic)) for _ in range(_REPLAYING_READERS)]
     try:
         await _inject_and_wait(context, node, f"read {seconds:.2f}")
         yield

@@ -7,16 +7,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from functools import partial
 
+import flyq
+from flyq.model.errors import TopicExists, UnknownTopic
 from tests.chaos import disks, ports, reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.quiet import expect_idle
-from tests.chaos.service import open_probe
+from tests.chaos.service import open_probe, repeated
 
 SLOW_FLUSH_SECONDS = 5.0
-SLOW_READ_SECONDS = 2.0
+SLOW_READ_SECONDS = 5.0
+QUEUED_FLUSH_SECONDS = 0.4
+"""Too short to be a stall by itself."""
+QUEUED_PARTITIONS = 120
 _ROUND_PAUSE_SECONDS = 1.0
 
 
@@ -38,6 +44,53 @@ async def _impair_flushes(fault, context, node):
         node.inject_disk_fault()
     if not marker.exists():
         raise NoEffect(f"{node!r} did not flush")
+
+
+@contextlib.asynccontextmanager
+async def _extra_topic(context, name, partitions):
+    """Yield a coroutine function that writes a value to each partition of a temporary topic."""
+    async with flyq.connect(context.cluster.bootstrap, client_id="probe") as client:
+        await repeated(lambda: client.admin.create_topics({name: {"num_partitions": partitions}}), TopicExists)
+        try:
+            async with client.producer() as producer:
+
+                async def write(value):
+                    sends = [partial(producer.send_and_wait, name, value, partition=n) for n in range(partitions)]
+                    await asyncio.gather(*map(repeated, sends))
+
+                yield write
+        finally:
+            async with asyncio.timeout(RECOVERY_SECONDS):
+                await repeated(lambda: client.admin.delete_topics([name]), UnknownTopic)
+
+
+@contextlib.asynccontextmanager
+async def slow_reads(context, node):
+    """Consumers replay a topic of which every broker leads a part, and this broker reads slowly."""
+    async with _extra_topic(context, "replayed", 2 * len(context.cluster.brokers)) as write:
+        await write(os.urandom(20_000))
+        async with disks.reading_slowly(context, node, SLOW_READ_SECONDS, "replayed"):
+            yield
+
+
+@contextlib.asynccontextmanager
+async def flush_queue(context, node):
+    """Flushes are moderately slow, and many partitions need one at the same time."""
+    async with _extra_topic(context, "wide", QUEUED_PARTITIONS) as write:
+
+        async def keep_writing():
+            while True:
+                await write(b"x")
+                await asyncio.sleep(_ROUND_PAUSE_SECONDS)
+
+        await write(b"x")
+        writer = asyncio.create_task(keep_writing())
+        try:
+            async with _impair_flushes(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
+                yield
+        finally:
+            writer.cancel()
+            await asyncio.gather(writer, return_exceptions=True)
 
 
 @contextlib.asynccontextmanager
@@ -141,10 +194,6 @@ async def degradation(impair, context, step):
         await context.wait_until_healthy()
 
 
-def _slow_reads(context, node, rng):
-    return disks.reading_slowly(context, node, SLOW_READ_SECONDS)
-
-
 def _peer_port_cut(context, node, rng):
     rng.random()  # The first number chose the broker.
     return ports.cut(context, node, rng, ("replication", "raft"))
@@ -154,12 +203,13 @@ _UNPRIVILEGED = {
     "dead": dead,
     "slow": partial(_impair_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
     "hung": partial(_impair_flushes, "hang"),
+    "slow-reads": slow_reads,
+    "flush-queue": flush_queue,
 }
 _PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
 
 FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
-FAULTS["held-slow-reads"] = partial(degradation, _slow_reads)
 PRIVILEGED["held-port-cut"] = partial(degradation, _peer_port_cut)
 QUIET = {f"quiet-{name}": partial(outage, _UNPRIVILEGED[name], quiet=True) for name in ("dead", "hung")}
 QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

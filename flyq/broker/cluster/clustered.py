@@ -239,16 +239,6 @@ class ClusterControlPlane(ControlPlane):
     def serve(self, method: Method, handler: CallHandler) -> None:
         self._dispatcher.serve(method, handler)
 
-    def flushed(self, seconds: float) -> None:
-        self._disk_monitor.detector.write_finished(seconds)
-
-    def disk_stalled(self) -> bool:
-        return self._disk_monitor.detector.stalled
-
-    def _journal_flushed(self, seconds: float) -> None:
-        self._context.on_journal_sync(seconds)
-        self.flushed(seconds)
-
     def _release_reserve(self) -> None:
         """Release the reserved disk space, because the Raft journal found the disk full (S7).
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
-from flyq.broker.cluster.disk_monitor import Replicas
+from flyq.broker.cluster.disk_monitor import DiskMonitor, Replicas
 from flyq.broker.cluster.metadata_watch import MetadataListener, MetadataWatch
 from flyq.broker.cluster.peer_dispatcher import CallHandler, FrameReceiver
 from flyq.broker.cluster.proposals import Proposals
@@ -85,6 +85,7 @@ class ControlPlane(ABC):
     """Given a deadline in event loop time, returns consensus operations that time out at that deadline."""
     _watch: MetadataWatch
     _proposals: Proposals
+    _disk_monitor: DiskMonitor
 
     def __init__(self, context: ControlPlaneContext) -> None:
         self._context = context
@@ -118,12 +119,21 @@ class ControlPlane(ABC):
     def serve(self, method: Method, handler: CallHandler) -> None:  # noqa: B027
         """Route calls from other brokers to `handler`."""
 
-    def flushed(self, seconds: float) -> None:  # noqa: B027
+    def flushed(self, seconds: float) -> None:
         """Record how long the flush of a partition log took, to detect a slow disk (B6)."""
+        self._disk_monitor.detector.write_finished(seconds)
+
+    def _journal_flushed(self, seconds: float) -> None:
+        self._context.on_journal_sync(seconds)
+        self.flushed(seconds)
 
     def disk_stalled(self) -> bool:
         """Whether this broker has found its disk hung or very slow (B6)."""
-        return False
+        return self._disk_monitor.detector.stalled
+
+    def slow_reads(self) -> bool:
+        """Whether reads for clients are hung or very slow (B6)."""
+        return self._disk_monitor.reads.slow
 
     def has_successors(self) -> bool:
         """Whether another broker can take over the partitions that this one leads."""
@@ -165,10 +175,19 @@ class StandaloneControlPlane(ControlPlane):
             create=not context.logs.owned,
             clock=context.clock,
         )
-        node.disk.on_sync = context.on_journal_sync
+        node.disk.on_sync = self._journal_flushed
+        self._disk_monitor = DiskMonitor(node, context.clock, lambda: self.machine.image, None)
         self.raft = StandaloneRaftView(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)
         self._proposals = Proposals(node.propose)
+
+    def follow(self, partitions: Partitions) -> None:
+        super().follow(partitions)
+        self._disk_monitor.start(partitions, self._context.logs.incarnation_tracker.incarnation)
+
+    async def stop(self) -> None:
+        await self._disk_monitor.stop()
+        await super().stop()
 
     async def start(self) -> None:
         await super().start()

@@ -1,4 +1,4 @@
-"""Watch a cluster member's disk and report its state to the controller (B6).
+"""Watch a broker's disk and, in a cluster, report its state to the controller (B6).
 
 If the controller's own disk is full or stalled, the controller transfers Raft leadership to another broker.
 """
@@ -15,7 +15,7 @@ from flyq.host.clock import Clock
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.raft.node import ClusterNode
-from flyq.replica.liveness.disk_state import SUSPECT_SECONDS, DiskReporter, StallDetector
+from flyq.replica.liveness.disk_state import SUSPECT_SECONDS, DiskReporter, DiskWaits, SlowReadDetector, StallDetector
 
 _log = logging.getLogger("flyq.broker")
 
@@ -30,8 +30,8 @@ class Replicas(Protocol):
         """Whether records are refused for lack of space."""
         ...
 
-    def oldest_write_age(self) -> float:
-        """Seconds for which the oldest running flush or log operation has been executing."""
+    def disk_waits(self) -> DiskWaits:
+        """Return how long the unfinished disk operations have taken so far."""
         ...
 
 
@@ -39,14 +39,20 @@ class DiskMonitor:
     """Checks the disk periodically on the event loop, from the broker's registration until `stop`."""
 
     def __init__(
-        self, node: ClusterNode, clock: Clock, image: Callable[[], MetadataImage], propose: Callable[[Command], None]
+        self,
+        node: ClusterNode,
+        clock: Clock,
+        image: Callable[[], MetadataImage],
+        propose: Callable[[Command], None] | None,
     ) -> None:
+        """`propose` is None for a standalone broker, which has no roles to hand over."""
+        self.reads = SlowReadDetector()
         self.detector = StallDetector()
         self._node, self._clock, self._image, self._propose = node, clock, image, propose
         self._reporter = DiskReporter(node.node_id)
         # Probes (small test writes) get their own thread, because a hung disk also blocks the shared worker threads.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="flyq-disk-probe")
-        self._probe_result: asyncio.Future[tuple[float, bool]] | None = None
+        self._probe_result: asyncio.Future[tuple[float, float | None]] | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self, replicas: Replicas, incarnation: int) -> None:
@@ -68,22 +74,29 @@ class DiskMonitor:
             before = self._clock.monotonic()
             await asyncio.sleep(TICK_SECONDS)
             now = self._clock.monotonic()
+            self.detector.timer_fired(now - before - TICK_SECONDS)
             # Skip the check if the sleep ended late: after a process pause, completed writes still look pending.
             if now - before < TICK_SECONDS + SUSPECT_SECONDS:
-                self._check_disk(replicas, now)
+                waits = replicas.disk_waits()
+                self._check_writes(waits, now)
+                self._check_reads(waits, now)
             self._report(replicas, incarnation, now)
 
-    def _check_disk(self, replicas: Replicas, now: float) -> None:
+    def _check_reads(self, waits: DiskWaits, now: float) -> None:
+        was_slow = self.reads.slow
+        self.reads.tick(now, waits.read - self.detector.cpu_delay)
+        if self.reads.slow and not was_slow:
+            _log.warning("reads from the disk are hung or very slow", extra={"fields": {"event": "slow_reads"}})
+
+    def _check_writes(self, waits: DiskWaits, now: float) -> None:
         detector, was_stalled = self.detector, self.detector.stalled
         if self._probe_result is not None and self._probe_result.done():
-            finished_at, failed = self._probe_result.result()
+            detector.probe_finished(*self._probe_result.result())
             self._probe_result = None
-            detector.probe_finished(finished_at, failed=failed)
-        oldest_write_age = replicas.oldest_write_age()
         # Count a stalled Raft write as a write of `SUSPECT_SECONDS`, the age at which the detector starts probes.
         if self._node.status().writer_stalled and not self._node.driver.waiting_for_space:
-            oldest_write_age = max(oldest_write_age, SUSPECT_SECONDS)
-        if detector.tick(now, oldest_write_age):
+            waits = waits._replace(write=max(waits.write, SUSPECT_SECONDS))
+        if detector.tick(now, waits):
             self._probe_result = asyncio.get_running_loop().run_in_executor(self._thread, self._probe)
         if detector.stalled and not was_stalled:
             _log.error(
@@ -93,15 +106,17 @@ class DiskMonitor:
         elif was_stalled and not detector.stalled:
             _log.warning("the disk has recovered", extra={"fields": {"event": "disk_recovered"}})
 
-    def _probe(self) -> tuple[float, bool]:
-        """Return when the probe ended, and whether it failed. Blocks."""
+    def _probe(self) -> tuple[float, float | None]:
+        """Return when the probe ended, and the seconds that its flush took, or None if it failed. Blocks."""
         try:
-            self._node.disk.measure_sync(probes=1)
+            seconds = self._node.disk.measure_sync(probes=1)
         except OSError:
-            return self._clock.monotonic(), True
-        return self._clock.monotonic(), False
+            return self._clock.monotonic(), None
+        return self._clock.monotonic(), seconds
 
     def _report(self, replicas: Replicas, incarnation: int, now: float) -> None:
+        if self._propose is None:
+            return
         image, stalled = self._image(), self.detector.stalled
         full = replicas.disk_full or self._node.driver.waiting_for_space
         command = self._reporter.report(image, incarnation, now, full=full, stalled=stalled)

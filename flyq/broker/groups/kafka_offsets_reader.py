@@ -7,6 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping
 
 from flyq.groups.kafka_offset_records import kafka_batch
+from flyq.metadata.image.group_image import OFFSETS_TOPIC
 from flyq.metadata.image.image import MetadataImage, TopicState
 from flyq.model.limits import KIB
 from flyq.records.header import iter_headers
@@ -49,7 +50,7 @@ class KafkaOffsetsReader:
         async with self._one_at_a_time:
             result = source(min(max_bytes, _READ_BYTES))
             stored = await result if isinstance(result, asyncio.Future) else result
-            return await self._context.run(self._translate, stored, max_bytes)
+            return await self._context.reads.scan(OFFSETS_TOPIC, self._translate, stored, max_bytes)
 
     def _translate(self, stored: ReadResult, max_bytes: int) -> ReadResult:
         data, view, next_offset = bytearray(), memoryview(stored.data), stored.next_offset

@@ -90,7 +90,7 @@ class OffsetsPartition:
         return self.log.describe()
 
     async def segment_details(self, seconds: float) -> dict[int, SegmentDetails]:
-        return await self._context.run(self.log.segment_details, seconds)
+        return await self._context.reads.scan(self.topic, self.log.segment_details, seconds)
 
     def index_state(self) -> IndexState:
         """Return which indexes still have to be rebuilt to match the index settings. Does no I/O."""
@@ -100,7 +100,7 @@ class OffsetsPartition:
         """See `Log.verify_indexes`. Raises `LogClosed`, or `NotReady` during a rebuild or on finding corruption."""
         self._check_available()
         try:
-            return await self._context.run(self.log.verify_indexes, offset, max_bytes)
+            return await self._context.reads.scan(self.topic, self.log.verify_indexes, offset, max_bytes)
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 
@@ -157,7 +157,7 @@ class OffsetsPartition:
 
     async def _read_from_disk(self, log: Log, offset: int, max_bytes: int, watermark: int) -> ReadResult:
         try:
-            found = await self._context.run(log.read, offset, max_bytes, watermark)
+            found = await self._context.reads.read(self.topic, log.read, offset, max_bytes, watermark)
         except CorruptLog as error:
             raise self._on_corruption(error) from error
         assert found is not None
@@ -169,7 +169,7 @@ class OffsetsPartition:
         """See `ServedPartition`. Raises the same errors as `read`."""
         watermark = self._check_fetch(before, leader_epoch)
         try:
-            return await self._context.run(self.log.read_backwards, before, max_bytes, watermark)
+            return await self._context.reads.read(self.topic, self.log.read_backwards, before, max_bytes, watermark)
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 
@@ -202,7 +202,9 @@ class OffsetsPartition:
     async def offset_for_timestamp(self, timestamp_ms: int, committed: bool = True) -> tuple[int, int] | None:
         self._check_available()
         try:
-            return await self._context.run_decoding(self.log.offset_for_timestamp, timestamp_ms, self.high_watermark)
+            return await self._context.reads.scan(
+                self.topic, self.log.offset_for_timestamp, timestamp_ms, self.high_watermark
+            )
         except CorruptLog as error:
             raise self._on_corruption(error) from error
 

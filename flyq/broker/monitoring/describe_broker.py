@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Executor
 from typing import NamedTuple
 
 from flyq.broker.monitoring.health import HealthFacts, not_healthy
@@ -39,6 +40,7 @@ class BrokerDescriber:
         registry: ConnectionRegistry,
         facts: Callable[[], HealthFacts],
         metrics: Callable[[], Awaitable[bytes]],
+        threads: Executor,
     ) -> None:
         """`metrics` renders all metrics as text."""
         self._context = context
@@ -47,6 +49,7 @@ class BrokerDescriber:
         self._registry = registry
         self._health_facts = facts
         self._render_metrics = metrics
+        self._threads = threads
         self._started_ms = context.wall_ms()
 
     async def describe(self, request: ServiceRequest[DescribeBrokerRequest]) -> Reply[DescribeBrokerResponse]:
@@ -54,8 +57,8 @@ class BrokerDescriber:
         include_metrics = request.message.metrics
         metrics = (await self._render_metrics())[:MAX_METRICS_BYTES] if include_metrics else b""
         loop = asyncio.get_running_loop()
-        stats = await loop.run_in_executor(context.workers, self._read_process_stats)
-        certificates = await loop.run_in_executor(context.workers, settings.certificates)
+        stats = await loop.run_in_executor(self._threads, self._read_process_stats)
+        certificates = await loop.run_in_executor(self._threads, settings.certificates)
         image, facts = context.image(), self._health_facts()
         broker = image.brokers.get(context.broker_id)
         return Reply(

@@ -56,6 +56,7 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """The brokers whose metadata differs from this broker's, each with the Raft index at which it differed."""
     disk_full: bool = False
     disk_stalled: bool = False
+    slow_reads: bool = False
 
 
 def warnings(*, reachable: bool, exposed: bool, peers_exposed: bool, enforced: bool) -> list[str]:
@@ -122,6 +123,8 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     for error in facts.removal_errors[:_MAX_LISTED]:
         found.append(Reason(reasons.REMOVAL_FAILED, f"cannot remove the data of a deleted or moved partition: {error}"))
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
+    if facts.slow_reads:
+        found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
     if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK_FRACTION * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"

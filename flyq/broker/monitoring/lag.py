@@ -33,6 +33,8 @@ MAX_ROWS = 10_000
 """The limit on rows per refresh. A row is one group's lag in one partition. Excess rows count as `left_out`."""
 MAX_READS = 2_000
 """The limit on log reads per refresh. Once it is reached, rows that need a read report no lag in seconds."""
+READ_SECONDS = 2.0
+"""The time limit on those reads, so that a slow disk does not delay the metrics that report it."""
 MAX_CACHED_TIMESTAMPS = 50_000
 """The limit on cached timestamps. The cache saves reads for committed offsets that have not moved."""
 MAX_EMPTY_BATCHES = 100
@@ -74,6 +76,10 @@ class GroupLag:
         self._states = GroupStateCache()
         self._fresh_until = 0.0
         self._reads_left = 0
+        self._read_deadline = 0.0
+
+    def _reset_read_limits(self) -> None:
+        self._reads_left, self._read_deadline = MAX_READS, asyncio.get_running_loop().time() + READ_SECONDS
 
     async def refresh(self) -> None:
         """Recompute the rows, unless they are under `CACHE_SECONDS` old. Errors of single partitions are not raised."""
@@ -82,7 +88,7 @@ class GroupLag:
             if loop.time() < self._fresh_until:
                 return
             committed, self.left_out = await self._committed_offsets(self._local_replicas(leaders_only=True))
-            self._reads_left = MAX_READS
+            self._reset_read_limits()
             remaining = iter(committed)
             rows: list[Lag] = []
 
@@ -105,7 +111,7 @@ class GroupLag:
         found, _ = await self._committed_offsets(self._local_replicas(leaders_only=False))
         lags: dict[GroupPartition, int] = {}
         async with self._lock:
-            self._reads_left = MAX_READS
+            self._reset_read_limits()
             for group, replica, offset in found:
                 records = max(0, replica.high_watermark - max(offset, replica.log_start_offset))
                 # Only the leader can tell whether the remaining offsets hold any records.
@@ -192,7 +198,11 @@ class GroupLag:
                 await asyncio.sleep(0)  # let other tasks run during a long aborted transaction
             # Read a single batch at first, without leader epoch checks.
             size = _SKIP_BYTES if attempt else 1
-            result = await await_read(read_visible(self._pacer, partition, reader, offset, size, -1, -1))
+            try:
+                async with asyncio.timeout_at(self._read_deadline):
+                    result = await await_read(read_visible(self._pacer, partition, reader, offset, size, -1, -1))
+            except TimeoutError:
+                break
             if not len(result.data):
                 break
             found, offset = await find_first_timestamp(result.data, offset)

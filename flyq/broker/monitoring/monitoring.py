@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
 
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
@@ -30,12 +31,13 @@ def start_monitoring(
     disk_reserve: DiskReserve,
     certificates: Callable[[], Sequence[CertificateInfo]],
     transactions: TransactionActivity,
+    threads: Executor,
     *,
     by_topic: bool,
 ) -> tuple[ProcessMonitor, GroupLag]:
     """Start monitoring, and register all sources with `context.metrics`. The caller must stop the returned monitor."""
     metrics = context.metrics.metrics
-    monitor = ProcessMonitor(context.metrics, context.workers, registry, disk_reserve)
+    monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)

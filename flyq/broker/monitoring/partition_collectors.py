@@ -15,6 +15,8 @@ from flyq.telemetry.exposition import Snapshot
 
 OFFSET_INDEX = "offset"
 """The label value for a log's offset and time indexes. A secondary index is labelled with the field it indexes."""
+READ_SECONDS = 2.0
+"""How long a scrape waits for the disk before it reports the previous dirty ratios."""
 CACHE_SECONDS = 1.0
 """How long the results of `prepare` are reused."""
 
@@ -67,7 +69,11 @@ class PartitionCollector:
             return
         served = list(self._partitions.partitions)
         compacted = [partition for partition in served if partition.config.compacts]
-        backlogs = await self._partitions.compactor.backlogs(compacted) if compacted else []
+        try:
+            async with asyncio.timeout(READ_SECONDS):
+                backlogs = await self._partitions.compactor.backlogs(compacted) if compacted else []
+        except TimeoutError:
+            return
         self._dirty_ratios = [
             (_labels(partition), backlog.ratio)
             for partition, backlog in zip(compacted, backlogs, strict=True)

@@ -186,7 +186,7 @@ class Replica:
     @property
     def configured(self) -> bool:
         """Whether the log uses the latest topic configuration."""
-        return self._config == self.store.log.config
+        return self._config == self.store.log.config and not isinstance(self.store.busy, ApplyConfig)
 
     @property
     def is_in_sync_follower(self) -> bool:

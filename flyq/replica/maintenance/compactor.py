@@ -118,7 +118,7 @@ class Compactor:
         def compute_backlogs() -> list[CompactionBacklog | FlyqError]:
             return [_backlog_or_error(partition.log, now_ms) for partition in partitions]
 
-        return await self._context.run(compute_backlogs)
+        return await self._context.reads.scan("", compute_backlogs)  # counts towards no topic's share
 
     def is_queued(self, partition_id: PartitionId) -> bool:
         """Return whether the log is being compacted or is queued in the current round."""

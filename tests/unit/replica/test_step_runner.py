@@ -1,4 +1,4 @@
-"""How long writes have been executing (B6)."""
+"""The threads on which steps run, and how long writes have been waiting (B6)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import threading
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.ids import PartitionId
 from flyq.replica.context import ReplicaContext
-from flyq.replica.core.outputs import ReleaseReserve, Roll, Sync
+from flyq.replica.core.outputs import ReadAhead, ReleaseReserve, Roll, Sync
 from flyq.replica.step_runner import StepRunner
 from flyq.storage.datadir.disk_reserve import RESERVE_FILE, DiskReserve
 from flyq.storage.flusher import Flusher
@@ -27,6 +27,10 @@ class HeldLog:
         return 0
 
     roll = sync
+    log_end_offset = 1
+
+    def read(self, *args):
+        self.sync()
 
     def deletable_segments(self):
         return 0
@@ -47,6 +51,7 @@ async def test_the_age_of_a_write_excludes_its_time_in_a_queue():
             assert await asyncio.to_thread(log.entered.wait, 30)
             clock.advance(4)
             assert runner.oldest_write_age() == 4
+            assert runner.write_queue_age() == (4 if log is logs[0] else 0)
             log.released.set()
             await done.get()
         flusher.close()
@@ -64,3 +69,21 @@ async def test_a_marker_that_found_the_disk_full_releases_the_reserve(tmp_path):
     await done.get()
     context.close()
     assert reserve.full and not (tmp_path / RESERVE_FILE).exists()
+
+
+async def test_a_roll_does_not_wait_for_the_reads_of_other_partitions():
+    logs, done = {number: HeldLog() for number in range(10)}, asyncio.Queue()
+    context = ReplicaContext(None, None, ManualClock(), print)
+    runner = StepRunner(context, lambda p: logs.get(p.partition), lambda p, step, _: done.put_nowait((p, step)))
+    removed = range(100, 2000)
+    for number in (*range(9), *removed, 9):
+        runner.start(PartitionId(1, number), ReadAhead(2, 0, 0, 100))
+    logs[9].released.set()
+    runner.start(PartitionId(1, 9), Roll())
+    async with asyncio.timeout(20):
+        assert await done.get() == (PartitionId(1, 9), Roll())
+        for log in logs.values():
+            log.released.set()
+        assert {(await done.get())[0].partition for _ in logs} == set(logs)
+    await runner.stop()
+    context.close()

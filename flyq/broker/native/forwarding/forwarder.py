@@ -56,6 +56,8 @@ from flyq.replica.peers.calls import Method
 
 MAX_FORWARDS_IN_FLIGHT = 2_000
 """The limit on client requests that are waiting for another broker. Further ones fail with `BrokerBusy`."""
+RESERVED_FORWARDS = 200
+"""The part of that limit which fetches cannot use, because they may wait for a long time."""
 MAX_RECEIVED_BYTES = 64 * MIB
 """The limit on the total payload size of the requests in flight that other brokers have forwarded to this one."""
 GRACE_SECONDS = 0.5
@@ -116,7 +118,7 @@ class Forwarding:
         positions_by_broker = group_by_leader(message.partitions, self._leader_of)
         if positions_by_broker.keys() <= {self._broker_id}:
             return self._handle(request)
-        self._check_in_flight_limit()
+        self._check_in_flight_limit(RESERVED_FORWARDS if request.api is apis.FETCH else 0)
         if request.api is apis.FETCH:
             return self._start_tracked(ForwardedFetch(self._fetches, request, positions_by_broker).run())
         if request.api is apis.PRODUCE:
@@ -147,8 +149,8 @@ class Forwarding:
         state = self._context.image().partition(PartitionId(topic_id, partition))
         return self._broker_id if state is None or state.leader is None else state.leader
 
-    def _check_in_flight_limit(self) -> None:
-        if self._in_flight >= MAX_FORWARDS_IN_FLIGHT:
+    def _check_in_flight_limit(self, reserved: int = 0) -> None:
+        if self._in_flight >= MAX_FORWARDS_IN_FLIGHT - reserved:
             raise BrokerBusy(f"{self._in_flight} forwarded requests are already in flight; retry with backoff")
 
     def _start_tracked(self, coroutine: Any) -> asyncio.Task[Reply | None]:

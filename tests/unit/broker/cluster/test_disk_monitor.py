@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 from flyq.broker.cluster.disk_monitor import DiskMonitor
 from flyq.metadata.image.image import MetadataImage
+from flyq.replica.liveness.disk_state import DiskWaits
 from tests.support.clock import ManualClock
 
 
@@ -21,7 +22,7 @@ async def test_a_hung_probe_does_not_block_the_shutdown() -> None:
 
     node = Mock(node_id=1, disk=Mock(measure_sync=measure_sync), driver=Mock(waiting_for_space=False))
     monitor = DiskMonitor(node, ManualClock(), lambda: MetadataImage("cluster"), Mock())
-    monitor.start(Mock(disk_full=False, oldest_write_age=lambda: 1.0), 1)
+    monitor.start(Mock(disk_full=False, disk_waits=lambda: DiskWaits(write=1.0)), 1)
     try:
         async with asyncio.timeout(10):
             await probing.wait()

@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from flyq.metadata.commands.commands import SetDiskState, SetFeatureLevel
-from flyq.replica.liveness.disk_state import HANDOVER_SECONDS, RECOVERY_SECONDS, DiskReporter, StallDetector
+from flyq.replica.liveness.disk_state import (
+    HANDOVER_SECONDS,
+    QUEUE_MEMORY_SECONDS,
+    RECOVERY_SECONDS,
+    DiskReporter,
+    DiskWaits,
+    SlowReadDetector,
+    StallDetector,
+)
 from tests.support.metadata_cluster import MetadataCluster
 
 
@@ -15,15 +23,16 @@ class Disk:
     def __init__(self):
         self.detector, self.now, self.probes, self.started = StallDetector(), 0.0, 0, None
 
-    def run(self, seconds, latency, waiting=0.0, failed=False):
+    def run(self, seconds, latency, waiting=0.0, failed=False, queue=0.0, lag=0.0):
         """Return every value that `stalled` had."""
         seen = set()
         for _ in range(round(seconds * 4)):
             self.now += 0.25
+            self.detector.timer_fired(lag)
             if self.started is not None and self.started + latency <= self.now:
-                self.detector.probe_finished(max(self.started + latency, self.now - 0.25), failed=failed)
+                self.detector.probe_finished(max(self.started + latency, self.now - 0.25), None if failed else latency)
                 self.started = None
-            if self.detector.tick(self.now, waiting):
+            if self.detector.tick(self.now, DiskWaits(waiting, queue)):
                 self.started, self.probes = self.now, self.probes + 1
             seen.add(self.detector.stalled)
         return seen
@@ -57,6 +66,54 @@ def test_one_hung_file_is_enough():
     disk = Disk()
     assert disk.run(10, 0.01, waiting=4.9) == {False}
     assert disk.run(10, 0.01, waiting=5.0) == {True}
+
+
+@pytest.mark.parametrize("latency", [0.15, 0.6])
+def test_a_long_queue_on_a_slow_disk_is_a_stall_that_outlasts_the_queue(latency):
+    disk = Disk()
+    assert disk.run(60, latency, waiting=latency, queue=2) == {False}
+    assert disk.run(1, latency, queue=3) == {True}
+    assert disk.run(200, 0.6 * latency) == {True}
+    disk.run(RECOVERY_SECONDS + 1, 0.01)
+    assert not disk.detector.stalled
+
+
+def test_a_disk_that_was_never_faster_recovers_some_time_after_its_queue():
+    disk = Disk()
+    disk.run(5, 0.15, queue=5)
+    assert disk.run(QUEUE_MEMORY_SECONDS + RECOVERY_SECONDS + 1, 0.15) == {True, False}
+    assert not disk.detector.stalled
+
+
+def test_a_burst_of_work_on_a_fast_disk_is_no_stall():
+    disk = Disk()
+    for _ in range(20):
+        assert disk.run(1, 0.02, queue=30) | disk.run(1, 0.4, queue=30) == {False}
+
+
+@pytest.mark.parametrize(("latency", "lag"), [(0.2, 0.05), (1.0, 0.3)])
+def test_a_shortage_of_cpu_is_no_stall_and_hides_no_hung_disk(latency, lag):
+    disk = Disk()
+    assert disk.run(60, latency, waiting=latency, queue=30, lag=lag) == {False}
+    assert True in disk.run(4, 1e9, waiting=1, lag=lag)
+
+
+def test_a_disk_that_is_slow_again_and_again_stays_stalled():
+    disk = Disk()
+    rounds = [disk.run(4, 1, waiting=1) | disk.run(15, 0.01) for _ in range(10)]
+    assert rounds[3:] == [{True}] * 7
+    disk.run(100, 0.01)
+    assert True in disk.run(4, 1, waiting=1)
+    disk.run(RECOVERY_SECONDS + 1, 0.01)
+    assert not disk.detector.stalled
+
+
+def test_only_lasting_slow_reads_are_reported():
+    detector, reported = SlowReadDetector(), []
+    for now in range(40):
+        detector.tick(now, 1.5 if now in (0, 1, 10, 20, 22, 24, 26) else 0.5)
+        reported += [now] * detector.slow
+    assert reported == [*range(24, 31)]
 
 
 def test_the_level_is_raised_only_for_a_report_and_a_report_is_repeated_until_applied():

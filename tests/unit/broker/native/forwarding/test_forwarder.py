@@ -307,6 +307,11 @@ async def test_too_many_waiters_get_a_retriable_error(cluster: Cluster) -> None:
     forwarding._in_flight = MAX_FORWARDS_IN_FLIGHT
     with pytest.raises(BrokerBusy):
         await cluster.produce(1)
+    forwarding._in_flight -= 1
+    with pytest.raises(BrokerBusy):
+        await cluster.fetch(1)
+    await cluster.produce(1)  # fetches cannot take the last places
+    await turns()
     forwarding._in_flight = 0
     await cluster.produce(1)
     await turns()

@@ -1,0 +1,83 @@
+"""The threads that read logs for clients. No write waits for them, and one topic can occupy only a part of them."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
+
+from flyq.host.clock import Clock
+from flyq.model.errors import LogClosed
+from flyq.records.decoding import budget
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+THREADS = 16
+READS_PER_TOPIC = 4
+SCANS_PER_TOPIC = 2
+
+
+class ReadPool:
+    """Runs reads in threads that start on demand. Call it on the event loop."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._pool = ThreadPoolExecutor(THREADS, thread_name_prefix="flyq-read")
+        self._read_limits: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._scan_limits: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._started_at: dict[int, float] = {}
+        self._closed = False
+
+    async def read(self, topic: str, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run a read of a bounded size, whose duration shows the speed of the disk."""
+        limit = self._read_limits.setdefault(topic, asyncio.Semaphore(READS_PER_TOPIC))
+        loop, call = asyncio.get_running_loop(), partial(job, *args, **kwargs)
+        return await self._within(limit, lambda: loop.run_in_executor(self._pool, self._timed, call))
+
+    async def scan(self, topic: str, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run a job that decodes records, or that may take long on a healthy disk.
+
+        The job must be safe to repeat: `budget.run` restarts it if it has to wait for decoding memory.
+        """
+        limit = self._scan_limits.setdefault(topic, asyncio.Semaphore(SCANS_PER_TOPIC))
+        return await self._within(limit, lambda: budget.run(self._pool, partial(job, *args, **kwargs)))
+
+    async def _within(self, limit: asyncio.Semaphore, start: Callable[[], Awaitable[T]]) -> T:
+        """A started job counts towards `limit` until it ends, because cancelling the caller frees no thread."""
+        await limit.acquire()
+        if self._closed:
+            limit.release()
+            raise LogClosed("the broker is stopping")
+        job = asyncio.ensure_future(start())
+        job.add_done_callback(partial(_release, limit))
+        await asyncio.wait((job,))
+        return job.result()
+
+    def _timed(self, job: Callable[[], T]) -> T:
+        thread = threading.get_ident()
+        self._started_at[thread] = self._clock.monotonic()
+        try:
+            return job()
+        finally:
+            del self._started_at[thread]
+
+    def oldest_read_age(self) -> float:
+        """Return how many seconds the oldest running `read` has been executing, or 0."""
+        now = self._clock.monotonic()
+        return now - min([now, *self._started_at.values()])
+
+    def close(self) -> None:
+        """Wait for the started jobs. All others raise `LogClosed`."""
+        self._closed = True
+        self._pool.shutdown()
+
+
+def _release(limit: asyncio.Semaphore, job: asyncio.Future[Any]) -> None:
+    limit.release()
+    if not job.cancelled():
+        job.exception()  # keeps asyncio from logging the error of a job whose caller was cancelled

@@ -1,0 +1,69 @@
+"""A standalone broker reports hung reads and flushes, and hung reads stop nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+import flyq
+from flyq.model.ids import TopicPartition
+from flyq.replica.liveness import disk_state
+from flyq.replica.read_pool import THREADS
+from flyq.storage.log.log import Log
+from tests.support.client_transactions import until
+
+
+@pytest.fixture
+def released(rig, monkeypatch):
+    for name in ("SLOW_READ_SECONDS", "SLOW_READS_FOR_SECONDS", "HUNG_WRITE_SECONDS"):
+        monkeypatch.setattr(disk_state, name, 0.1)
+    for module in ("lag", "partition_collectors"):
+        monkeypatch.setattr(f"flyq.broker.monitoring.{module}.READ_SECONDS", 0.1)
+    event = threading.Event()
+    yield event
+    event.set()
+
+
+async def test_hung_reads_stop_neither_writes_nor_metadata_nor_metrics(rig, monkeypatch, released):
+    topics, read, hung = [f"old-{number}" for number in range(4)], Log.read, []
+
+    def hang(log, *args, cached_only=False):
+        if log.identity.topic not in topics:
+            return read(log, *args, cached_only=cached_only)
+        if cached_only:
+            return None
+        hung.append(log)
+        released.wait()
+        return read(log, *args)
+
+    for topic in topics:
+        await rig.create(topic)
+        await rig.produce(topic, b"a")
+    monkeypatch.setattr(Log, "read", hang)
+    reads = [p.read(0, 100, -1, -1) for p in rig.broker.core._partitions.partitions for _ in range(THREADS)]
+    await until(lambda: len(hung) == THREADS)
+
+    await rig.create("compacted", cleanup_policy="compact")
+    await rig.create("live", segment_bytes="4096")
+    assert [(await rig.produce("live", bytes(3000))).base_offset for _ in range(3)] == [0, 1, 2]
+    async with flyq.connect(f"127.0.0.1:{rig.port}") as client:
+        await client.admin.reset_group_offsets("late", {TopicPartition(topics[0], 0): 0})
+    await until(lambda: rig.broker.core.facts().slow_reads)
+    assert (await rig.http("/healthz"))[0] == 503
+    assert 'flyq_health_problems{code="slow-reads"} 1' in (await rig.http("/metrics"))[1]
+
+    released.set()
+    assert {result.next_offset for result in await asyncio.gather(*reads)} == {1}
+
+
+async def test_a_hung_flush_fails_the_health_check(rig, monkeypatch, released):
+    await rig.create("t")
+    sync = Log.sync
+    monkeypatch.setattr(Log, "sync", lambda log: released.wait() and sync(log))
+    write = asyncio.create_task(rig.produce("t", b"a"))
+    await until(lambda: rig.broker.core.facts().disk_stalled)
+    assert "disk-stalled" in str(await rig.http("/healthz"))
+    released.set()
+    assert not (await write).error
