@@ -69,6 +69,7 @@ def connect(host: str, port: int) -> http.client.HTTPConnection:
     if not authority:
         return http.client.HTTPConnection(host, port, timeout=RESPONSE_SECONDS)
     trust = ssl.create_default_context(cafile=authority)
+    trust.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
     return http.client.HTTPSConnection(host, port, timeout=RESPONSE_SECONDS, context=trust)
 
 

@@ -137,10 +137,19 @@ def _issue(
     for extension in (
         *extensions,
         x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
-        x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()),
+        _authority_key_id(issuer, signer),
     ):
         builder = builder.add_extension(extension, critical=False)
     return _pair(builder.sign(signer, hashes.SHA256()), key)
+
+
+def _authority_key_id(issuer: x509.Certificate, signer: ec.EllipticCurvePrivateKey) -> x509.AuthorityKeyIdentifier:
+    """Repeat the issuer's own key id, which another tool may have computed differently. OpenSSL compares the two."""
+    try:
+        key_id = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except (x509.ExtensionNotFound, *_MALFORMED):
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
 
 
 def is_trusted(authority: KeyPair, trusted: bytes) -> bool:

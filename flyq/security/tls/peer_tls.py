@@ -136,15 +136,25 @@ class TlsPipe:
         return True
 
 
+def trust_authority(context: ssl.SSLContext, path: str | None) -> None:
+    """Trust every certificate in a PEM file, or the system's CAs if `path` is None. Raises `ConfigError`."""
+    # Without this flag, OpenSSL accepts only chains that end in a self-signed root, not in an intermediate CA.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    if path is None:
+        context.load_default_certs()
+        return
+    try:
+        context.load_verify_locations(cafile=path)
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{path}: the CA certificate cannot be read: {error}") from error
+
+
 def _context(protocol: int, files: PeerTlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # the caller checks the node id in the certificate instead
     context.verify_mode = ssl.CERT_REQUIRED
-    try:
-        context.load_verify_locations(cafile=files.authority)
-    except (OSError, ssl.SSLError) as error:
-        raise ConfigError(f"{files.authority}: the CA certificate cannot be read: {error}") from error
+    trust_authority(context, files.authority)
     try:
         context.load_cert_chain(files.certificate, files.key, password=lambda: "")  # never prompt
     except (OSError, ssl.SSLError) as error:

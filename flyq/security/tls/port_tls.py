@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import ConfigError
 from flyq.security.authn.scram import ChannelBinding
-from flyq.security.tls.peer_tls import TlsPipe
+from flyq.security.tls.peer_tls import TlsPipe, trust_authority
 
 _CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """The TLS 1.2 cipher suites. All TLS 1.3 suites are acceptable."""
@@ -63,7 +63,7 @@ def load_port_tls(files: PortFiles, certificate: bytes) -> PortTls:
     context.set_alpn_protocols(["http/1.1"])
     _load_pair(context, files.certificate, files.key)
     if files.client_authority:
-        _load_authority(context, files.client_authority)
+        trust_authority(context, files.client_authority)
         context.verify_mode = ssl.CERT_OPTIONAL  # a client without a certificate can still use a password
     try:
         cost = min(_measure_handshake(context) for _ in range(3))
@@ -80,10 +80,7 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if authority:
-        _load_authority(context, authority)
-    else:
-        context.load_default_certs()
+    trust_authority(context, authority or None)
     if certificate:
         _load_pair(context, certificate, key or certificate)
     return context
@@ -118,13 +115,6 @@ def _load_pair(context: ssl.SSLContext, certificate: str, key: str) -> None:
         context.load_cert_chain(certificate, key, password=lambda: "")
     except (OSError, ValueError) as error:
         raise ConfigError(f"{certificate} and {key}: certificate and key cannot be used: {error}") from error
-
-
-def _load_authority(context: ssl.SSLContext, path: str) -> None:
-    try:
-        context.load_verify_locations(cafile=path)
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{path}: the CA certificate cannot be read: {error}") from error
 
 
 def endpoint_binding(certificate: bytes) -> ChannelBinding:
