@@ -55,6 +55,7 @@ from flyq.model.limits import (
 )
 from flyq.model.nearest import did_you_mean
 from flyq.model.text import decode_text
+from flyq.model.toml_limits import check_dotted_keys
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, broker_defaults, field_name
 from flyq.security.tls.port_tls import PortFiles
 
@@ -457,6 +458,7 @@ def parse_toml_document(data: bytes, path: str) -> dict[str, Any]:
     """Parse any TOML file that users write. `path` is for error messages. Raises `ConfigError`."""
     try:
         content = decode_text(data, f"configuration file {path}")
+        check_dotted_keys(content, f"configuration file {path}")
         document = tomllib.loads(content)
         # Raise `ValueError` here for a huge hexadecimal integer, which parses but would later fail to convert to text.
         repr(document)

@@ -39,6 +39,8 @@ BACKUP_LEVEL = 8
 """The time of the last backup, and replacing a topic with a restored one."""
 TRANSACTION_HISTORY_LEVEL = 9
 """The positions of transaction markers, and the last producers of expired and evicted transactional ids."""
+MANAGED_LEVEL = 9
+"""The record of what `flyq admin apply` manages."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

@@ -155,6 +155,9 @@ MAX_ACLS = 10_000
 """Each change re-sorts all ACLs on the event loop, which takes a few milliseconds."""
 MAX_ACLS_PER_COMMAND = 1_000
 MAX_QUOTAS = 10_000
+MAX_MANAGED_KEYS = 500_000
+"""Entries and retention settings that `flyq admin apply` manages. Each takes 8 bytes of the metadata."""
+MAX_MANAGED_KEYS_PER_COMMAND = 4_000
 
 # -- groups -----------------------------------------------------------------------------------------------
 MAX_GROUP_ID = 255

@@ -16,6 +16,7 @@ from flyq.model.messages import history as h
 from flyq.model.messages import index as i
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
+from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
@@ -109,6 +110,8 @@ RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.Restor
 RESTORE_RECORDS = _register(63, "restore_records", bk.RestoreRecordsRequest, bk.RestoreRecordsResponse)
 RECORD_BACKUP = _register(64, "record_backup", bk.RecordBackupRequest, bk.RecordBackupResponse)
 FREEZE_TOPIC = _register(65, "freeze_topic", bk.FreezeTopicRequest, bk.FreezeTopicResponse)
+DESCRIBE_MANAGED = _register(66, "describe_managed", mg.DescribeManagedRequest, mg.DescribeManagedResponse)
+ALTER_MANAGED = _register(67, "alter_managed", mg.AlterManagedRequest, mg.AlterManagedResponse)
 INIT_TRANSACTIONS = _register(70, "init_transactions", t.InitTransactionsRequest, t.TransactionResponse)
 END_TRANSACTION = _register(71, "end_transaction", t.EndTransactionRequest, t.TransactionResponse)
 DESCRIBE_TRANSACTIONS = _register(

@@ -17,6 +17,7 @@ from flyq.metadata.commands.commands import (
     AlterBrokerConfigs,
     AlterClusterConfigs,
     AlterIsr,
+    AlterManaged,
     AlterTopicConfigs,
     BrokerEndpoint,
     BumpProducerEpoch,
@@ -349,6 +350,16 @@ def history_machine() -> MetadataMachine:
     return made
 
 
+ALTER_MANAGED = AlterManaged(b"bbbbbbbbaaaaaaaa", b"cccccccc")
+
+
+def managed_machine() -> MetadataMachine:
+    """`history_machine` with two managed keys."""
+    made = history_machine()
+    made.apply(made.image.index + 10, encode_command(ALTER_MANAGED)).reply.unwrap()
+    return made
+
+
 def files() -> dict[str, bytes]:
     """Name to bytes of every golden file."""
     found = {f"command_{name}": encode_command(command) for name, command in COMMANDS.items()}
@@ -359,6 +370,8 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_8_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_9_COMMANDS.items()}
+    found["command_alter_managed"] = encode_command(ALTER_MANAGED)
+    found["metadata_snapshot_v9_managed"] = managed_machine().snapshot()
     found["metadata_snapshot_v9"] = history_machine().snapshot()
     found["metadata_snapshot_v8"] = backup_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()

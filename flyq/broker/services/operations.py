@@ -10,7 +10,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar, TypeVarTuple
 
-from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, partitions, restore, topics
+from flyq.broker.services.admin import cluster, compaction, export, indexes, logs, managed, partitions, restore, topics
 from flyq.broker.services.admin import groups as group_admin
 from flyq.broker.services.admin.broker_configs import BrokerConfigHandlers
 from flyq.broker.services.admin.brokers import alter_broker
@@ -51,6 +51,7 @@ from flyq.model.messages import kafka_cluster as kc
 from flyq.model.messages import kafka_group as kg
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
+from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
@@ -357,6 +358,17 @@ _DECLARED = (
         "freeze_topic", bk.FreezeTopicRequest, bk.FreezeTopicResponse,
         lambda d: restore.RestoreHandlers(d.cluster, d.logs).freeze,
         acl.SUPERUSER, quotas.RATES, audit.FREEZE,
+    ),
+    # The record of `flyq admin apply`
+    ServiceOperation(
+        "describe_managed", mg.DescribeManagedRequest, mg.DescribeManagedResponse,
+        lambda d: _bind(managed.describe_managed, d.cluster),
+        acl.SUPERUSER, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "alter_managed", mg.AlterManagedRequest, mg.AlterManagedResponse,
+        lambda d: _bind(managed.alter_managed, d.cluster),
+        acl.SUPERUSER, quotas.RATES, audit.MANAGED,
     ),
     # Consumer groups
     ServiceOperation(

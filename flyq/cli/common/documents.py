@@ -72,8 +72,8 @@ def table(value: object, what: str, keys: Collection[str] | None = None) -> dict
 
 def integer(value: object, what: str, low: int, high: int) -> int:
     """Return a whole number, which templates may have written as `3.0` or `"3"`."""
-    if isinstance(value, str) and re.fullmatch(r"\s*-?[0-9]{1,19}\s*", value):
-        value = int(value)
+    if isinstance(value, str) and (match := re.fullmatch(r"\s*(-?[0-9]{1,19})(\.0)?\s*", value)):
+        value = int(match[1])
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if type(value) is not int or not low <= value <= high:

@@ -25,6 +25,7 @@ from flyq.model.limits import (
     MAX_PARTITIONS_PER_TOPIC,
     MAX_TOPIC_NAME,
 )
+from flyq.model.messages.managed import ManagedKeys
 from flyq.records import plain_cbor
 
 MAX_BROKER_ID = 2**31 - 1
@@ -299,6 +300,13 @@ class SetFeatureLevel(msgspec.Struct, frozen=True, tag="set-feature-level", forb
     level: Level
 
 
+class AlterManaged(msgspec.Struct, frozen=True, tag="alter-managed", forbid_unknown_fields=True):
+    """Remove, then add, keys of what `flyq admin apply` manages (M15). Needs feature level 9."""
+
+    add: ManagedKeys
+    remove: ManagedKeys
+
+
 class RecordBackup(msgspec.Struct, frozen=True, tag="record-backup", forbid_unknown_fields=True):
     """Store when the last backup was completed, by the proposer's wall clock. Needs feature level 8."""
 
@@ -343,6 +351,7 @@ Command: TypeAlias = (
     | AllocateProducerIds
     | BumpProducerEpoch
     | SetFeatureLevel
+    | AlterManaged
     | RecordBackup
     | FreezeTopic
     | ReplaceTopic

@@ -177,6 +177,7 @@ class MetadataImage:
         broker_configs: Mapping[int, Mapping[str, str]] = MappingProxyType({}),
         transactions: TransactionsImage = NO_TRANSACTIONS,
         last_backup_ms: int = 0,
+        managed: bytes = b"",
     ) -> None:
         self.cluster_id = cluster_id
         self.index = index
@@ -202,6 +203,8 @@ class MetadataImage:
         """Transactional ids. Successive images share this object until it changes."""
         self.last_backup_ms = last_backup_ms
         """When the last backup was completed, or 0 if none was recorded."""
+        self.managed = managed
+        """The keys of what `flyq admin apply` manages, sorted and concatenated (M15)."""
 
     def _replace(self, index: int, **changed: Any) -> MetadataImage:
         """Return a copy of this image at `index`, with the given fields replaced."""
@@ -219,6 +222,7 @@ class MetadataImage:
             "broker_configs": self.broker_configs,
             "transactions": self.transactions,
             "last_backup_ms": self.last_backup_ms,
+            "managed": self.managed,
         }
         image = MetadataImage(self.cluster_id, index=index, **(parts | changed))
         # Share what did not change, so that `delta_between` need not compare it.
@@ -245,6 +249,7 @@ class MetadataImage:
             and self.broker_configs == other.broker_configs
             and self.transactions == other.transactions
             and self.last_backup_ms == other.last_backup_ms
+            and self.managed == other.managed
         )
 
     __hash__ = None  # type: ignore[assignment]
@@ -348,6 +353,10 @@ class MetadataImage:
     def with_last_backup(self, index: int, time_ms: int) -> MetadataImage:
         """Return a copy with this time of the last backup."""
         return self._replace(index, last_backup_ms=time_ms)
+
+    def with_managed(self, index: int, keys: bytes) -> MetadataImage:
+        """Return a copy with the managed keys replaced."""
+        return self._replace(index, managed=keys)
 
     def with_groups(self, index: int, groups: GroupsImage) -> MetadataImage:
         """Return a copy with the consumer groups replaced."""

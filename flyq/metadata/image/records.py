@@ -145,6 +145,12 @@ class ProducerIdsChanged(msgspec.Struct, frozen=True):
     producers: ProducerIds
 
 
+class ManagedChanged(msgspec.Struct, frozen=True):
+    """The new value of `MetadataImage.managed`."""
+
+    keys: bytes
+
+
 class BackupRecorded(msgspec.Struct, frozen=True):
     """A backup was completed at `time_ms`."""
 
@@ -187,6 +193,7 @@ Record: TypeAlias = (
     | BrokerConfigsChanged
     | ProducerIdsChanged
     | FeatureLevelSet
+    | ManagedChanged
     | BackupRecorded
     | SecurityChanged
     | GroupRecord

@@ -27,6 +27,7 @@ from flyq.metadata.image.records import (
     GroupRecord,
     GroupsChanged,
     GroupsCreated,
+    ManagedChanged,
     PartitionsAdded,
     PartitionsChanged,
     ProducerIdsChanged,
@@ -72,6 +73,8 @@ def replay(image: MetadataImage, index: int, record: Record) -> MetadataImage:
         return image.with_producers(index, record.producers)
     if isinstance(record, SecurityChanged):
         return image.with_security(index, record.view)
+    if isinstance(record, ManagedChanged):
+        return image.with_managed(index, record.keys)
     if isinstance(record, BackupRecorded):
         return image.with_last_backup(index, record.time_ms)
     return image.with_feature_level(index, record.level)

@@ -85,6 +85,8 @@ def _parts(image: MetadataImage) -> Iterator[_Part]:
     yield ("cluster", None), image, partial(_cluster_fields, image)
     yield ("producers", None), producers, lambda: [producers.next_id, list(producers.epochs.items())]
     yield ("security", None), image.security, partial(security_fields, image.security)
+    if image.managed:
+        yield ("managed", None), image.managed, lambda: [image.managed]
     for topic in image.topics_by_id.values():
         yield ("topic", topic.topic_id), topic, partial(topic_fields, topic)
     for partition in image.groups.partitions if image.groups is not None else ():

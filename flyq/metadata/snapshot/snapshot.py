@@ -10,7 +10,7 @@
     settings  = [[broker id or -1, configs] ...]; omitted if empty. Follows `roster`, which is then always written
 
 Version 7 always has `roster` and `settings`, and ends with `transactions` (see `transaction_snapshot`).
-Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions.
+Version 8 adds `last_backup_ms` after that, and version 9 the `history` of transactions and any `managed` keys.
 
 `index` is the Raft index of the last change. A broker's `level` is the highest feature level that it supports. In a
 partition, `elr` lists the eligible leader replicas, and the last two fields hold the reassignment in progress and the
@@ -124,6 +124,7 @@ class _Snapshot(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     transactions: list[TransactionRow] | msgspec.UnsetType = msgspec.UNSET
     last_backup_ms: Annotated[int, msgspec.Meta(ge=0)] | msgspec.UnsetType = msgspec.UNSET
     history: HistoryRow | msgspec.UnsetType = msgspec.UNSET
+    managed: bytes = b""
 
 
 def encode_image(image: MetadataImage) -> bytes:
@@ -140,8 +141,8 @@ def encode_image(image: MetadataImage) -> bytes:
         if image.feature_level >= TRANSACTIONS_LEVEL:
             rest = [roster, broker_config_fields(image), transactions_fields(image.transactions)]
             if image.feature_level >= TRANSACTION_HISTORY_LEVEL:
-                history = history_fields(image.transactions.history)
-                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms, history])
+                added = [history_fields(image.transactions.history), *([image.managed] if image.managed else [])]
+                return cbor.encode([VERSION, *content, groups, security, *rest, image.last_backup_ms, *added])
             if image.feature_level >= BACKUP_LEVEL:
                 return cbor.encode([_VERSION_WITH_BACKUP, *content, groups, security, *rest, image.last_backup_ms])
             return cbor.encode([_VERSION_WITH_TRANSACTIONS, *content, groups, security, *rest])
@@ -239,6 +240,7 @@ def decode_image(data: bytes) -> MetadataImage:
         roster=Roster(*row.roster) if row.roster else None,
         broker_configs=dict(row.broker_configs),
         last_backup_ms=row.last_backup_ms or 0,
+        managed=row.managed,
     )
     if row.transactions:
         image = with_transactions_from(image, row.transactions)

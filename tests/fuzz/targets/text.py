@@ -45,6 +45,12 @@ users.ann = {password_env = "ANN"}
 acls = [{principal = "User:ann", operations = ["read"], groups = ["a*"], cluster = true, deny = false}]
 quotas."User:ann" = {bytes_in_per_second = "1MiB"}
 """
+_STATE_YAML = b"""topics:
+  a: &base {partitions: 3, configs: {retention.ms: 6.048e+08}}
+  b: {<<: *base}
+acls:
+- {principal: "User:a", operations: [Read], topics: ['*'], deny: true}
+"""
 _STATE_JSON = json.dumps(tomllib.loads(_STATE_TOML.decode())).encode()
 _REASSIGNMENT = b'{"version":1,"partitions":[{"topic":"a","partition":0,"replicas":[2,1],"log_dirs":["any","any"]}]}'
 
@@ -233,6 +239,7 @@ TARGETS = (
         ],
     ),
     Target("apply-toml", lambda data: parse_state(data, "file"), [_STATE_TOML]),
+    Target("apply-yaml", lambda data: parse_state(data, "file.yaml"), [_STATE_YAML]),
     Target("apply-json", lambda data: parse_state(data, "file"), [_STATE_JSON], tree=JSON),
     Target("reassignment-file", lambda data: parse_reassignments(data, "file"), [_REASSIGNMENT], tree=JSON),
     Target("offsets-file", _offsets_file, _OFFSETS, tree=JSON),

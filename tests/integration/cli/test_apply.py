@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq.sync import connect
 from tests.integration.cli.test_json_documents import check
 from tests.support.commands import Flyq, read_line, start, stop
 
@@ -25,14 +27,20 @@ quotas."User:shop" = {bytes_in_per_second = "1MiB"}
 """
 
 
-@pytest.fixture
-def address() -> Iterator[str]:
-    """An empty broker for each test."""
-    process = start("dev", "--port", "0")
+@contextlib.contextmanager
+def dev_broker(*options: str) -> Iterator[str]:
+    process = start("dev", "--port", "0", *options)
     try:
         yield read_line(process.stdout).split()[-1].decode()
     finally:
         stop(process)
+
+
+@pytest.fixture
+def address() -> Iterator[str]:
+    """An empty broker for each test."""
+    with dev_broker() as found:
+        yield found
 
 
 @pytest.fixture
@@ -114,7 +122,7 @@ def test_pruning_spares_the_records_that_a_restore_kept(flyq: Flyq, file: Path, 
     assert flyq("admin", "apply", file, "-y").code == flyq("admin", "backup", "create", tmp_path / "backup").code == 0
     assert flyq("produce", "shop.orders", "only copy").code == 0
     assert flyq("admin", "backup", "restore", tmp_path / "backup", "--replace", "-y").code == 0
-    done = flyq("admin", "apply", file, "--prune", "topics", "-y")
+    done = flyq("admin", "apply", file, "--prune", "topics", "--prune-unmanaged", "-y")
     assert done.out == b"nothing to change\n"
     assert "is not pruned" in done.err
 
@@ -129,5 +137,46 @@ def test_a_topic_that_is_created_again_during_the_prompt_is_not_pruned(
     assert flyq("admin", "topics", "create", "extra").code == 0
     before = flyq("admin", "export").out
     monkeypatch.setattr("flyq.cli.admin.apply.command.confirm", recreate)
-    assert "the cluster changed after the preview" in flyq("admin", "apply", file, "--prune", "topics").err
+    assert (
+        "the cluster changed after the preview"
+        in flyq("admin", "apply", file, "--prune=topics", "--prune-unmanaged").err
+    )
     assert flyq("admin", "export").out == before
+
+
+def test_pruning_deletes_only_what_was_applied(flyq: Flyq) -> None:
+    def prune(topics: str, *options: str) -> list[str]:
+        done = flyq("admin", "apply", "-", "--prune=topics", "-y", *options, stdin=f"topics: {{{topics}}}".encode())
+        assert done.code == 0, done.err
+        return list(json.loads(flyq("admin", "export", "--format=json").out)["topics"])
+
+    for name in "_schemas", "adopted":
+        assert flyq("admin", "topics", "create", name).code == 0
+    assert prune("_schemas", "--dry-run") == prune("adopted") == ["_schemas", "adopted"]
+    assert prune("created, recreated") == ["_schemas", "created", "recreated"]
+    assert flyq("admin", "topics", "delete", "recreated", "-y").code == 0
+    assert flyq("admin", "topics", "create", "recreated").code == 0
+    assert prune("") == ["_schemas", "recreated"]
+    assert prune("", "--prune-unmanaged") == []
+
+
+def test_a_restarted_cluster_keeps_its_feature_level_until_asked(flyq: Flyq, tmp_path: Path) -> None:
+    def apply(address: str, topics: str, *options: str) -> tuple[str, int]:
+        text = f"topics: {{{topics}}}".encode()
+        done = flyq("admin", "apply", "-", "--prune=topics", "-y", "-b", address, *options, stdin=text)
+        assert done.code == 0, done.err
+        with connect(address) as client:
+            return done.out.decode() + done.err, client.admin.describe_cluster().feature_level
+
+    data = "--data-dir", str(tmp_path / "data")
+    with dev_broker(*data):
+        pass
+    with dev_broker(*data) as address:
+        output, level = apply(address, "a, b")
+        assert "pass --raise-feature-level" in output
+        assert level == apply(address, "a", "--raise-feature-level", "--dry-run")[1] < 9
+        output, level = apply(address, "a", "--raise-feature-level")
+        assert "not pruned: b" in output
+        assert level == 9
+    with dev_broker(*data) as address:
+        assert "- topic a" in apply(address, "")[0]

@@ -65,6 +65,7 @@ RESTORE = AuditPolicy(
     ]
 )
 RECORD_BACKUP = AuditPolicy(lambda message, image: [f"backup {message.backup_id}"])
+MANAGED = AuditPolicy(lambda message, image: ["entries managed by apply"])
 FREEZE = AuditPolicy(
     lambda message, image: [topic.name if (topic := image.topic_by_id(message.topic_id)) else f"#{message.topic_id}"]
 )

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from flyq.cli.admin.apply.cluster_state import ClusterState, read_metadata, read_state
 from flyq.cli.admin.apply.diff import ALTER, CREATE, DELETE, Plan, make_plan
 from flyq.cli.admin.apply.execute import Execution
 from flyq.cli.admin.apply.file import (
@@ -23,6 +24,7 @@ from flyq.cli.admin.apply.file import (
     state_document,
     toml_text,
 )
+from flyq.cli.admin.apply.totals import check_totals
 from flyq.cli.admin.previews import preview_topic_deletions
 from flyq.cli.admin.reassign import reassignment_options, wait_with_progress
 from flyq.cli.admin.users import password_from_environment, password_from_file
@@ -31,11 +33,12 @@ from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import change_options, confirm, target_options
 from flyq.cli.common.output import JSON, emit_json, note
 from flyq.cli.common.runtime import Target
-from flyq.client.backup.remote import Remote
+from flyq.cli.common.yaml_documents import YAML_SUFFIXES, yaml_text
 from flyq.host.filesystem import write_durably
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import MetadataConflict, UsageError
-from flyq.model.messages.backup import ClusterMetadata
+from flyq.model.feature_levels import MANAGED_LEVEL
+from flyq.model.messages.managed import DescribeManagedResponse
 from flyq.model.names import terminal_text
 from flyq.model.nearest import did_you_mean
 from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
@@ -63,7 +66,18 @@ def _one_error_per_line() -> Iterator[None]:
     "--prune",
     multiple=True,
     metavar="SECTION,...",
-    help=f"Also delete what these sections of the file do not list: {', '.join(SECTIONS)}.",
+    help=f"Also delete what was applied before, and these sections no longer list: {', '.join(SECTIONS)}.",
+)
+@click.option(
+    "--prune-unmanaged",
+    "unmanaged",
+    is_flag=True,
+    help="With --prune, also delete what was never applied, such as the topics that applications have created.",
+)
+@click.option(
+    "--raise-feature-level",
+    is_flag=True,
+    help="Start recording what is applied, even though that prevents a rollback to FlyQ 0.3. Needed at most once.",
 )
 @reassignment_options
 @change_options
@@ -73,45 +87,55 @@ def apply(
     target: Target,
     path: str,
     prune: tuple[str, ...],
+    unmanaged: bool,
+    raise_feature_level: bool,
     throttle: int | None,
     wait: bool,
     dry_run: bool,
     yes: bool,
     form: str,
 ) -> None:
-    """Make topics, users, ACLs and quotas match a TOML or JSON file.
+    """Make topics, users, ACLs and quotas match a file.
 
     Shows the difference first. What the file does not name is left alone, unless you pass --prune. Requires a
-    superuser. FILE can be - for standard input; `flyq admin export` writes one.
+    superuser. FILE is TOML, YAML or JSON, and can be - for standard input; `flyq admin export` writes one.
 
     \b
     Examples:
       flyq admin apply cluster.toml --dry-run
       flyq admin apply cluster.toml --prune users,acls --yes
     """
+    if unmanaged and not prune:
+        raise UsageError("--prune-unmanaged needs --prune with the sections to prune")
     desired = parse_state(read_file(path), "standard input" if path == "-" else path)
     pruned, mistakes = _pruned_sections(prune, desired.sections), Mistakes()
     passwords = _read_passwords(desired, os.path.dirname(path), mistakes)
     mistakes.check()
 
+    def plan_for(state: ClusterState) -> Plan:
+        cluster, principal, managed, _ = state
+        plan = make_plan(desired, cluster, passwords, principal, pruned, managed, mistakes, prune_unmanaged=unmanaged)
+        check_totals(plan, cluster, mistakes)
+        return plan
+
     async def work(client: Client) -> Plan:
-        cluster, principal = await _read_cluster(client)
-        plan = make_plan(desired, cluster, passwords, principal, pruned, mistakes)
-        await Execution(client, plan, desired, mistakes).run(passwords, principal, throttle)
+        state = await read_state(client)
+        plan = plan_for(state)
+        await Execution(client, plan, desired, mistakes).run(passwords, state.principal, throttle)
         mistakes.check()
         _show(plan, form)
+        record = _should_record(state.record, raise_feature_level)
         await preview_topic_deletions(client, plan.deleted_topics)
-        if dry_run or not plan.changes:
+        if dry_run:
             return plan
-        confirm(f"Apply {len(plan.changes)} change(s) to cluster {cluster.cluster_id}?", yes=yes)
-        if not yes:  # the prompt may have waited for a long time
-            cluster, _ = await _read_cluster(client)
-            if make_plan(desired, cluster, passwords, principal, pruned, mistakes) != plan:
+        if plan.changes and not yes:
+            confirm(f"Apply {len(plan.changes)} change(s) to cluster {state.metadata.cluster_id}?", yes=False)
+            if plan_for(await read_state(client)) != plan:  # the prompt may have waited for a long time
                 raise MetadataConflict("the cluster changed after the preview; nothing was changed, so run it again")
             mistakes.check()
         execution = Execution(client, plan, desired)
         try:
-            await execution.run(passwords, principal, throttle)
+            await execution.run(passwords, state.principal, throttle, record=record)
         except BaseException:
             note("flyq: warning: the file is partly applied; run the same command again to continue")
             raise
@@ -129,8 +153,8 @@ def apply(
 @click.option(
     "--format",
     "form",
-    type=click.Choice(("toml", JSON)),
-    help="File format.  [default: json if FILE ends in .json, else toml]",
+    type=click.Choice(("toml", "yaml", JSON)),
+    help="File format.  [default: by FILE's extension, else toml]",
 )
 @target_options
 def export(target: Target, path: str, form: str | None) -> None:
@@ -138,10 +162,14 @@ def export(target: Target, path: str, form: str | None) -> None:
 
     Passwords and tokens are not included. Requires a superuser. Without FILE, writes to standard output.
     """
-    cluster, _ = target.run(_read_cluster)
+    cluster = target.run(read_metadata)
     document = state_document(cluster)
-    as_json = form == JSON or (form is None and path.lower().endswith(".json"))
-    text = json.dumps(document, indent=2) + "\n" if as_json else toml_text(document)
+    if form is None:
+        form = JSON if path.lower().endswith(".json") else "yaml" if path.lower().endswith(YAML_SUFFIXES) else "toml"
+    if form == JSON:
+        text = json.dumps(document, indent=2) + "\n"
+    else:
+        text = yaml_text(document) if form == "yaml" else toml_text(document)
     for topic in cluster.topics:
         if topic.incomplete:
             note(f"flyq: warning: topic {topic.name} is not included, because its restore is incomplete")
@@ -159,10 +187,16 @@ def export(target: Target, path: str, form: str | None) -> None:
     note(f"wrote {path}: {len(document['topics'])} topic(s), and {len(cluster.users)} user(s) without their passwords")
 
 
-async def _read_cluster(client: Client) -> tuple[ClusterMetadata, str]:
-    """Return the state at one moment, including every acknowledged change, and the caller's principal."""
-    remote = Remote(client)
-    return await remote.metadata("apply and export"), remote.principal
+def _should_record(record: DescribeManagedResponse, raise_level: bool) -> bool:
+    """Decide whether this run records what it manages. Unless asked to, it never prevents rolling back an upgrade."""
+    if record.active:
+        return True
+    if record.supported and (raise_level or record.new_cluster):
+        note(f"applying activates feature level {MANAGED_LEVEL}, after which FlyQ 0.3 cannot run this cluster")
+        return True
+    fix = "pass --raise-feature-level once you need no rollback" if record.supported else "upgrade all brokers first"
+    note(f"flyq: warning: the cluster does not record what apply manages, so --prune alone deletes nothing; {fix}")
+    return False
 
 
 def _pruned_sections(options: tuple[str, ...], present: Collection[str]) -> list[str]:

@@ -1,18 +1,20 @@
 """Computes the changes that make a cluster match a file. No I/O.
 
-Whatever the file lists is changed to match its entry exactly. The rest is left alone, unless its section is pruned.
+Whatever the file lists is changed to match its entry exactly. The rest is left alone, unless its section is pruned
+and `apply` manages it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Container, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
-from flyq.cli.common.output import short_seconds
+from flyq.cli.admin.apply.managed import Entry
+from flyq.cli.admin.apply.retention import RETENTION_KEYS, losses, protective_settings
 from flyq.client.backup.set_aside import is_kept_copy
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
@@ -28,12 +30,12 @@ from flyq.model.security import (
     SecurityView,
     user_principal,
 )
-from flyq.model.topic_config import FOREVER, TopicConfig, broker_defaults, describe_config, parse_topic_config
-from flyq.model.units import format_size
+from flyq.model.topic_config import broker_defaults, describe_config
 from flyq.security.authn.scram import make_credential
 from flyq.security.authz.authorizer import decide
 
 CREATE, ALTER, DELETE = "create", "alter", "delete"
+_MAX_SHOWN_NAMES = 10
 
 
 class Change(NamedTuple):
@@ -95,7 +97,10 @@ def make_plan(
     passwords: Mapping[str, str],
     principal: str,
     prune: Collection[str],
+    managed: Container[Entry],
     mistakes: Mistakes,
+    *,
+    prune_unmanaged: bool = False,
 ) -> Plan:
     """Compare a file with a cluster.
 
@@ -105,9 +110,11 @@ def make_plan(
         passwords: The password of each user that has a source in the file.
         principal: The principal that will make the changes.
         prune: The sections whose unlisted entries are deleted.
+        managed: The entries that earlier runs have applied.
         mistakes: Receives the entries that cannot be applied.
+        prune_unmanaged: Also prune entries that are not managed.
     """
-    planner = _Planner(desired, cluster, principal, prune, mistakes)
+    planner = _Planner(desired, cluster, principal, prune, managed, prune_unmanaged, mistakes)
     planner.topics()
     planner.users(passwords)
     planner.acls()
@@ -122,17 +129,26 @@ class _Planner:
         cluster: ClusterMetadata,
         principal: str,
         prune: Collection[str],
+        managed: Container[Entry],
+        prune_unmanaged: bool,
         mistakes: Mistakes,
     ) -> None:
         self._desired, self._cluster, self._principal = desired, cluster, principal
-        self._prune, self._mistakes = prune, mistakes
+        self._prune, self._managed, self._mistakes = prune, managed, mistakes
+        self._prune_unmanaged = prune_unmanaged
         self._user_names = {user.name for user in cluster.users} | desired.users.keys()
         self._deleted_principals: set[str] = set()
-        self.plan = Plan()
+        self.plan = Plan(warnings=list(desired.warnings))
+
+    def _may_prune(self, section: str, name: object) -> bool:
+        return self._prune_unmanaged or (section, name) in self._managed
 
     def _pruned(self, section: str, unlisted: Collection[Any]) -> list[Any]:
         if section in self._prune:
-            return sorted(unlisted)
+            if kept := sorted(str(name) for name in unlisted if not self._may_prune(section, name)):
+                names = ", ".join(kept[:_MAX_SHOWN_NAMES]) + (", ..." if len(kept) > _MAX_SHOWN_NAMES else "")
+                self.plan.warnings.append(f"{section}: {len(kept)} not managed by apply, so not pruned: {names}")
+            return sorted(name for name in unlisted if self._may_prune(section, name))
         if unlisted and section in self._desired.sections:
             self.plan.unlisted[section] = len(unlisted)
         return []
@@ -153,9 +169,11 @@ class _Planner:
         plan.deleted_topic_ids = [existing[name].topic_id for name in plan.deleted_topics]
         for name in kept if "topics" in self._prune else ():
             plan.warnings.append(f"topic {name} is not pruned: it holds the records of a topic that a restore replaced")
+        configs = {}
         for name, entry in desired.topics.items():
             if name in existing:
-                self._alter_topic(existing[name], entry, after)
+                configs[name] = {**entry.configs, **self._kept_settings(existing[name], entry, after)}
+                self._alter_topic(existing[name], entry._replace(configs=configs[name]), after)
             else:
                 plan.new_topics[name] = entry
                 counts = {"partitions": entry.partitions or 1, "replication_factor": entry.replication_factor}
@@ -163,10 +181,22 @@ class _Planner:
                 plan.changes.append(Change(CREATE, "topic", name, tuple(f"{k}: {v}" for k, v in given.items())))
         for name in sorted(existing.keys() - set(plan.deleted_topics)):
             old = existing[name].configs
-            new = desired.topics[name].configs if name in desired.topics else old
-            losses = _losses(parse_topic_config(before | old), parse_topic_config({**after, **new}))
-            plan.warnings += [f"topic {name}: {loss}" for loss in losses]
+            plan.warnings += [f"topic {name}: {loss}" for loss in losses(before | old, after | configs.get(name, old))]
         plan.changes += [Change(DELETE, "topic", name, ("with all its records",)) for name in plan.deleted_topics]
+
+    def _kept_settings(self, topic: ExportedTopic, entry: TopicEntry, defaults: Mapping[str, str]) -> dict[str, str]:
+        """Return the omitted settings that keep records and come from elsewhere, such as a restore or an operator."""
+        omitted = {
+            key: topic.configs[key]
+            for key in RETENTION_KEYS
+            if key in topic.configs and key not in entry.configs and ("configs", (topic.name, key)) not in self._managed
+        }
+        kept = protective_settings(omitted, {**defaults, **entry.configs})
+        self.plan.warnings += [
+            f"topic {topic.name} keeps {key}={value}, because resetting it can delete records; set it in the file"
+            for key, value in kept.items()
+        ]
+        return kept
 
     def _alter_topic(self, topic: ExportedTopic, entry: TopicEntry, defaults: Mapping[str, str]) -> None:
         plan, name, current = self.plan, topic.name, managed_configs(topic.configs)
@@ -276,28 +306,6 @@ def _update(current: Mapping[str, Any], desired: Mapping[str, Any]) -> Update:
 def _details(current: Mapping[str, Any], desired: Mapping[str, Any], absent: str) -> tuple[str, ...]:
     keys = sorted(key for key in {*current, *desired} if current.get(key) != desired.get(key))
     return tuple(f"{key}: {current.get(key, f'({absent})')} -> {desired.get(key, f'({absent})')}" for key in keys)
-
-
-def _losses(old: TopicConfig, new: TopicConfig) -> Iterator[str]:
-    """Describe the records that the new configuration deletes and the old one kept."""
-    if new.expiry_ms is not None and (old.expiry_ms is None or new.expiry_ms < old.expiry_ms):
-        yield f"shorter retention can delete records older than {short_seconds(new.expiry_ms / 1000)}"
-    old_size, new_size = _size_limit(old), _size_limit(new)
-    if new_size is not None and (old_size is None or new_size < old_size):
-        yield f"a lower retention size can delete records beyond {format_size(new_size)} per partition"
-    if new.deletes and new.retention_strategy not in (old.retention_strategy, "none"):
-        yield f"retention.strategy {new.retention_strategy} can delete records that {old.retention_strategy} kept"
-    if new.compacts and not old.compacts:
-        yield "compaction will delete all records but the latest of each key"
-    elif new.compacts and new.min_compaction_lag_ms < old.min_compaction_lag_ms:
-        yield "a shorter min.compaction.lag.ms lets compaction delete newer records"
-    if new.compacts and old.compacts and new.delete_retention_ms < old.delete_retention_ms:
-        yield "a shorter delete.retention.ms can delete tombstones that consumers have not read"
-
-
-def _size_limit(config: TopicConfig) -> int | None:
-    limited = config.deletes and config.retention_bytes != FOREVER and config.retention_strategy != "none"
-    return config.retention_bytes if limited else None
 
 
 def _has_password(user: UserChange, password: str) -> bool:

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from flyq.cli.admin.apply.cluster_state import record_managed
 from flyq.cli.admin.apply.diff import Plan
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, entry_name
 from flyq.model.errors import FlyqError
@@ -32,13 +33,16 @@ class Execution:
 
     def __init__(self, client: Client, plan: Plan, desired: DesiredState, mistakes: Mistakes | None = None) -> None:
         self._admin, self._plan, self._desired, self._mistakes = client.admin, plan, desired, mistakes
+        self._client = client
         self._timeout_ms = client.settings.request_timeout_ms
         self._dry_run = mistakes is not None
         self.moving: list[TopicPartition] = []
         """The partitions whose replicas are being added or removed."""
 
-    async def run(self, passwords: Mapping[str, str], principal: str, throttle: int | None) -> None:
-        """Raises `FlyqError`, whose message names the entry."""
+    async def run(
+        self, passwords: Mapping[str, str], principal: str, throttle: int | None, *, record: bool = False
+    ) -> None:
+        """With `record`, also record the entries as managed. Raises `FlyqError`, whose message names the entry."""
         admin, plan, dry_run = self._admin, self._plan, self._dry_run
         own = [name for name in plan.new_passwords if user_principal(name) == principal]
         await self._topics()
@@ -56,6 +60,8 @@ class Execution:
         for subject, update in plan.quotas.items():  # late, because a quota may throttle this client
             with self._entry(entry_name("quotas", subject)):
                 await admin.alter_quota(subject, cast(Any, update.set), update.remove, validate_only=dry_run)
+        if record:
+            await record_managed(self._client, self._desired)
         await self._set_passwords(own, passwords)
 
     @contextlib.contextmanager

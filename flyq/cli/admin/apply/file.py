@@ -13,10 +13,14 @@ from msgspec.structs import astuple
 
 from flyq.app.config import parse_toml_document
 from flyq.cli.admin.acls import OPERATIONS, Resource, build_acls, parse_resource
+from flyq.cli.admin.apply.retention import RETENTION_KEYS
 from flyq.cli.common.documents import integer, parse_json, table, wrong_type
+from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml
+from flyq.kafka.config_names import BROKER, FLYQ_KEYS
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import ConfigError, FlyqError, UsageError
-from flyq.model.limits import MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
+from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, split_kafka_only
+from flyq.model.limits import MAX_ACLS, MAX_BROKERS, MAX_PARTITIONS_PER_TOPIC
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.nearest import did_you_mean
@@ -44,6 +48,10 @@ _NAMED_RESOURCES = {
     "transactional_ids": ResourceKind.TRANSACTIONAL_ID,
 }
 _ACL_KEYS = ("principal", "operations", *_NAMED_RESOURCES, "cluster", "everything", "deny")
+_OPERATION_NAMES = {name.replace("_", separator): name for name in OPERATIONS for separator in ("_", "-", "")}
+"""Kafka's tools write `describe_configs` as `DescribeConfigs`."""
+_YAML_START = re.compile(r"""---|%YAML|(["']?)[\w-]+\1\s*:""")
+_TOO_MANY_ACLS = f"the file has more than the {MAX_ACLS:,} ACLs that a cluster can have; combine names as PREFIX*"
 _MAX_NUMBER = 2**62
 _MAX_KEY_PARTS = 8
 _MAX_SHOWN_MISTAKES = 50
@@ -74,6 +82,7 @@ class DesiredState:
     users: dict[str, UserEntry] = field(default_factory=dict)
     acls: dict[Acl, str] = field(default_factory=dict)
     quotas: dict[str, dict[str, int]] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
 
 
 class Mistakes:
@@ -107,15 +116,27 @@ def entry_name(section: str, name: str) -> str:
     return f"{section}.{_key(name[:600])}"
 
 
-def parse_state(data: bytes, path: str) -> DesiredState:
-    """Parse TOML, or JSON for a `.json` file or text that starts with `{`. Raises `UsageError` or `ConfigError`."""
-    text = decode_text(data, path).lstrip()
-    if not text:  # a failed export or template can leave an empty file
+def _parse_document(data: bytes, path: str) -> object:
+    text, name = decode_text(data, path), path.lower()
+    if not text.strip():  # a failed export or template can leave an empty file
         raise UsageError(f"{path} is empty")
-    is_json = text.startswith("{") or path.lower().endswith(".json")
-    if not is_json and path.lower().endswith((".yaml", ".yml")):
-        raise UsageError(f"{path} must be TOML or JSON; convert YAML first, for example with `yq -o json`")
-    document = table(parse_json(data, path) if is_json else parse_toml_document(data, path), path)
+    is_yaml = name.endswith(YAML_SUFFIXES)
+    if text.lstrip().startswith("{") or name.endswith(".json"):
+        try:
+            return parse_json(data, path)
+        except UsageError:
+            if not is_yaml:
+                raise
+    first_line = re.search(r"(?m)^[ \t]*+([^#\s].*)", text)
+    if is_yaml or (first_line and _YAML_START.match(first_line[1]) and not name.endswith(".toml")):
+        # An unset template variable leaves a key without a value, which must not delete records or allow access.
+        return parse_yaml(text, path, required=(*RETENTION_KEYS, "deny"))
+    return parse_toml_document(data, path)
+
+
+def parse_state(data: bytes, path: str) -> DesiredState:
+    """Parse TOML, YAML or JSON, as the extension or the first line shows. Raises `UsageError` or `ConfigError`."""
+    document = table(_parse_document(data, path), path)
     state, mistakes = DesiredState(), Mistakes()
     for section, content in document.items():
         with mistakes.within(section[:100]):
@@ -130,7 +151,7 @@ def parse_state(data: bytes, path: str) -> DesiredState:
 
 def _read_section(state: DesiredState, section: str, content: object, mistakes: Mistakes) -> None:
     if section == "defaults":
-        state.defaults = _configs(content)
+        state.defaults = _configs(state, content, FLYQ_KEYS[BROKER])
     elif section == "acls":
         if not isinstance(content, list):
             raise wrong_type("the section", "a list, written [[acls]] in TOML", content)
@@ -139,6 +160,8 @@ def _read_section(state: DesiredState, section: str, content: object, mistakes: 
             name = f"acls entry {number}" + (f" ({principal[:80]})" if isinstance(principal, str) else "")
             with mistakes.within(name):
                 state.acls |= dict.fromkeys(_acls(value), name)
+            if len(state.acls) > MAX_ACLS:
+                raise UsageError(_TOO_MANY_ACLS)
     else:
         for name, value in table(content, "the section").items():
             with mistakes.within(entry_name(section, name)):
@@ -155,14 +178,14 @@ def _entry(name: str, value: object, keys: tuple[str, ...]) -> dict[str, Any]:
 def _read_topic(state: DesiredState, name: str, value: object) -> None:
     check_changeable(check_topic_name(name))
     for key, _ in _flatten(table(value, "the entry"), ()):
-        if key in TOPIC_CONFIG_KEYS:
+        if key in TOPIC_CONFIG_KEYS or key in KAFKA_ONLY_KEYS:
             raise UsageError(f"the setting {key} belongs in the topic's configs table")
     entry = _entry(name, value, _TOPIC_KEYS)
     partitions, factor = (
-        integer(entry[key], key, 1, high) if key in entry else 0
+        0 if entry.get(key, -1) in (-1, "-1") else integer(entry[key], key, 1, high)  # -1 is Kafka's "default"
         for key, high in (("partitions", MAX_PARTITIONS_PER_TOPIC), ("replication_factor", MAX_BROKERS))
     )
-    state.topics[name] = TopicEntry(partitions, factor, _configs(entry.get("configs")))
+    state.topics[name] = TopicEntry(partitions, factor, _configs(state, entry.get("configs"), {}))
 
 
 def _read_user(state: DesiredState, name: str, value: object) -> None:
@@ -198,12 +221,17 @@ _READERS: Mapping[str, Callable[[DesiredState, str, object], None]] = {
 }
 
 
-def _configs(value: object) -> dict[str, str]:
+def _configs(state: DesiredState, value: object, synonyms: Mapping[str, str]) -> dict[str, str]:
     configs: dict[str, str] = {}
-    for key, item in _flatten(table(value, "configs"), ()):
+    for name, item in _flatten(table(value, "configs"), ()):
+        key = synonyms.get(name, name)
         if key in configs:
             raise UsageError(f"{key[:100]} is set twice")
         configs[key] = ",".join(_text(part, key) for part in item) if isinstance(item, list) else _text(item, key)
+    configs, kafka_only = split_kafka_only(configs)
+    for key in kafka_only:
+        if (warning := f"{key} is a Kafka-only setting, which apply checks but does not store") not in state.warnings:
+            state.warnings.append(warning)
     return normalize_config(configs)
 
 
@@ -229,7 +257,7 @@ def _acls(value: object) -> list[Acl]:
     entry = {key: item for key, item in table(value, "the entry", _ACL_KEYS).items() if item is not None}
     if not isinstance(principal := entry.get("principal"), str):
         raise UsageError('principal is required, such as "User:alice"')
-    operations = [operation.lower() for operation in _names(entry, "operations")]
+    operations = sorted({_OPERATION_NAMES.get(name.lower(), name) for name in _names(entry, "operations")})
     if not operations:
         raise UsageError('operations is required, such as ["read"]')
     for operation in operations:
@@ -252,10 +280,14 @@ def _acls(value: object) -> list[Acl]:
 
 def _names(entry: Mapping[str, Any], key: str) -> list[str]:
     value = entry.get(key, [])
+    if isinstance(value, str) and "," in value:
+        raise UsageError(f'{key} has a comma; write a list, such as ["a", "b"], or ["a,b"] for one name with a comma')
     names = value if isinstance(value, list) else [value]
     for name in names:
         if not isinstance(name, str) or not name.isprintable():
             raise UsageError(f"{key} must be a list of names in quotes")
+    if len(names := list(dict.fromkeys(names))) > MAX_ACLS:
+        raise UsageError(_TOO_MANY_ACLS)
     return names
 
 

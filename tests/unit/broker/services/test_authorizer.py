@@ -27,6 +27,7 @@ from flyq.model.messages import history as h
 from flyq.model.messages import index as i
 from flyq.model.messages import log as lm
 from flyq.model.messages import lookup as lk
+from flyq.model.messages import managed as mg
 from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
@@ -110,6 +111,8 @@ CASES: dict[Api, Case] = {
     apis.RESTORE_TOPIC: Case(bk.RestoreTopicRequest(m.NewTopic("orders"), "0" * 16), (EVERYTHING,)),
     apis.RESTORE_RECORDS: Case(bk.RestoreRecordsRequest(ORDERS, 0), (EVERYTHING,)),
     apis.RECORD_BACKUP: Case(bk.RecordBackupRequest("0" * 16), (EVERYTHING,)),
+    apis.DESCRIBE_MANAGED: Case(mg.DescribeManagedRequest(), (EVERYTHING,)),
+    apis.ALTER_MANAGED: Case(mg.AlterManagedRequest(), (EVERYTHING,)),
     apis.FREEZE_TOPIC: Case(bk.FreezeTopicRequest(ORDERS), (EVERYTHING,)),
     apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
+from msgspec.structs import replace
 
 from flyq.cli.admin.apply.diff import Plan, make_plan
-from flyq.cli.admin.apply.file import Mistakes, parse_state
+from flyq.cli.admin.apply.file import SECTIONS, Mistakes, parse_state, state_document
+from flyq.cli.admin.apply.managed import Managed
+from flyq.cli.admin.apply.totals import check_totals
 from flyq.model.errors import UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange
@@ -32,7 +37,10 @@ CLUSTER = ClusterMetadata(
 
 def plan(text: str, *prune: str) -> Plan:
     mistakes = Mistakes()
-    result = make_plan(parse_state(text.encode(), "f"), CLUSTER, {}, "User:admin", prune, mistakes)
+    result = make_plan(
+        parse_state(text.encode(), "f"), CLUSTER, {}, "User:admin", prune, (), mistakes, prune_unmanaged=True
+    )
+    check_totals(result, CLUSTER, mistakes)
     mistakes.check()
     return result
 
@@ -107,3 +115,54 @@ def test_warnings(text: str, prune: str, warning: str | None) -> None:
 def test_refusals(text: str, prune: str, message: str) -> None:
     with pytest.raises(UsageError, match=message):
         plan(text, *prune.split())
+
+
+def managed_plan(text: str, cluster: ClusterMetadata, stored: set[bytes], ann_created: int = 1) -> Plan:
+    managed, desired = Managed(cluster, {"ann": ann_created}, stored), parse_state(text.encode(), "f")
+    return make_plan(desired, cluster, {}, "User:admin", desired.sections, managed, Mistakes())
+
+
+def keys_of(cluster: ClusterMetadata) -> set[bytes]:
+    exported = parse_state(json.dumps(state_document(cluster)).encode(), "f")
+    return set(Managed(cluster, {"ann": 1}, set()).missing_keys(exported))
+
+
+def test_only_managed_entries_are_pruned() -> None:
+    result = managed_plan(EMPTY, CLUSTER, set())
+    assert result.changes == []
+    assert tuple(warning.partition(":")[0] for warning in result.warnings) == SECTIONS
+    assert managed_plan(EMPTY, CLUSTER, keys_of(CLUSTER)) == plan(EMPTY, *SECTIONS)
+
+
+def test_an_entry_that_was_replaced_is_not_managed() -> None:
+    cluster = replace(CLUSTER, configs={"retention.ms": "5"}, topics=[ExportedTopic("events", 9, 0, 1, 3, {})])
+    result = managed_plan(EMPTY, cluster, keys_of(CLUSTER), ann_created=2)
+    assert [change.kind for change in result.changes] == ["acl", "quota"]
+    assert len(Managed(cluster, {"ann": 2}, keys_of(CLUSTER)).stale_keys()) == 5
+
+
+@pytest.mark.parametrize(
+    "setting", [{"retention.ms": "31536000000"}, {"cleanup.policy": "compact"}, {"retention.strategy": "none"}]
+)
+def test_an_omitted_setting_that_keeps_records_is_reset_only_if_managed(setting: dict[str, str]) -> None:
+    cluster = ClusterMetadata("c", topics=[ExportedTopic("t", 1, 0, 1, 1, setting | {"retention.bytes": "9"})])
+    result = managed_plan("[topics.t]", cluster, set())
+    assert result.altered_topics["t"].configs == ({}, ["retention.bytes"])
+    assert [warning.partition("=")[0] for warning in result.warnings] == [f"topic t keeps {min(setting)}"]
+    assert min(setting) in managed_plan("[topics.t]", cluster, keys_of(cluster)).altered_topics["t"].configs.remove
+
+
+@pytest.mark.parametrize(
+    ("room", "document"),
+    [
+        (9, lambda names: {"topics": {name: {"partitions": 10_000} for name in names}}),
+        (9_998, lambda names: {"users": dict.fromkeys(names)}),
+        (9_998, lambda names: {"acls": [{"principal": "User:*", "operations": "read", "topics": names}]}),
+        (9_999, lambda names: {"quotas": {f"User:{name}": {"groups": 1} for name in names}}),
+    ],
+)
+def test_totals_include_what_the_cluster_has(room: int, document) -> None:
+    names = [f"n{number}" for number in range(room)]
+    assert len(plan(json.dumps(document(names))).changes) == room
+    with pytest.raises(UsageError, match="the cluster would have 10"):
+        plan(json.dumps(document([*names, "extra"])))

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import astuple
 
 from flyq.cli.admin.apply.file import TopicEntry, parse_state, state_document, toml_text
+from flyq.cli.common.yaml_documents import yaml_text
 from flyq.model.errors import ConfigError, UsageError
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import AclInfo, Change, QuotaInfo, UserChange
@@ -69,7 +70,28 @@ def test_unquoted_keys_and_rendered_values(text: str) -> None:
         ('[quotas."address:10.0.0.1"]\n[quotas."address:10.0.0.1/32"]', "listed twice"),
         ('{"topics": {"t": {}, "t": {}}}', "the key 't' twice"),
         ('{"topics": ["t"]}', "topics: the section must be a table"),
-        ("topics:\n  t: {}", "not valid TOML"),
+        (ACL + 'operations = "read"\ngroups = "a, b"', "groups has a comma; write a list"),
+        ("[topics.t.configs]\nunclean.leader.election.enable = true", "only false is supported"),
+        ("[topics.t]\nreplication_factor = -2", "must be a whole number"),
+        ("topics:\n  t:\n  t:", "line 3 of f: the key 't' appears twice"),
+        ("topics:\n\tt:", "indent with spaces"),
+        ("topics: {}\n---\nusers: {}", "a second document"),
+        ("---\n# nothing", "f is empty"),
+        ("defaults:\n  retention.ms:", "retention.ms has no value"),
+        ("acls:\n- topics: [*]", "quote a value that starts with *"),
+        ("topics: &a {t: *a}", "no anchor"),
+        ("users: !secret x", "tags are not supported"),
+        ("users: 'secret", "not valid YAML"),
+        pytest.param("topics: " + "[" * 100, "nested more than", id="nesting"),
+        pytest.param(
+            "a: &0 x\n" + "".join(f"a{n}: &{n + 1} [*{n}, *{n}]\n" for n in range(60)), "1,000,000 values", id="aliases"
+        ),
+        pytest.param("a." * 30_000 + "a = 1", "dotted parts", id="key"),
+        pytest.param("[" + '"=#" . ' * 30_000 + "a]", "dotted parts", id="header"),
+        pytest.param('x = {y = """a"""", ' + "a." * 30_000 + "a = 1}", "dotted parts", id="inline"),
+        pytest.param(
+            ACL + f'operations = ["read", "write"]\ntopics = {[*map(str, range(5_100))]}', "10,000 ACLs", id="acls"
+        ),
         ("[topics.a]\nx = 1\n[users.b]\ny = 1", "2 mistake(s)"),
     ],
 )
@@ -79,7 +101,7 @@ def test_mistakes_are_named(text: str, message: str) -> None:
     assert "secret" not in raised.value.message
 
 
-@pytest.mark.parametrize("write", [toml_text, json.dumps])
+@pytest.mark.parametrize("write", [toml_text, yaml_text, json.dumps])
 def test_an_export_reads_back(write) -> None:
     acls = [
         Acl("User:a.b", Operation.READ, ResourceKind.GROUP, 'a\\x20"b\\x2a\\xff', prefix=True),
@@ -103,3 +125,30 @@ def test_an_export_reads_back(write) -> None:
     assert (set(state.acls), list(state.users)) == (set(acls), ["a.b"])
     assert state.quotas == {"User:a.b/client:x\\x20y": {"requests_per_second": 5}}
     assert parse_state(write(state_document(ClusterMetadata("empty"))).encode(), "f").sections == state.sections
+
+
+def test_yaml_with_the_spellings_of_kafka() -> None:
+    text = """# comment
+    defaults: {log.retention.ms: 6.048e+08}
+    topics:
+      no: &base
+        partitions: 010
+        replication_factor: -1
+        configs: {segment.index.bytes: 1024, unclean.leader.election.enable: false, cleanup.policy: [compact]}
+      1.10: {<<: *base, partitions: -1}
+      null:
+    acls:
+    - {principal: "User:a", operations: [DescribeConfigs, DESCRIBE_CONFIGS], groups: [007, "a,b"], deny: true}
+    """
+    state, configs = parse_state(text.encode(), "f"), {"cleanup.policy": "compact"}
+    assert state.defaults == {"retention.ms": "604800000"}
+    assert state.topics == {"no": (10, 0, configs), "1.10": (0, 0, configs), "null": (0, 0, {})}
+    assert list(map(str, state.acls)) == [f"deny User:a describe_configs on group {name}" for name in ("007", "a,b")]
+    assert len(state.warnings) == 2
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"' * 3, "'" * 3])
+def test_dots_in_strings_and_comments_are_not_limited(quote: str) -> None:
+    name = "a." * 50
+    state = parse_state(f"users.a.password_file = {quote}{name}{quote} # {name}".encode(), "f")
+    assert state.users["a"].password_file == name

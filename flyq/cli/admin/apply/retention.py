@@ -1,0 +1,51 @@
+"""Finds the changes of topic settings that can delete records. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from flyq.cli.common.output import short_seconds
+from flyq.model.topic_config import FOREVER, TopicConfig, parse_topic_config
+from flyq.model.units import format_size
+
+RETENTION_KEYS = (
+    "cleanup.policy",
+    "retention.strategy",
+    "retention.ms",
+    "retention.bytes",
+    "min.compaction.lag.ms",
+    "delete.retention.ms",
+)
+"""The settings that decide which records a topic keeps."""
+
+
+def protective_settings(candidates: Mapping[str, str], base: Mapping[str, str]) -> dict[str, str]:
+    """Return those of `candidates` that cannot be reset to `base` without deleting records."""
+    for key in candidates:
+        others = {other: value for other, value in candidates.items() if other != key}
+        if not any(losses({**base, **candidates}, {**base, **others})):
+            return protective_settings(others, base)
+    return dict(candidates)
+
+
+def losses(before: Mapping[str, str], after: Mapping[str, str]) -> Iterator[str]:
+    """Describe the records that the new configuration deletes and the old one kept."""
+    old, new = parse_topic_config(before), parse_topic_config(after)
+    if new.expiry_ms is not None and (old.expiry_ms is None or new.expiry_ms < old.expiry_ms):
+        yield f"shorter retention can delete records older than {short_seconds(new.expiry_ms / 1000)}"
+    old_size, new_size = _size_limit(old), _size_limit(new)
+    if new_size is not None and (old_size is None or new_size < old_size):
+        yield f"a lower retention size can delete records beyond {format_size(new_size)} per partition"
+    if new.deletes and new.retention_strategy not in (old.retention_strategy, "none"):
+        yield f"retention.strategy {new.retention_strategy} can delete records that {old.retention_strategy} kept"
+    if new.compacts and not old.compacts:
+        yield "compaction will delete all records but the latest of each key"
+    elif new.compacts and new.min_compaction_lag_ms < old.min_compaction_lag_ms:
+        yield "a shorter min.compaction.lag.ms lets compaction delete newer records"
+    if new.compacts and old.compacts and new.delete_retention_ms < old.delete_retention_ms:
+        yield "a shorter delete.retention.ms can delete tombstones that consumers have not read"
+
+
+def _size_limit(config: TopicConfig) -> int | None:
+    limited = config.deletes and config.retention_bytes != FOREVER and config.retention_strategy != "none"
+    return config.retention_bytes if limited else None
