@@ -18,7 +18,7 @@ from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.series import Series
 from flyq.broker.services.context import LogContext, ServedPartition
 from flyq.broker.services.reads.read_pacer import ReadPacer
-from flyq.broker.services.reads.visible_reads import Reader, await_read, read_visible
+from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
 from flyq.model.errors import FlyqError
@@ -200,7 +200,7 @@ class GroupLag:
             size = _SKIP_BYTES if attempt else 1
             try:
                 async with asyncio.timeout_at(self._read_deadline):
-                    result = await await_read(read_visible(self._pacer, partition, reader, offset, size, -1, -1))
+                    result = await read_visible(self._pacer, partition, reader, offset, size, partition.leader_epoch)
             except TimeoutError:
                 break
             if not len(result.data):

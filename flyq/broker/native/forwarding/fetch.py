@@ -120,12 +120,14 @@ class ForwardedFetch:
 
     async def _read_from_broker(self, broker: int, positions: list[int], bytes_per_broker: int) -> PartialResponse:
         shared, request = self._shared, self._request
+        # With any wait at all, a leader whose disk is slow responds without records instead of delaying the others.
+        read = replace(self._with_limits(min(self._message.max_wait_ms, 1), bytes_per_broker), min_bytes=1)
         if broker == shared.broker_id:
-            return await shared.run_local(replace(request, message=self._with_limits(0, bytes_per_broker)), positions)
+            return await shared.run_local(replace(request, message=read), positions)
         if shared.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES:
             busy = BrokerBusy("response memory is exhausted by slow clients; retry with backoff")
             return error_response(request.api, self._message, positions, busy)
-        message = select_partitions(self._with_limits(0, min(bytes_per_broker, READ_BYTES)), positions)
+        message = select_partitions(replace(read, max_bytes=min(bytes_per_broker, READ_BYTES)), positions)
         body = encode_forwarded(request, message, cancel_fetch_id=self._poll_ids.pop(broker, 0))
         async with shared.read_semaphore(broker):
             return await shared.run_remote(request, broker, positions, body, (), READ_TIMEOUT_SECONDS)

@@ -7,15 +7,17 @@ clients advance only by the records that they receive, and would fetch the same 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Any
+from functools import partial
 
-from flyq.broker.services.context import Read
+from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.fetch.source import FetchSource
 from flyq.broker.services.reads.converter import ConvertedRead
+from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader, await_read
 from flyq.host.filesystem import Buffer
-from flyq.model.errors import FlyqError
+from flyq.model.errors import BrokerBusy, FlyqError
 from flyq.model.limits import KIB
+from flyq.model.messages.core import NO_EPOCH
 from flyq.records.header import HEADER_SIZE, NO_PRODUCER, BatchHeader, iter_headers
 from flyq.records.isolation.visibility import MAX_SPAN, control_batch
 from flyq.records.rewriting.rewrite import emptied_batch
@@ -38,13 +40,14 @@ def has_no_records(data: Buffer) -> bool:
 
 
 async def read_to_records(
-    first: Read, read: Callable[[int, int], Read | asyncio.Future[Any]], max_bytes: int, reader: Reader
+    first: Read, source: FetchSource, partition: ServedPartition, reader: Reader, max_bytes: int
 ) -> Read:
     """Extend `first`, a read that found only empty batches, up to and including the next batch that has records.
 
     That batch is included even if it exceeds `max_bytes`; later batches are included if they fit.
-    `read` takes an offset and a size. If it fails, only empty batches are returned, and the next fetch gets the error.
+    If a read fails or is slow, only empty batches are returned, and the next fetch gets its error or its records.
     """
+    read = partial(_read, source, partition, reader)
     empty: list[BatchHeader] = []
     result, scans = first, 0
     try:
@@ -52,17 +55,29 @@ async def read_to_records(
             for _, header in iter_headers(result.data):
                 if header.record_count:
                     empty_bytes = _encoded(empty)
-                    result = await await_read(read(header.base_offset, max(max_bytes - len(empty_bytes), 0)))
+                    result = await read(header.base_offset, max(max_bytes - len(empty_bytes), 0))
                     plain_size = result.plain_size if isinstance(result, ConvertedRead) else 0
                     return ConvertedRead(b"".join((empty_bytes, result.data)), result.next_offset, plain_size)
                 _append(empty, header)
             if (scans := scans + 1) > _MAX_SCANS and not reader.kafka:
                 break
             await asyncio.sleep(0)
-            result = await await_read(read(result.next_offset, _SCAN_BYTES))
+            result = await read(result.next_offset, _SCAN_BYTES)
     except FlyqError:
         pass
     return ConvertedRead(_encoded(empty), empty[-1].next_offset, 0)
+
+
+async def _read(source: FetchSource, partition: ServedPartition, reader: Reader, offset: int, size: int) -> Read:
+    converter = source.converter
+    result = await converter.pacer.run(partial(converter.read, partition, reader, offset, size, NO_EPOCH, NO_EPOCH))
+    if isinstance(result, DiskRead):
+        if (shared := source.disk_reads.share(result, may_start=True)) is not None:
+            await asyncio.shield(shared.done_or_slow)
+        if shared is None or not shared.future.done():
+            raise BrokerBusy("the disk is slow")
+        result = await converter.pacer.run(partial(converter.finish, shared, partition, reader, offset, size))
+    return await await_read(result)
 
 
 def as_control_batch(empty: Read) -> Read:

@@ -1,8 +1,8 @@
 """Reads whole batches below the high watermark (C1) or the last stable offset (T7), forwards or backwards.
 
-A fetch of one partition with data in memory completes synchronously. Otherwise a `WaitingFetch` reads the request's
-partitions, or those of its `FetchSession` that have changed. Buffers are returned without copying, unless `Converter`
-changes their format or `read_visible` hides transaction markers and aborted batches.
+A `WaitingFetch` reads the request's partitions, or those of its `FetchSession` that have changed, and completes
+synchronously if enough records are in memory. Buffers are returned without copying, unless `Converter` changes their
+format or hides transaction markers and aborted batches.
 
 A request that uses a session need not name its partitions, so this handler calls the authorizer for them.
 """
@@ -11,14 +11,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Any, cast
+from typing import cast
 
 from msgspec.structs import replace
 
 from flyq.broker.groups.offsets_topic import topic_named
-from flyq.broker.services.context import LogContext, Read, ServedPartition
-from flyq.broker.services.fetch.empty_batches import has_no_records
-from flyq.broker.services.fetch.limits import partition_limit
+from flyq.broker.services.context import LogContext
+from flyq.broker.services.fetch.limits import FetchLimits, partition_limit
 from flyq.broker.services.fetch.scheduler import FetchScheduler
 from flyq.broker.services.fetch.session import uses_names
 from flyq.broker.services.fetch.session_cache import FetchSessionCache
@@ -33,7 +32,6 @@ from flyq.model.messages.core import (
     NEW_SESSION,
     NO_SESSION,
     NO_TOPIC_ID,
-    FetchPartition,
     FetchRequest,
     FetchResponse,
     FetchResult,
@@ -66,7 +64,7 @@ class FetchHandler:
         self._scheduler = FetchScheduler(self._loop, self._source.converter.sharing_reads)
         self._sessions = FetchSessionCache(context.metrics, lambda: context.lease_held())
         self.converter = self._source.converter
-        self.sleeping: set[WaitingFetch] = set()
+        self.sleeping = self._scheduler.waiting
 
     def stop(self) -> None:
         """Complete all sleeping fetches without records, at shutdown."""
@@ -79,7 +77,7 @@ class FetchHandler:
         Raises `FetchSessionNotFound` or `InvalidFetchSessionEpoch`.
         """
         message = request.message
-        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.response_size_limit())
+        max_bytes = _at_most(_at_most(message.max_bytes, MAX_FETCH_BYTES), self._context.response_size_limit())
         reader = Reader(message.formats, not message.read_uncommitted, type(message) is KafkaFetchRequest)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
@@ -89,51 +87,15 @@ class FetchHandler:
             if message.session_epoch > NEW_SESSION:
                 raise InvalidRequest("a backwards fetch cannot be incremental")
             return asyncio.ensure_future(_fetch_backwards(self._source, message, reader, max_bytes))
-        if len(message.partitions) == 1 and not self._lacks_memory(max_bytes):
-            return self._fetch_single_partition(message, message.partitions[0], reader, max_bytes)
         return self._start(message, SlotSet(reader, message.partitions), max_bytes)
 
-    def _lacks_memory(self, max_bytes: int) -> bool:
-        return max_bytes <= EXHAUSTED_THRESHOLD_BYTES and self._source.response_memory_exhausted()
-
-    def _start(
-        self,
-        message: FetchRequest,
-        slots: SlotSet,
-        max_bytes: int,
-        first: tuple[ServedPartition, Read | asyncio.Future[Any]] | None = None,
-    ) -> _Outcome:
-        min_bytes, wait_ms = message.min_bytes, message.max_wait_ms
-        if min_bytes > 1 or not max_bytes or wait_ms > MAX_WAIT_MS:  # `min` is slow, and rarely needed
-            min_bytes, wait_ms = min(min_bytes, max_bytes, MAX_MIN_BYTES), min(wait_ms, MAX_WAIT_MS)
-        fetch = WaitingFetch(self._loop, self._source, self._scheduler, self.sleeping, slots, min_bytes, max_bytes)
-        if first is not None:
-            return fetch.start_with(wait_ms, *first)
-        if self._lacks_memory(max_bytes):
-            return fetch.start_waiting_for_memory(wait_ms)
-        # In an incremental fetch, the session rotates its partitions, so each one eventually comes first.
-        return fetch.start(wait_ms, oversized_first=message.session_epoch <= NEW_SESSION)
-
-    def _fetch_single_partition(
-        self, message: FetchRequest, wanted: FetchPartition, reader: Reader, max_bytes: int
-    ) -> _Outcome:
-        """Fetch one partition (the hot path), falling back to `WaitingFetch` unless enough data is in memory."""
-        source = self._source
-        try:
-            partition = source.partition(wanted)
-            limit = min(max_bytes, wanted.max_bytes)
-            result = self.converter.read(
-                partition, reader, wanted.offset, limit, wanted.leader_epoch, wanted.last_epoch
-            )
-        except FlyqError as error:
-            return Reply(FetchResponse([source.error_result(wanted, error)]))
-        if not isinstance(result, asyncio.Future):
-            data = result.data
-            size = len(data)
-            if not (message.max_wait_ms and (not size or size < message.min_bytes)) and not has_no_records(data):
-                success = source.success_result(wanted, partition, reader, size, reader.aborted_in(data))
-                return Reply(FetchResponse([success]), (data,) if size else ())
-        return self._start(message, SlotSet(reader, message.partitions), max_bytes, (partition, result))
+    def _start(self, message: FetchRequest, slots: SlotSet, max_bytes: int) -> _Outcome:
+        source, wait_ms = self._source, _at_most(message.max_wait_ms, MAX_WAIT_MS)
+        min_bytes, reduced = _at_most(message.min_bytes, MAX_MIN_BYTES), max_bytes < message.max_bytes
+        limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
+        source.find_partitions(slots)
+        lacks_memory = max_bytes <= EXHAUSTED_THRESHOLD_BYTES and source.response_memory_exhausted()
+        return WaitingFetch(source, self._scheduler, slots, limits).start(wait_ms, lacks_memory)
 
     def _fetch_in_session(self, request: ServiceRequest[FetchRequest], reader: Reader, max_bytes: int) -> _Outcome:
         message, acls, now = request.message, self._context.image().security, self._loop.time()
@@ -163,6 +125,11 @@ class FetchHandler:
             except FlyqError as error:
                 denials[topic_id] = error.with_traceback(None)
         slot.error, slot.checked = denials[topic_id], True
+
+
+def _at_most(value: int, limit: int) -> int:
+    """Like `min`, which takes three times as long before Python 3.13."""
+    return value if value < limit else limit
 
 
 async def _fetch_backwards(

@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from itertools import count
 
+import msgspec
+
+from flyq.broker.services.fetch.slots import Slot
 from flyq.model.messages.core import ONE_BATCH, FetchPartition
 
 MAX_WAITING = 20_000
-"""The limit on entries in `OversizedBatches`. The oldest are dropped."""
+"""The limit on entries in `LeftOutPartitions`. The oldest are dropped."""
+
+
+class FetchLimits(msgspec.Struct, frozen=True, gc=False):
+    """The limits of one fetch, after the broker has applied its own."""
+
+    min_bytes: int
+    max_bytes: int
+    reduced: bool
+    """Whether `max_bytes` is less than the client requested."""
+    awaits_disk: bool
+    """Whether to wait for a slow disk instead of returning no records, which the client may take for the log's end."""
 
 
 def partition_limit(fetch_partition: FetchPartition, size: int) -> int:
@@ -17,11 +30,11 @@ def partition_limit(fetch_partition: FetchPartition, size: int) -> int:
     return size if fetch_partition.max_bytes == ONE_BATCH else fetch_partition.max_bytes
 
 
-class OversizedBatches:
-    """A queue of partitions whose next batch exceeds a fetch limit, and so can be sent only first in a response.
+class LeftOutPartitions:
+    """A queue of partitions whose records a response omitted, because of an oversized batch or a limit of the broker.
 
-    A fetch starts reading at the partition that has been queued longest. Otherwise an oversized batch would starve
-    behind a busy partition if the client always lists its partitions in the same order.
+    A fetch starts reading at the partition that has been queued longest. Otherwise it would starve behind a busy
+    partition if the client always lists its partitions in the same order.
     """
 
     def __init__(self) -> None:
@@ -45,11 +58,11 @@ class OversizedBatches:
         """Return the size of the batch at this fetch offset, or 0 if it is not queued or its size is unknown."""
         return self._waiting.get(_key(fetch_partition), (0, 0))[1] if self._waiting else 0
 
-    def pop_oldest(self, partitions: Iterable[FetchPartition]) -> int:
-        """Dequeue the longest-queued of `partitions`. Return its index in `partitions`, or 0 if none is queued."""
+    def pop_oldest(self, slots: list[Slot]) -> int:
+        """Dequeue the longest-queued partition of `slots`. Return its index, or 0 if none is queued."""
         if not self._waiting:
             return 0
-        keys = enumerate(map(_key, partitions))
+        keys = enumerate(_key(slot.wanted) for slot in slots)
         waiting = [(self._waiting[key], index, key) for index, key in keys if key in self._waiting]
         if not waiting:
             return 0

@@ -32,6 +32,9 @@ class Sleeper(Protocol):
     def time_out(self) -> None:
         """Respond, because the wait is over."""
 
+    def respond_empty(self) -> None:
+        """Respond now without records, discarding any that were read."""
+
 
 Deadlines: TypeAlias = dict[Sleeper, float]
 
@@ -44,7 +47,9 @@ class FetchScheduler:
     ) -> None:
         """Fetches that wake together read within the context `sharing_reads`."""
         self._sharing_reads = sharing_reads
-        self._loop = loop
+        self.loop = loop
+        self.waiting: set[Sleeper] = set()
+        """The fetches that have not responded yet."""
         self._woken: deque[Sleeper] = deque()
         self._resuming = False
         self._deadlines: dict[int, Deadlines] = {}
@@ -55,7 +60,7 @@ class FetchScheduler:
         self._woken.append(fetch)
         if not self._resuming:
             self._resuming = True
-            self._loop.call_soon(self._resume)
+            self.loop.call_soon(self._resume)
 
     def _resume(self) -> None:
         woken, read_bytes = self._woken, 0
@@ -67,11 +72,11 @@ class FetchScheduler:
             self._resuming = bool(woken)
             if woken:
                 # Yield, so that these responses reach their connections before more data is read.
-                self._loop.call_soon(self._resume)
+                self.loop.call_soon(self._resume)
 
     def set_timeout(self, fetch: Sleeper, wait_ms: int) -> Deadlines:
         """Call `fetch.time_out` after `wait_ms`. To cancel, remove the fetch from the returned mapping."""
-        deadlines, loop = self._deadlines.get(wait_ms), self._loop
+        deadlines, loop = self._deadlines.get(wait_ms), self.loop
         if deadlines is None:
             deadlines = self._deadlines[wait_ms] = {}
             loop.call_later(wait_ms / 1000, self._expire, wait_ms)
@@ -79,7 +84,7 @@ class FetchScheduler:
         return deadlines
 
     def _expire(self, wait_ms: int) -> None:
-        loop = self._loop
+        loop = self.loop
         deadlines, due = self._deadlines[wait_ms], loop.time() + _TIMER_RESOLUTION_SECONDS / 2
         expired = []
         for fetch, deadline in deadlines.items():

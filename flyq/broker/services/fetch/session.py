@@ -56,25 +56,20 @@ class FetchSession(SlotSet):
         if acls is not self._access[0] or scopes != self._access[1] or reader != self.reader:
             self._access, self.reader = (acls, scopes), reader
             for stale in slots.values():
-                stale.checked = stale.idle = False
-                changed[stale] = None
+                stale.recheck()
         for wanted in message.partitions:
             key = slot_key(wanted)
             slot = slots.get(key)
             if slot is None:
                 self._order += 1
                 slot = slots[key] = Slot(self, wanted, self._order)
+                changed[slot] = None
             else:
                 if wanted.topic_id != slot.wanted.topic_id:
                     slot.checked = False
                 if wanted.last_epoch < 0 and wanted.position_epoch < 0 and not reader.kafka:
                     slot.reported = None  # after a seek, the client needs a result that confirms its offset (C3)
-                slot.idle = _has_caught_up(slot, wanted)
-                slot.wanted, slot.next_offset, slot.served_to = wanted, wanted.offset, None
-                if slot.idle:
-                    changed.pop(slot, None)
-                    continue
-            changed[slot] = None
+                slot.move(wanted, _has_caught_up(slot, wanted))
         if self.incremental:
             for forgotten in message.forget:
                 if (slot := slots.pop(slot_key(forgotten), None)) is not None:

@@ -7,13 +7,17 @@ and will notify the slot of its next change.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Protocol
 
 from flyq.broker.services.context import ServedPartition
+from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError
 from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult
+
+_IDLE = attrgetter("idle")
 
 
 class RunningFetch(Protocol):
@@ -30,8 +34,8 @@ class Slot:
     """One partition of a fetch or a fetch session: its offset, and what the current fetch has read."""
 
     __slots__ = (
-        "aborted", "checked", "data", "error", "has_records", "idle", "next_offset", "order", "owner", "partition",
-        "reported", "scanned", "served_to", "size", "wanted",
+        "aborted", "checked", "data", "disk_read", "error", "idle", "next_offset", "order", "owner", "partition",
+        "reported", "served_to", "size", "wanted",
     )  # fmt: skip
 
     def __init__(self, owner: SlotSet, wanted: FetchPartition, order: int = 0) -> None:
@@ -45,11 +49,9 @@ class Slot:
         """The aborted transactions to list with `data`."""
         self.size = 0
         """The bytes that the current fetch has read, including dropped ones."""
-        self.has_records = False
-        self.scanned = False
-        """Whether the pending read scans past empty batches (`read_to_records`). If so, no second scan follows it."""
+        self.disk_read: DiskRead | None = None
         self.idle = False
-        """Whether the partition is unchanged since the current fetch read it."""
+        """Whether the partition is unchanged since the current fetch read it. Only this class assigns it."""
         self.error: FlyqError | None = None
         self.order = order
         """A session reads its slots in ascending order."""
@@ -75,17 +77,67 @@ class Slot:
     def changed(self) -> None:
         """See `Watcher`."""
         owner = self.owner
-        owner.changed[self] = None
-        self.idle = self.checked = False
+        self.recheck()
         if owner.fetch is None:
             self.partition = None  # an idle session must not keep a deleted partition in memory
         else:
             owner.fetch.wake()
 
+    def attach(self, partition: ServedPartition) -> None:
+        """Watch `partition`. A slot that the fetch does not read must still learn that its partition was replaced."""
+        if partition is not self.partition:
+            self.release()
+            self.partition = partition
+        partition.watchers[self] = None
+
+    def watch(self) -> None:
+        """Become idle until the partition changes or the disk read ends."""
+        assert self.partition is not None
+        self.partition.watchers[self] = None
+        self.idle = True
+
+    def recheck(self) -> None:
+        """Make the next fetch authorize and read the partition again."""
+        self.owner.changed[self] = None
+        self.idle = self.checked = False
+
+    def move(self, wanted: FetchPartition, caught_up: bool) -> None:
+        """Take a session's new request for the partition. `caught_up` means that a read would find nothing."""
+        self.wanted, self.next_offset, self.served_to, self.idle = wanted, wanted.offset, None, caught_up
+        if caught_up:
+            self.owner.changed.pop(self, None)
+        else:
+            self.owner.changed[self] = None
+
+    def unread_records(self) -> int:
+        """Return the number of offsets that the client may read and the fetch has not read."""
+        return 0 if self.partition is None else self.owner.reader.end(self.partition) - self.next_offset
+
+    def set_disk_read(self, read: DiskRead | None) -> None:
+        """Replace the read whose end wakes the fetch."""
+        if self.disk_read is not None:
+            self.disk_read.future.remove_done_callback(self._on_disk_read)
+        self.disk_read = read
+        if read is not None:
+            read.future.add_done_callback(self._on_disk_read)
+
+    def _on_disk_read(self, _: object) -> None:
+        if self.disk_read is not None and self.owner.fetch is not None:
+            self.idle = False
+            self.owner.fetch.wake()
+
+    def drop_data(self) -> None:
+        """Keep only the size of what was read, and continue reading if there are more records and room for them."""
+        if len(self.data):
+            self.data, self.aborted = b"", ()
+            if self.size < self.wanted.max_bytes and self.unread_records() > 0:
+                self.idle = False
+
     def rewind(self) -> None:
         """Discard what was read."""
-        self.next_offset, self.data, self.aborted, self.size = self.wanted.offset, b"", (), 0
-        self.has_records = self.scanned = self.idle = False
+        self.next_offset, self.data, self.aborted, self.size, self.idle = self.wanted.offset, b"", (), 0, False
+        if self.disk_read is not None:
+            self.set_disk_read(None)
 
     def release(self) -> None:
         """Stop watching the partition."""
@@ -117,6 +169,20 @@ class SlotSet:
         """Return the changed slots in the order of the response."""
         return list(self.changed)
 
+    def has_unread(self) -> bool:
+        """Return whether a slot has changed since it was read."""
+        return not all(map(_IDLE, self.changed))
+
+    def drop_data(self) -> None:
+        """See `Slot.drop_data`."""
+        for slot in self.changed:
+            slot.drop_data()
+
+    def rewind(self) -> None:
+        """Discard what was read."""
+        for slot in self.changed:
+            slot.rewind()
+
     def to_report(self) -> list[Slot]:
         """Return the slots for which `response` needs a result, in order."""
         return list(self.changed)
@@ -131,5 +197,7 @@ class SlotSet:
         for slot in self.changed:
             if slot.partition is not None:
                 slot.partition.watchers.pop(slot, None)
+            if slot.disk_read is not None:
+                slot.set_disk_read(None)
             slot.error = None  # its traceback refers to the slot
         self.changed.clear()

@@ -8,15 +8,18 @@ from msgspec.structs import asdict
 
 from flyq.broker.groups.offsets_partition import KafkaOffsetsPartition, OffsetsPartition
 from flyq.broker.services.context import LogContext, ServedPartition
-from flyq.broker.services.fetch.limits import OversizedBatches
+from flyq.broker.services.fetch.limits import LeftOutPartitions
+from flyq.broker.services.fetch.slots import SlotSet
 from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.reads.converter import Converter
+from flyq.broker.services.reads.disk_reads import DiskReads
 from flyq.broker.services.reads.divergence import check_position
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
-from flyq.model.messages.core import FetchPartition, FetchResult, KafkaFetchPartition, KafkaFetchResult
+from flyq.model.messages.core import FetchPartition, FetchResponse, FetchResult, KafkaFetchPartition, KafkaFetchResult
+from flyq.model.request import Reply
 
 _API = "fetch"
 EXHAUSTED_THRESHOLD_BYTES = 64 * KIB
@@ -31,11 +34,35 @@ class FetchSource:
         self._partitions = context.partitions
         self._metrics = context.metrics
         self.converter = Converter(lambda: context.response_size_limit())
-        self.oversized = OversizedBatches()
+        self.left_out = LeftOutPartitions()
+        self.disk_reads = DiskReads()
 
     def response_memory_exhausted(self) -> bool:
         """Return whether slow clients have exhausted response memory, so that responses must carry no records."""
         return self._context.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES
+
+    def find_partitions(self, slots: SlotSet) -> None:
+        """Give each changed slot its partition or an error."""
+        for slot in slots.changed:
+            slot.served_to = None  # this fetch may see changes and then be cancelled
+            if slot.error is None:  # otherwise authorization has failed
+                try:
+                    slot.attach(self.partition(slot.wanted))
+                except FlyqError as error:
+                    slot.error = error
+
+    def reply(self, slots: SlotSet) -> Reply[FetchResponse]:
+        """Build the reply from what the slots hold."""
+        reported, results, payload = slots.to_report(), [], []
+        for slot in reported:
+            if slot.size:  # data read before an error is valid; the next fetch reports the error
+                payload.append(slot.data)
+            elif slot.error is not None:
+                results.append(self.error_result(slot.wanted, slot.error))
+                continue
+            assert slot.partition is not None
+            results.append(self.success_result(slot.wanted, slot.partition, slots.reader, slot.size, slot.aborted))
+        return Reply(slots.response(reported, results), payload)
 
     def success_result(
         self,
@@ -47,7 +74,7 @@ class FetchSource:
     ) -> FetchResult:
         """Build the result of a successful partition read, and update the metrics. See `Reader.aborted_in`."""
         if size:
-            self.oversized.remove(fetch_partition)
+            self.left_out.remove(fetch_partition)
             self._metrics.topic(partition.topic).sent_bytes.value += size
         stable, watermark = partition.last_stable_offset, partition.high_watermark
         # Positional arguments, for speed. The first three are the error fields.

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
@@ -24,8 +24,9 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 from msgspec.structs import replace
 
 from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.reads.disk_reads import DiskRead
 from flyq.broker.services.reads.read_pacer import ReadPacer
-from flyq.broker.services.reads.visible_reads import Reader, await_read, read_visible
+from flyq.broker.services.reads.visible_reads import Reader, check_not_truncated, read_visible, visible_part
 from flyq.host import accelerator
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import BrokerBusy, CorruptLog, InvalidRequest
@@ -155,46 +156,50 @@ class Converter:
         max_bytes: int,
         leader_epoch: int,
         last_epoch: int,
-    ) -> Read | asyncio.Future[Any]:
-        """Like `read_visible`, but return only batches of the reader's formats."""
-        shared = self._shared_reads
-        if shared is None:
-            return self._read(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
-        key = partition.id, reader, offset, max_bytes, leader_epoch, last_epoch
-        if (known := shared.get(key)) is not None:
+    ) -> Read | asyncio.Future[Any] | DiskRead:
+        """Like `ServedPartition.read`, but filtered and converted for `reader`. The caller must obey `pacer`.
+
+        Returns a future if the conversion needs a thread, and a `DiskRead`, for `finish`, if the read does.
+        """
+        shared, key = self._shared_reads, (partition.id, reader, offset, max_bytes, leader_epoch, last_epoch)
+        if shared is not None and (known := shared.get(key)) is not None:
             return known
-        result = self._read(partition, reader, offset, max_bytes, leader_epoch, last_epoch)
-        # A stale empty read would make a fetch sleep although there are records. An oversized one may be discarded.
-        if not isinstance(result, asyncio.Future) and 0 < len(result.data) <= max_bytes:
+        stored = partition.read(offset, max_bytes, leader_epoch, last_epoch, reader.committed)
+        if isinstance(stored, asyncio.Future):
+            return DiskRead(stored, partition, reader, offset, max_bytes)
+        if not len(stored.data):  # if this were shared, a fetch could sleep although there are records
+            return stored
+        visible = visible_part(self.pacer, stored, partition.log, reader, max_bytes)
+        result = self._convert(visible, partition, reader, offset, max_bytes)
+        # An oversized read is not shared, because it may be discarded.
+        if shared is not None and not isinstance(result, asyncio.Future) and 0 < len(result.data) <= max_bytes:
             self._shared_bytes += len(result.data)
             if self._shared_bytes <= _MAX_SHARED_BYTES or not shared:
                 shared[key] = result
         return result
 
-    def _read(
-        self,
-        partition: ServedPartition,
-        reader: Reader,
-        offset: int,
-        max_bytes: int,
-        leader_epoch: int,
-        last_epoch: int,
+    def finish(
+        self, read: DiskRead, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
     ) -> Read | asyncio.Future[Any]:
-        formats = reader.formats
-        result = read_visible(self.pacer, partition, reader, offset, max_bytes, leader_epoch, last_epoch)
-        if not isinstance(result, asyncio.Future):
-            if not needs_conversion(result.data, formats):
-                return result
-            if self._fits_inline(result.data):
-                converted = budget.attempt(
-                    partial(self._convert_forwards, partition.id, formats, offset, result.data, max_bytes)
-                )
-                if not isinstance(converted, budget.BudgetLock):
-                    return converted
+        """Filter and convert a disk read that has ended, or raise its error."""
+        stored = read.result(max_bytes)
+        check_not_truncated(partition, read.leader_epoch)
+        visible = visible_part(self.pacer, stored, read.log, reader, max_bytes)
+        return self._convert(visible, partition, reader, offset, max_bytes)
+
+    def _convert(
+        self, read: Read, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int
+    ) -> Read | asyncio.Future[Any]:
+        if not needs_conversion(read.data, reader.formats):
+            return read
+        work = partial(self._convert_forwards, partition.id, reader.formats, offset)
+        if self._fits_inline(read.data):
+            converted = budget.attempt(partial(work, read.data, max_bytes))
+            if not isinstance(converted, budget.BudgetLock):
+                return converted
         size = min(max_bytes, RESPONSE_BYTES)
-        reread = partial(read_visible, self.pacer, partition, reader, offset, size, leader_epoch, last_epoch)
-        work = partial(self._convert_forwards, partition.id, formats, offset)
-        return asyncio.create_task(self._read_and_convert(result, reread, work, formats, max_bytes))
+        reread = partial(read_visible, self.pacer, partition, reader, offset, size, partition.leader_epoch)
+        return asyncio.create_task(self._convert_in_thread(read, reread, work, max_bytes))
 
     async def backwards(
         self, partition: PartitionId, buffers: list[Buffer], before: int, max_bytes: int, formats: tuple[int, ...]
@@ -246,32 +251,28 @@ class Converter:
     def _reset_inline_cost(self) -> None:
         self._inline_cost = 0
 
-    async def _read_and_convert(
+    async def _convert_in_thread(
         self,
-        result: Read | asyncio.Future[Any] | None,
-        reread: Callable[[], Read | asyncio.Future[Any]],
+        read: Read | None,
+        reread: Callable[[], Awaitable[Read]],
         work: Callable[[Buffer, int], Read],
-        formats: tuple[int, ...],
         max_bytes: int,
     ) -> Read:
-        read: Read | None = await result if isinstance(result, asyncio.Future) else result
-        if read is not None and not needs_conversion(read.data, formats):
-            return read
         # Free the data while waiting for a job slot. It is read again afterwards.
         if self.is_busy:
-            read = result = None
+            read = None
         async with self._jobs:
             if read is None:
-                read = await await_read(reread())
+                read = await reread()
             if not len(read.data):
                 return read
             converted = await self._run(partial(work, read.data, min(max_bytes, self._response_size_limit())))
         if not isinstance(converted, budget.BudgetLock):
             return converted
-        read = result = None
+        read = None
         # A large job takes no slot of `_jobs`, so that other conversions can continue.
         async with self._large_job_lock:
-            read = await await_read(reread())
+            read = await reread()
             if not len(read.data):
                 return read
             return await _run_large(partial(work, read.data, min(max_bytes, self._response_size_limit())))

@@ -9,6 +9,7 @@ from typing import TypeVar
 
 BATCHES_PER_ITERATION = 512
 """No further read starts in an event loop iteration that has read this many batches."""
+_BYTES_PER_BATCH = 2048
 
 _T = TypeVar("_T")
 
@@ -33,6 +34,15 @@ class ReadPacer:
         if self._batches >= BATCHES_PER_ITERATION and not self.exhausted:
             self.exhausted = True
             asyncio.get_running_loop().call_soon(self._next_iteration)
+
+    def charge_bytes(self, size: int) -> None:
+        """Count the bytes of a deferred read, so that responses are sent before more readers take memory."""
+        self.charge(size // _BYTES_PER_BATCH)
+
+    @property
+    def queued(self) -> int:
+        """The number of waiting readers."""
+        return len(self._waiting)
 
     def defer(self, resume: Callable[[], None]) -> None:
         """Call `resume` when it may read. Use this only while `exhausted` is set."""

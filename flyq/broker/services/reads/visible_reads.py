@@ -7,8 +7,7 @@ transaction in between, the read fails with `NotReady`, which every client retri
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Any, cast
 
 import msgspec
@@ -18,6 +17,7 @@ from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import NotReady
 from flyq.model.limits import MAX_READ_BATCHES
+from flyq.model.messages.core import NO_EPOCH
 from flyq.records.header import ALL_FORMATS, MAGIC, MAGIC_KAFKA, count_batches
 from flyq.records.isolation.visibility import Visible, aborted_transactions, with_control_batches, with_holes
 from flyq.storage.log.log import Log
@@ -42,47 +42,16 @@ class Reader(msgspec.Struct, frozen=True, gc=False):
         return aborted_transactions(data) if self.kafka and self.committed else ()
 
 
-def read_visible(
-    pacer: ReadPacer,
-    partition: ServedPartition,
-    reader: Reader,
-    offset: int,
-    max_bytes: int,
-    leader_epoch: int,
-    last_epoch: int,
-) -> Read | asyncio.Future[Any]:
-    """Like `ServedPartition.read`, but filtered for `reader`. Also returns a future if `pacer` delays the read."""
-    if pacer.exhausted and offset < reader.end(partition):
-        read = partial(read_visible, pacer, partition, reader, offset, max_bytes, leader_epoch, last_epoch)
-        return asyncio.ensure_future(_read_later(pacer, read))
-    result = partition.read(offset, max_bytes, leader_epoch, last_epoch, reader.committed)
-    log = partition.log
-    if not isinstance(result, asyncio.Future):
-        return _filtered(pacer, result, log, reader, max_bytes)
-    return asyncio.ensure_future(
-        _filter_when_read(pacer, result, partition, log, partition.leader_epoch, reader, max_bytes)
-    )
-
-
-async def _read_later(pacer: ReadPacer, read: Callable[[], Read | asyncio.Future[Any]]) -> Read:
-    return await await_read(await pacer.run(read))
-
-
-async def _filter_when_read(
-    pacer: ReadPacer,
-    result: asyncio.Future[Any],
-    partition: ServedPartition,
-    log: Log,
-    epoch: int,
-    reader: Reader,
-    max_bytes: int,
+async def read_visible(
+    pacer: ReadPacer, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int, epoch: int
 ) -> Read:
-    read = await await_read(result)
+    """Like `ServedPartition.read`, but filtered for `reader`. The partition must stay in leader epoch `epoch`."""
+    log = partition.log
+    read = await await_read(partition.read(offset, max_bytes, NO_EPOCH, NO_EPOCH, reader.committed))
 
     def filter_read() -> Read:
-        if log.has_transactions:
-            check_not_truncated(partition, epoch)
-        return _filtered(pacer, read, log, reader, max_bytes)
+        check_not_truncated(partition, epoch)
+        return visible_part(pacer, read, log, reader, max_bytes)
 
     return await pacer.run(filter_read)
 
@@ -117,7 +86,8 @@ async def await_read(result: Read | asyncio.Future[Any]) -> Read:
     return cast(Read, await result) if isinstance(result, asyncio.Future) else result
 
 
-def _filtered(pacer: ReadPacer, read: Read, log: Log, reader: Reader, max_bytes: int) -> Read:
+def visible_part(pacer: ReadPacer, read: Read, log: Log, reader: Reader, max_bytes: int) -> Read:
+    """Filter a read for `reader`, and charge its batches to `pacer`."""
     if not len(read.data):
         return read
     pacer.charge(count_batches(read.data, MAX_READ_BATCHES)[0])

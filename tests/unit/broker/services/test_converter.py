@@ -186,3 +186,16 @@ def test_the_cache_holds_a_limited_number_of_small_batches(monkeypatch: pytest.M
 
     oldest, _, newest = map(parts, batches)
     assert parts(batches[2]) is newest and parts(batches[0]) is not oldest
+
+
+async def test_a_quiet_partition_is_served_behind_one_that_uses_up_the_conversions(handler, make_partition):
+    make_partition(1, 0).append(*[batch(offset, MIB, "zstd") for offset in range(9)])
+    make_partition(1, 1).append(batch(0, codec="zstd"))
+    assert all(result.size for result in (await fetch(handler, 2)).message.partitions)
+
+
+async def test_busy_partitions_take_turns_at_conversion(handler, make_partition):
+    for number in range(3):
+        make_partition(1, number).append(*[batch(offset, MIB, "zstd") for offset in range(5)])
+    replies = [(await fetch(handler, 3)).message for _ in range(3)]
+    assert [[result.partition for result in reply.partitions if result.size] for reply in replies] == [[0], [1], [2]]

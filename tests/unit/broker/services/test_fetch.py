@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from flyq.broker.services.fetch.handler import FetchHandler
+from flyq.broker.services.reads.read_pacer import BATCHES_PER_ITERATION
 from flyq.model.errors import BrokerBusy, CorruptLog, OffsetOutOfRange, UnknownTopicId
 from flyq.model.messages import core as m
 from flyq.protocol import apis
@@ -157,7 +158,7 @@ async def test_min_bytes_counts_over_wakes_and_holds_no_data(partition: Any, han
         partition.append(b"x" * 100)
         await turns()
     (sleeper,) = handler.sleeping
-    assert [slot.data for slot in sleeper._slots] == [b""]
+    assert [slot.data for slot in sleeper._slots.changed] == [b""]
     partition.append(b"x" * 100)
     reply = await future
     assert b"".join(reply.payload) == b"x" * 300
@@ -281,3 +282,24 @@ async def test_a_shared_read_hides_no_later_records(partition: Any, handler: Any
         partition.append(b"b")
         future = fetch(wanted(), min_bytes=2, max_wait_ms=60_000)
     assert (await future).payload == [b"ab"]
+
+
+async def test_fetches_that_wait_for_the_pacer_do_not_all_read_at_once(partition, handler, fetch):
+    partition.append(b"x" * 1_000_000)
+    handler.converter.pacer.charge(BATCHES_PER_ITERATION)
+    futures = [fetch(wanted(), max_wait_ms=10_000) for _ in range(20)]
+    while not all(future.done() for future in futures):
+        partition.reads.clear()
+        await asyncio.sleep(0)
+        assert len(partition.reads) <= 2
+
+
+@pytest.mark.parametrize("size", [50_000, 60_000])
+async def test_the_brokers_size_limit_starves_no_partition(world, make_partition, fetch, size):
+    world.allowance, offsets = 100_000, [0] * 5
+    for number in range(5):
+        make_partition(1, number).append(*[b"x" * size] * 20)
+    for _ in range(5):
+        reply = fetch(*[wanted(offsets[n], n) for n in range(5)])
+        offsets = [offset + r.size // size for offset, r in zip(offsets, reply.message.partitions, strict=True)]
+    assert all(offsets)

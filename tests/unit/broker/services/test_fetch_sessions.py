@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from flyq.broker.services.fetch.handler import FetchHandler
-from flyq.broker.services.fetch.limits import OversizedBatches
+from flyq.broker.services.fetch.limits import LeftOutPartitions
 from flyq.broker.services.fetch.session_cache import FetchSessionCache
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.metadata.image.image import MetadataImage
@@ -319,8 +319,8 @@ class Comparison:
             "read_uncommitted": self.uncommitted,
         }
         self.world.allowance = 64 * 1024 if self.random.random() < 0.03 else 1 << 20
-        client.handler._source.oversized = OversizedBatches()  # a full fetch would reorder its reads by this history
-        self.reference._source.oversized = OversizedBatches()
+        client.handler._source.left_out = LeftOutPartitions()  # a full fetch would reorder its reads by this history
+        self.reference._source.left_out = LeftOutPartitions()
         allowed = [wanted for wanted in self.wanted.values() if wanted.topic_id not in client.denied]
         urgent = {"max_wait_ms": 0} if len(allowed) < len(self.wanted) else {}
         expected = self.reference.fetch(ServiceRequest(client.peer, m.FetchRequest(allowed, **options | urgent)))

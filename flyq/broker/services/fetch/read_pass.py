@@ -1,0 +1,251 @@
+"""Reads the partitions of a fetch once, within its size limits. Only the first batch of a response may exceed one."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from flyq.broker.services.context import Read, ServedPartition
+from flyq.broker.services.fetch.empty_batches import as_control_batch, has_no_records, read_to_records
+from flyq.broker.services.fetch.limits import FetchLimits, partition_limit
+from flyq.broker.services.fetch.slots import Slot, SlotSet
+from flyq.broker.services.fetch.source import FetchSource
+from flyq.broker.services.reads.converter import RESPONSE_BYTES, ConvertedRead
+from flyq.broker.services.reads.disk_reads import DiskRead
+from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.model.errors import BrokerShuttingDown, FlyqError
+from flyq.model.limits import MAX_READ_BATCHES, MIB
+from flyq.model.messages.core import NO_EPOCH
+from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
+
+MAX_SLOW_READS = 2
+"""A pass that has found this many slow disk reads starts no more, and takes only records in the page cache."""
+_MAX_DISCARDED_BYTES = 4 * MIB
+"""A pass ends once it has read and discarded this many bytes of batches that exceed their partition's limit."""
+_LARGE_RESPONSE_BYTES = 2 * MIB
+"""A response of this size is sent without trying to fill the last of its room."""
+_MAX_QUEUED_BYTES = 4 * MIB
+"""A pass ends instead of queueing in the pacer if its data exceeds an equal share of this."""
+_QUIET_RECORDS, _QUIET_BYTES = 256, RESPONSE_BYTES // 8
+"""After `RESPONSE_BYTES` of conversion, partitions with so few new records may still convert so many bytes in all."""
+
+
+class ReadPass:
+    """Reads the slots that are not idle, in order, and stores the records in them. It never waits; see `run`.
+
+    Attributes:
+        total: The bytes in all slots, including those that earlier passes counted.
+        slow_reads: The number of slots that were skipped because their records are still on disk.
+        overdue: Set by the caller at the deadline. A pass that has records then starts no disk read.
+    """
+
+    __slots__ = (
+        "_converted", "_discarded", "_first", "_limits", "_pending", "_set", "_source", "_unread", "_urgent", "overdue",
+        "slow_reads", "total",
+    )  # fmt: skip
+
+    def __init__(self, source: FetchSource, slots: SlotSet, limits: FetchLimits, counted: int, rotate: bool) -> None:
+        """`rotate` starts at the partition that has been left out longest."""
+        self._source = source
+        self._set = slots
+        self._limits = limits
+        self.total = counted
+        self.slow_reads = self._converted = self._discarded = 0
+        self.overdue = False
+        self._urgent = False  # waiting would not improve the response
+        self._pending: tuple[asyncio.Future[Any], bool] | None = None  # the current slot's work, and if it is a scan
+        unread = slots.to_read()
+        first = self._first = source.left_out.pop_oldest(unread) if rotate else 0
+        self._unread = unread[first:] + unread[:first] if first else unread
+        self._unread.reverse()
+
+    def run(self) -> asyncio.Future[Any] | ReadPacer | None:
+        """Read as far as possible. Return None at the end, or else what to wait for before the next call."""
+        unread = self._unread
+        while unread:
+            slot = unread.pop()
+            if slot.error is not None:
+                self._urgent = True
+            elif not slot.idle or self._pending is not None:
+                try:
+                    blocker = self._read(slot) if self._pending is None else self._take_pending(slot)
+                except FlyqError as error:
+                    slot.error, self._urgent = error, True
+                    continue
+                if blocker is not None:
+                    unread.append(slot)
+                    return blocker
+        return None
+
+    def is_ready(self) -> bool:
+        """Return whether the fetch should respond after this pass, instead of waiting for more records."""
+        if self._urgent or not self.total:
+            return self._urgent
+        if self.total >= self._limits.min_bytes or self._converted >= RESPONSE_BYTES:
+            return True
+        read = [slot for slot in self._set.changed if slot.size]
+        full = sum(slot.size >= slot.wanted.max_bytes for slot in read)
+        return full == self._set.partition_count() or any(map(self._is_skipping, read))
+
+    def _is_skipping(self, slot: Slot) -> bool:
+        """Whether the slot may be short of `min_bytes` only because batches were hidden, or a read was capped.
+
+        The fetch must not wait in that case, or the client would skip only one read's aborted batches per
+        `max_wait_ms`. A response has one read of each partition, so reading beyond `MAX_READ_BATCHES` is wasted.
+        """
+        assert slot.partition is not None
+        capped = slot.next_offset - slot.wanted.offset >= MAX_READ_BATCHES
+        return (slot.partition.log.has_transactions or capped) and slot.unread_records() > 0
+
+    def _read(self, slot: Slot) -> asyncio.Future[Any] | ReadPacer | None:
+        wanted, partition, converter = slot.wanted, slot.partition, self._source.converter
+        assert partition is not None  # otherwise the slot has an error
+        if self.total and not self._has_room(slot):
+            return None
+        if converter.pacer.exhausted and slot.unread_records() > 0:
+            if self.total * converter.pacer.queued <= _MAX_QUEUED_BYTES:
+                return converter.pacer  # the whole pass waits, so that one turn can serve many partitions
+            self._leave_out(slot)
+            self._end()
+            return None
+        if slot.disk_read is None:
+            result = converter.read(
+                partition, self._set.reader, slot.next_offset, self._room(slot), wanted.leader_epoch,
+                NO_EPOCH if slot.size else wanted.last_epoch,
+            )  # fmt: skip
+            if not isinstance(result, DiskRead):
+                slot.watch()
+                return self._take(slot, partition, result)
+            may_start = self.slow_reads < MAX_SLOW_READS and not (self.overdue and self.total)
+            slot.set_disk_read(self._source.disk_reads.share(result, may_start))
+        return self._take_disk_read(slot, partition)
+
+    def _room(self, slot: Slot) -> int:
+        own, shared = slot.wanted.max_bytes - slot.size, self._limits.max_bytes - self.total
+        return own if 0 <= own <= shared else max(min(own, shared), 0)
+
+    def _has_room(self, slot: Slot) -> bool:
+        """Return whether to read a slot although the response already has records."""
+        if slot.size:
+            if not (room := self._room(slot)):
+                slot.watch()
+            return room > 0
+        if (
+            self._source.left_out.size(slot.wanted) > slot.wanted.max_bytes
+            or (self._converted >= RESPONSE_BYTES and slot.unread_records() > _QUIET_RECORDS)
+            # The records so far must not stay in memory while another conversion waits for a thread.
+            or (self._converted and self._source.converter.is_busy and self.total >= self._limits.min_bytes)
+        ):
+            self._leave_out(slot)
+            self._urgent = True
+            return False
+        return True
+
+    def _take_disk_read(self, slot: Slot, partition: ServedPartition) -> asyncio.Future[Any] | None:
+        read = slot.disk_read
+        if read is not None and not read.done_or_slow.done():
+            return read.done_or_slow
+        slot.watch()
+        if read is None or not read.future.done():
+            self.slow_reads += 1
+            self._leave_out(slot)
+            return None
+        slot.set_disk_read(None)
+        self._urgent |= read.slow  # dropping these records would repeat the slow read
+        try:
+            if read.future.cancelled():
+                raise BrokerShuttingDown
+            result = self._source.converter.finish(
+                read, partition, self._set.reader, slot.next_offset, self._room(slot)
+            )
+        except FlyqError:
+            self._source.disk_reads.forget(read)
+            raise
+        return self._take(slot, partition, result)
+
+    def _take_pending(self, slot: Slot) -> asyncio.Future[Any] | None:
+        assert self._pending is not None and slot.partition is not None
+        (future, scanned), self._pending = self._pending, None
+        if future.cancelled():
+            raise BrokerShuttingDown
+        return self._take(slot, slot.partition, future.result(), scanned)
+
+    def _take(
+        self, slot: Slot, partition: ServedPartition, read: Read | asyncio.Future[Any], scanned: bool = False
+    ) -> asyncio.Future[Any] | None:
+        if isinstance(read, asyncio.Future):
+            self._pending = read, scanned
+            return read
+        if not len(read.data):
+            return None
+        if not slot.size and has_no_records(read.data):
+            reader = self._set.reader
+            at_end = read.next_offset >= reader.end(partition)
+            if not at_end and not scanned:
+                scan = read_to_records(read, self._source, partition, reader, self._room(slot))
+                return self._take(slot, partition, asyncio.create_task(scan), scanned=True)
+            if at_end and reader.kafka:
+                read = as_control_batch(read)
+        self._add(slot, read)
+        return None
+
+    def _add(self, slot: Slot, read: Read) -> None:
+        size, limits = len(read.data), self._limits
+        if (self.total or self._first) and (
+            slot.size + size > partition_limit(slot.wanted, size) or self.total + size > limits.max_bytes
+        ):
+            if self.total:
+                self._discard(slot, size)
+                return
+            if self._first <= len(self._unread):
+                # This batch must be the first of the response, so the partitions before it get nothing.
+                self._leave_out(*reversed(self._unread[: self._first]))
+                del self._unread[: self._first]
+                self._urgent = True
+        if isinstance(read, ConvertedRead) and not self._count_conversion(slot, read.plain_size):
+            return
+        slot.data, slot.aborted = read.data, self._set.reader.aborted_in(read.data)
+        slot.size += size
+        slot.next_offset = read.next_offset
+        total = self.total = self.total + size + ABORTED_ENTRY_BYTES * len(slot.aborted)
+        if total >= limits.max_bytes:
+            self._end(rotate=limits.reduced)
+        elif total >= _LARGE_RESPONSE_BYTES and total + size // 2 >= limits.max_bytes and self._set.incremental:
+            self._end()  # the next partition probably has equally large batches, which would be discarded
+
+    def _count_conversion(self, slot: Slot, plain_size: int) -> bool:
+        """Return whether the response may have these converted records."""
+        if self._converted < RESPONSE_BYTES:
+            self._converted = min(self._converted + plain_size, RESPONSE_BYTES)
+        elif self._converted + plain_size <= RESPONSE_BYTES + _QUIET_BYTES:
+            self._converted += plain_size
+        else:
+            self._leave_out(slot)
+            self._end()
+            return False
+        return True
+
+    def _discard(self, slot: Slot, size: int) -> None:
+        limits, self._urgent = self._limits, True
+        if not slot.size and size > min(partition_limit(slot.wanted, size), limits.max_bytes):
+            self._source.left_out.add(slot.wanted, size)
+        elif limits.reduced:
+            self._leave_out(slot)
+        self._discarded += size
+        if self.total + size > limits.max_bytes:
+            self._end(rotate=limits.reduced)
+        elif self._discarded >= _MAX_DISCARDED_BYTES:
+            self._end()
+
+    def _end(self, rotate: bool = True) -> None:
+        """Read no further slot. As in Kafka, a client that reaches its own limit must rotate its partitions itself."""
+        if rotate:
+            self._leave_out(*reversed(self._unread))
+        self._unread.clear()
+        self._urgent = True
+
+    def _leave_out(self, *slots: Slot) -> None:
+        if not self._set.incremental:
+            for slot in slots:
+                if not slot.size and slot.unread_records() > 0:
+                    self._source.left_out.add(slot.wanted)
