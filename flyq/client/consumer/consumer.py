@@ -786,8 +786,10 @@ class Consumer(Generic[K, V]):
                 if chunk is not None:
                     self._chunk = chunk
                     return chunk
+            elif fetcher.state.retry_corrupt(state, self._loop.time()):
+                fetcher.send_fetches()
             elif state.error is not None and not fetcher.resolver.recover(state):
-                raise state.error
+                raise state.error.with_traceback(None)
 
     async def _decode(self, fetcher: Fetcher, state: PartitionState) -> Chunk | None:
         """Decode a partition's next batches. Return None if they have no records or the position has moved.

@@ -18,6 +18,8 @@ from flyq.protocol import apis
 _PARTITIONS_PER_SECOND = 500
 """Metadata is polled once a second in a cluster with up to this many partitions, and proportionally less often in a
 larger cluster."""
+_POLLS_PER_PERMISSION_CHECK = 5
+"""How often a matching topic that the client may not read is checked again."""
 
 
 class TopicDiscovery:
@@ -119,5 +121,5 @@ class TopicDiscovery:
         if code == NotAuthorized.code:
             if topic.name not in self._denied_until:
                 log.warning("topic %s matches the pattern, but this client is not authorized to read it", topic.name)
-            self._denied_until[topic.name] = now + self._max_age
+            self._denied_until[topic.name] = now + min(_POLLS_PER_PERMISSION_CHECK * self._interval, self._max_age)
         return code not in (NotAuthorized.code, UnknownTopicId.code)

@@ -34,6 +34,11 @@ FETCHES_PER_BROKER = 3
 """The maximum number of full fetches in flight to one broker. One normally covers all partitions; the others serve
 partitions that become fetchable while the first request waits for data."""
 
+REFUSED_RETRY_SECONDS = 1.0
+"""The interval between fetches of a partition that the broker refuses, for example because of an ACL."""
+CORRUPT_RETRY_SECONDS = 5.0
+"""How long a `CorruptBatch` is raised before the batch is fetched again. It may have been damaged only in transit."""
+
 _NEVER = float("inf")
 _RUN_BYTES = MIB
 """Consecutive batches are buffered together, and freed together, up to this size."""
@@ -67,6 +72,8 @@ class PartitionState:
 
     Attributes:
         error: Raised once the application has read the records before it, and again until it seeks or skips.
+        is_refused: Whether `error` is a broker's refusal. Fetching then continues, and a success clears the error.
+        refetch_at: When the batch that caused `error` is fetched again.
         last_retriable_error: The latest retriable error, until a fetch succeeds.
         skip_to: The offset at which the consumer's `skip_corrupt` resumes, or -1 if there is nothing to skip.
         reset: The pending offset lookup, if any.
@@ -90,6 +97,7 @@ class PartitionState:
         "generation",
         "high_watermark",
         "in_flight",
+        "is_refused",
         "last_epoch",
         "last_retriable_error",
         "log_start",
@@ -97,6 +105,7 @@ class PartitionState:
         "moves",
         "position_epoch",
         "ready",
+        "refetch_at",
         "reported_end",
         "reset",
         "retry_at",
@@ -138,6 +147,8 @@ class PartitionState:
         """Bytes of the first run that have been decoded."""
         self.buffered = 0
         self._error: FlyqError | None = None
+        self.is_refused = False
+        self.refetch_at = _NEVER
         self.skip_to = -1
         self.high_watermark = -1
         self.reported_end = -1
@@ -178,7 +189,7 @@ class PartitionState:
 
     @error.setter
     def error(self, error: FlyqError | None) -> None:
-        self._error = error
+        self._error, self.is_refused, self.refetch_at = error, False, _NEVER
         self._on_change(self)
 
     def move(self, offset: int) -> None:
@@ -343,7 +354,7 @@ class FetchState:
         for state in list(self.unplanned):
             if state.in_flight:
                 continue  # it keeps its place in the order until it gets data
-            if state.paused or state.buffered >= partition_limit or state.error is not None:
+            if state.paused or state.buffered >= partition_limit or (state.error is not None and not state.is_refused):
                 del self.unplanned[state]  # `_changed` adds it again when that condition ends
             elif state.fetch_from >= 0 and state.retry_at <= now:
                 view = leader(state.tp)
@@ -523,7 +534,8 @@ class FetchState:
 
     def _join_session(self, state: PartitionState, view: PartitionView) -> bool:
         """Add the partition to a session of its leader, or update it there. Return False if it needs a full fetch."""
-        if state.fetch_from < state.reported_end:
+        # Only a full fetch has a result for a partition without new records, and thus shows that a refusal has ended.
+        if state.fetch_from < state.reported_end or state.is_refused:
             return False
         key = state.topic_id, state.tp.partition
         session, old_key = self._session_of.get(state, (None, None))
@@ -555,6 +567,8 @@ class FetchState:
         state.log_start = result.log_start_offset
         state.attempts = 0
         state.last_retriable_error = None
+        if state.is_refused:
+            state.error, state.skip_to = None, -1
         start = 0
         try:
             while start < len(data):
@@ -612,18 +626,23 @@ class FetchState:
         return size
 
     def failed(self, entry: FetchEntry, error: FlyqError, now: float) -> bool:
-        """Schedule a retry, or keep a non-retriable error for the application. Return False for a stale response."""
+        """Schedule a retry, and keep a non-retriable error for the application. Return False if the entry is stale."""
         state = entry.state
         if entry.generation != state.generation:
             return False
         if error.retriable:
             self.postpone(state, error, now)
         else:
-            state.error = error
+            self.refused(state, error, now)
             if isinstance(error, CorruptLog):
                 next_readable = error.details.get("next")
                 state.skip_to = max(next_readable if type(next_readable) is int else 0, state.fetch_from + 1)
         return True
+
+    def refused(self, state: PartitionState, error: FlyqError, now: float) -> None:
+        """Make reads raise `error` until a later fetch succeeds."""
+        state.error = error
+        state.is_refused, state.retry_at = True, now + REFUSED_RETRY_SECONDS
 
     def postpone(self, state: PartitionState, error: FlyqError, now: float) -> None:
         self._changed(state)
@@ -661,7 +680,7 @@ class FetchState:
         return 0 < self._settings.prefetch_bytes - self.buffered <= freed
 
     def mark_corrupt(self, state: PartitionState, error: FlyqError, header: BatchHeader) -> None:
-        """Record that a batch cannot be decoded. The error stays until the application seeks or skips."""
+        """Record that a batch cannot be decoded. The error stays until a seek, a skip or `retry_corrupt`."""
         self._release_buffer(state)
         state.ready.clear()
         state.buffered = state.decoded = 0
@@ -669,6 +688,18 @@ class FetchState:
         state.in_flight = 0
         state.error = error
         state.skip_to = max(header.next_offset, state.position + 1)
+
+    def retry_corrupt(self, state: PartitionState, now: float) -> bool:
+        """Refetch a corrupt batch if its error has been raised for long enough, and return whether it has.
+
+        Only reads call this, so the error cannot disappear between a read and the application's `skip_corrupt`.
+        """
+        if not isinstance(state.error, CorruptBatch) or state.is_refused:
+            return False
+        state.refetch_at = min(state.refetch_at, now + CORRUPT_RETRY_SECONDS)
+        if is_due := now >= state.refetch_at:
+            self.refetch(state)
+        return is_due
 
     def skip(self, state: PartitionState) -> int:
         """Seek past the corrupt data. Return the new position, or -1 if there is nothing to skip."""

@@ -172,7 +172,7 @@ class PositionResolver:
             view = cache.topics.get(state.tp.topic)
             if view is None:
                 if state.tp.topic in cache.errors and state.error is None and not self.managed_by_group:
-                    state.error = cache.errors[state.tp.topic]
+                    self.state.refused(state, cache.errors[state.tp.topic], asyncio.get_running_loop().time())
             elif view.topic_id != state.topic_id and not self.managed_by_group:
                 state.topic_id = view.topic_id
                 state.high_watermark = -1
@@ -250,6 +250,7 @@ class PositionResolver:
                         error=type(result).__name__, **state.event_fields(),
                     )  # fmt: skip
                 state.last_retriable_error = result
-            elif state.error is None:
-                state.error = result
+            else:
+                needs_retry = True  # the cause may end, and a successful lookup clears the error
+                state.error = state.error or result
         return needs_retry

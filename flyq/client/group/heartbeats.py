@@ -219,7 +219,10 @@ class _Driver:
         if self._coordinator is None:
             self._start_lookup()
             assert self._lookup_task is not None
-            await asyncio.shield(self._lookup_task)
+            # Without a timeout, all heartbeats of a long outage would be sent together at its end.
+            done, _ = await asyncio.wait([self._lookup_task], timeout=REQUEST_TIMEOUT_SECONDS)
+            if not done:
+                raise RequestTimedOut("the group coordinator was not found in time")
         broker = self._coordinator
         if broker is None:
             raise NotAvailable("the group coordinator is unknown")

@@ -5,6 +5,9 @@ coordinator reassigns any partition. Within a member epoch the assignment only s
 
 A static member also has a lease, which is shorter than a session. Without the lease it keeps its partitions but
 delivers nothing, so that a new process with the same instance id can take them over before the session expires.
+
+A member that gives up its id repeats a leave request for it until the coordinator confirms. A new coordinator would
+otherwise reserve that id's partitions for another whole session.
 """
 
 from __future__ import annotations
@@ -43,6 +46,8 @@ BACKOFF_SECONDS = 0.3
 """The delay after a retriable error."""
 MAX_PENDING_HEARTBEATS = 16
 """How many heartbeats may await a response. Beyond it, the oldest is forgotten and its response ignored."""
+MAX_FORMER_IDS = 8
+"""How many former ids may await the confirmation that they have left. Beyond it, the oldest is left to expire."""
 _HEARTBEAT_MS_WHILE_ASSIGNING = 300
 """The heartbeat interval that a broker requests while an assignment is pending. The client uses it to infer `progress`
 if the broker is too old to report that field."""
@@ -147,6 +152,8 @@ class GroupMember:
         self._interval = RETRY_SECONDS
         self._polled_at = now
         self._leave_epoch = LEAVE
+        self._former_ids: dict[bytes, tuple[int, float]] = {}
+        """For each id that was given up: the epoch of its leave request, and when that request was last sent."""
         self._out: list[Output] = []
 
     def take(self) -> list[Output]:
@@ -217,14 +224,17 @@ class GroupMember:
     def tick(self, now: float) -> None:
         """Apply timeouts and send a due heartbeat. Call this at `next_due` and after every other input."""
         if self.state is State.MEMBER and now >= self._session_until:
-            self._drop_and_rejoin("the session timed out without a heartbeat response", now)
+            self._session_expired("the session timed out without a heartbeat response", now)
         # After max_poll_interval_ms without a poll, leave, so that the partitions are reassigned.
         if self.state is State.MEMBER and now - self._polled_at >= self._rebalance_timeout_ms / 1000:
             self._drop("the time between polls exceeded max_poll_interval_ms")
             self._leave_epoch = LEAVE
-            self._send(LEAVE, now)
+            self._give_up_id(LEAVE, now)
             self.state = State.IDLE
         if self.state not in (State.IDLE, State.LEFT) and now >= self._next_heartbeat_at:
+            for member_id, (epoch, sent) in list(self._former_ids.items()):
+                if now - sent >= RETRY_SECONDS:
+                    self._send_leave(member_id, epoch, now)
             self._send(self._request_epoch(), now)
 
     @property
@@ -245,20 +255,33 @@ class GroupMember:
         self._next_heartbeat_at = min(self._next_heartbeat_at, now)
 
     def _send(self, epoch: int, now: float) -> None:
-        self._seq += 1
+        self._queue_request(self.member_id, epoch, sorted(self.owned))
         self._sent[self._seq] = now
         if len(self._sent) > MAX_PENDING_HEARTBEATS:
             del self._sent[next(iter(self._sent))]
         self._next_heartbeat_at = now + min(self._interval, RETRY_SECONDS)
+
+    def _give_up_id(self, epoch: int, now: float) -> None:
+        """Make the current id leave the group. Its partitions must have been dropped."""
+        self._send_leave(self.member_id, epoch, now)
+        if len(self._former_ids) > MAX_FORMER_IDS:
+            del self._former_ids[next(iter(self._former_ids))]
+
+    def _send_leave(self, former_id: bytes, epoch: int, now: float) -> None:
+        self._former_ids[former_id] = epoch, now
+        self._queue_request(former_id, epoch, [])
+
+    def _queue_request(self, member_id: bytes, epoch: int, owned: list[PartitionKey]) -> None:
+        self._seq += 1
         self._out.append(
             Send(
                 GroupHeartbeatRequest(
                     self.group,
-                    self.member_id,
+                    member_id,
                     epoch,
                     self._seq,
                     self.leader_epoch,
-                    sorted(self.owned),
+                    owned,
                     list(self.topics),
                     self._rebalance_timeout_ms,
                     self._instance,
@@ -271,6 +294,8 @@ class GroupMember:
 
     def on_response(self, request: GroupHeartbeatRequest, response: GroupHeartbeatResponse, now: float) -> None:
         """Apply the response to `request`, unless its leader epoch, member epoch or `seq` is stale (O4)."""
+        if request.epoch < 0 and response.error in (0, UnknownMember.code):
+            self._former_ids.pop(request.member, None)
         sent = self._sent.pop(request.seq, None)
         if request.member != self.member_id or sent is None or self.state in (State.LEFT, State.IDLE):
             return
@@ -308,7 +333,7 @@ class GroupMember:
         if self.state is State.LEAVING:
             return
         if now >= self._session_until:
-            self._drop_and_rejoin("the heartbeat response arrived after the session timed out", now)
+            self._session_expired("the heartbeat response arrived after the session timed out", now)
             return
         if now >= self._lease_until:  # a process with the same instance id may have taken over the partitions
             self._heartbeat_now(now)
@@ -336,17 +361,19 @@ class GroupMember:
             return
         if isinstance(error, FencedMember) or (isinstance(error, NotAuthorized) and self.state is State.MEMBER):
             self._drop(error.message)
-            self._send(LEAVE, now)  # so that the group need not wait for the session to expire
+            self._give_up_id(LEAVE, now)
             self._join_as_new_member(now)
         elif isinstance(error, UnknownMember) and request.epoch != JOIN:
-            self._drop_and_rejoin(error.message, now)
+            self._drop(error.message)
+            self._join_as_new_member(now)
         if isinstance(error, UnknownMember | FencedMember):
             return
         if isinstance(error, NotCoordinator):
             self._out.append(FindCoordinator())
         if isinstance(error, _FATAL_ERRORS):
             self._out.append(Rejected(error))
-            self._next_heartbeat_at = now + 10 * RETRY_SECONDS
+            # The other rejections count towards the group's join rate, so they are retried less often.
+            self._next_heartbeat_at = now + (1 if isinstance(error, NotAuthorized) else 10) * RETRY_SECONDS
             return
         self._next_heartbeat_at = now + BACKOFF_SECONDS
 
@@ -354,9 +381,10 @@ class GroupMember:
         self._drop("the member has left the group")
         self.state = State.LEFT
 
-    def _drop_and_rejoin(self, reason: str, now: float) -> None:
-        """Drop all partitions and rejoin with a new id."""
+    def _session_expired(self, reason: str, now: float) -> None:
+        """Drop all partitions and rejoin with a new id. A static member's new id inherits them, if still reserved."""
         self._drop(reason)
+        self._give_up_id(LEAVE if self._instance is None else LEAVE_STATIC, now)
         self._join_as_new_member(now)
 
     def _drop(self, reason: str) -> None:

@@ -57,11 +57,15 @@ class Joined(NamedTuple):
 class HeartbeatFailed(NamedTuple):
     """The coordinator is unreachable or rejects the member. The member keeps retrying.
 
-    `fatal` means that retries cannot help.
+    `fatal` means that retries cannot help until the cause is removed. `Accepted` follows if it is.
     """
 
     error: FlyqError
     fatal: bool = False
+
+
+class Accepted(NamedTuple):
+    """A heartbeat has succeeded after a fatal `HeartbeatFailed`."""
 
 
 class Left(NamedTuple):
@@ -75,7 +79,9 @@ class Progress(NamedTuple):
     progress: int
 
 
-Event: TypeAlias = Progress | PartitionsAssigned | PartitionsRevoked | PartitionsLost | Joined | HeartbeatFailed | Left
+Event: TypeAlias = (
+    Progress | PartitionsAssigned | PartitionsRevoked | PartitionsLost | Joined | HeartbeatFailed | Accepted | Left
+)
 
 
 class CommitIdentity(NamedTuple):
@@ -121,6 +127,7 @@ class Membership:
         self._serials: dict[PartitionKey, int] = {}
         self._announced_member_id: bytes | None = None
         self._left = False
+        self._is_rejected = False
         self._progress: tuple[frozenset[str], int] | None = None
         self._reported_error_type: type[FlyqError] | None = None
         self._busy_since: float | None = clock()
@@ -217,9 +224,10 @@ class Membership:
     ) -> list[Send | FindCoordinator]:
         with self._lock:
             self._member.on_response(request, response, self._clock())
-            if not response.error:
-                self._reported_error_type = None
-            return self._process_outputs()
+            if response.error or request.member != self._member.member_id:
+                return self._process_outputs()
+            was_rejected, self._is_rejected, self._reported_error_type = self._is_rejected, False, None
+            return self._process_outputs([Accepted()] if was_rejected else None)
 
     def failed(self, request: GroupHeartbeatRequest, error: FlyqError) -> list[Send | FindCoordinator]:
         """Handle a heartbeat that failed or is overdue."""
@@ -231,6 +239,7 @@ class Membership:
         """Report a failed coordinator lookup. `NotAuthorized` is fatal."""
         with self._lock:
             fatal = isinstance(error, NotAuthorized)
+            self._is_rejected |= fatal
             self._process_outputs([HeartbeatFailed(error, fatal=True)] if fatal else self._failure_events(error))
 
     def _failure_events(self, error: FlyqError) -> list[Event]:
@@ -272,6 +281,7 @@ class Membership:
                 lost = {key: self._serials.pop(key) for key in out.partitions if key in self._serials}
                 new_events.append(PartitionsLost(lost, out.reason))
             elif isinstance(out, Rejected):
+                self._is_rejected = True
                 new_events.append(HeartbeatFailed(out.error, fatal=True))
             else:
                 requests.append(out)

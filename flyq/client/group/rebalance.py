@@ -22,6 +22,7 @@ from flyq.client.group.assignment import AssignedPartition, AssignmentState
 from flyq.client.group.committer import Committer
 from flyq.client.group.member import PartitionKey
 from flyq.client.group.membership import (
+    Accepted,
     Event,
     HeartbeatFailed,
     Joined,
@@ -146,13 +147,15 @@ class Rebalance:
             elif isinstance(event, Progress):
                 self._on_progress(event)
             elif isinstance(event, Joined):
-                self.joined, self.fatal_error = True, None
+                self.joined = True
                 self._emit("group_joined", f"joined as {event.member.hex()}", member=event.member.hex())
             elif isinstance(event, HeartbeatFailed):
                 self._heartbeat_failed = True
                 if event.fatal:
                     self.fatal_error = event.error
                 self._emit("group_trouble", event.error.message, error=type(event.error).__name__)
+            elif isinstance(event, Accepted):
+                self.fatal_error = None
             elif isinstance(event, Left):
                 self.left.set()
                 self._emit("group_left", "left the group")

@@ -277,7 +277,11 @@ def test_non_retriable_errors_reach_the_user() -> None:
     plan = start(fetch)
     fetch.finished(1, plan)
     fetch.failed(plan.entries[0], UnknownTopic(), 5.0)
-    assert fetch.next_ready() is state_of(fetch) and fetch.plan_fetches(99.0, leader) == {}
+    assert fetch.next_ready() is state_of(fetch) and fetch.plan_fetches(0.9, leader) == {}
+    retry = start(fetch, 99.0)
+    assert state_of(fetch).error is not None
+    respond(fetch, retry, b"")
+    assert state_of(fetch).error is None and fetch.next_ready() is None
 
 
 def test_leaderless_partitions_are_distinguished() -> None:
@@ -410,3 +414,13 @@ def test_requests_shrink_as_the_buffer_fills() -> None:
         limits.append(plan.request.max_bytes)
         respond(fetch, plan, batch(offset, 1, 6_000))
     assert limits == [10_000, (20_000 - size) // 2, (20_000 - 2 * size) // 2, 1_000]
+
+
+def test_a_batch_that_was_damaged_in_transit_is_fetched_again() -> None:
+    fetch = machine()
+    state = state_of(fetch)
+    respond(fetch, start(fetch), batch(0, 2)[:-1])
+    assert isinstance(state.error, CorruptBatch) and fetch.plan_fetches(99.0, leader) == {}
+    assert [fetch.retry_corrupt(state, now) for now in (100.0, 104.9, 105.0)] == [False, False, True]
+    respond(fetch, start(fetch, 105.0), batch(0, 2))
+    assert state.error is None and take(fetch, state).base_offset == 0

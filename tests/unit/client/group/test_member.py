@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import count
 from typing import Any
 
+import pytest
+
 from flyq.client.group.member import Assigned, FindCoordinator, GroupMember, Lost, Rejected, Revoked, Send, State
 from flyq.model.errors import FencedMember, GroupFull, LeaseExpired, NotAuthorized, NotCoordinator, UnknownMember
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
@@ -98,7 +100,8 @@ def test_o3_the_session_counts_from_the_heartbeat_send_time() -> None:
     assert not bench.member.holds_session(bench.now + 6)
     bench.now += 6
     assert not bench.member.may_deliver(A, bench.now)
-    lost, new = bench.tick()
+    lost, leave, new = bench.tick()
+    assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
     assert isinstance(lost, Lost)
     assert lost.partitions == (A,)
     assert (new.request.member, new.request.epoch, new.request.owned) == (b"m2", 0, [])
@@ -108,7 +111,8 @@ def test_o3_a_response_after_the_session_expired_is_ignored() -> None:
     bench = joined()
     request = bench.sent()
     bench.now += 11
-    assert bench.respond(request, 7, A) == []
+    [leave] = bench.respond(request, 7, A)
+    assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
     assert bench.member.member_id == b"m2"
     assert bench.member.owned == set()
 
@@ -151,7 +155,8 @@ def test_a_member_without_read_permission_releases_its_partitions() -> None:
     assert isinstance(lost, Lost) and isinstance(refused, Rejected)
     assert isinstance(refused.error, NotAuthorized)
     assert (leave.request.member, leave.request.epoch) == (b"m1", -1)
-    assert bench.tick(9) == []
+    bench.respond(leave.request, -1)
+    assert bench.tick(0.9) == []
     assert bench.sent(2).member == b"m2"
 
 
@@ -185,7 +190,7 @@ def test_max_poll_releases_all_partitions_until_the_next_poll() -> None:
     assert bench.tick(100) == []
     assert bench.member.next_due == float("inf")
     bench.member.polled(bench.now)
-    assert bench.sent().member == b"m2"
+    assert [(out.request.member, out.request.epoch) for out in bench.tick()] == [(b"m1", -1), (b"m2", 0)]
 
 
 def test_leaving_the_group() -> None:
@@ -221,3 +226,22 @@ def test_a_static_member_pauses_without_its_lease_and_keeps_its_partitions() -> 
     assert not bench.member.may_deliver(A, bench.now)
     assert bench.respond(bench.sent(), 7, A, B) == [Assigned((B,), 7)]
     assert bench.member.may_deliver(A, bench.now)
+
+
+@pytest.mark.parametrize("confirmation", [None, UnknownMember])
+@pytest.mark.parametrize("cause", ["session", "static session", "poll interval", FencedMember, NotAuthorized])
+def test_a_former_id_leaves_until_the_coordinator_confirms(cause: Any, confirmation: Any) -> None:
+    instance = b"i" if cause == "static session" else None
+    bench = joined(A, instance=instance, rebalance_timeout_ms=5_000)
+    former = bench.member.member_id
+    if isinstance(cause, str):
+        bench.tick(6 if cause == "poll interval" else 11)
+    else:
+        bench.respond(bench.sent(), 0, error=cause)
+    bench.member.polled(bench.now)
+    for error in (LeaseExpired, NotAuthorized, confirmation):
+        leave, join = (out.request for out in bench.tick(1))
+        assert (leave.member, leave.epoch, leave.owned) == (former, -2 if instance else -1, [])
+        assert join.member != former and join.epoch == 0
+        assert bench.respond(leave, leave.epoch, error=error) == []
+    assert bench.sent(1).epoch == 0

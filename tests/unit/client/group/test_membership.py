@@ -7,6 +7,7 @@ from typing import Any
 
 from flyq.client.group.member import FindCoordinator, GroupMember, Send
 from flyq.client.group.membership import (
+    Accepted,
     Event,
     HeartbeatFailed,
     Joined,
@@ -17,7 +18,7 @@ from flyq.client.group.membership import (
     PartitionsRevoked,
     Progress,
 )
-from flyq.model.errors import GroupFull, NotAvailable, RequestTimedOut, UnknownMember
+from flyq.model.errors import GroupFull, NotAuthorized, NotAvailable, RequestTimedOut, UnknownMember
 from flyq.model.messages.group import ASSIGNED, GroupHeartbeatRequest, GroupHeartbeatResponse
 
 A, B = (4, 0), (4, 1)
@@ -120,7 +121,7 @@ def test_max_poll_counts_from_the_last_call_and_waiting_is_polling() -> None:
     kicks = bench.kicks
     m.mark_busy()
     assert bench.kicks == kicks + 1
-    assert bench.sent().epoch == 0
+    assert [out.request.epoch for out in bench.step()] == [-1, 0]
     assert m.view.state.value == "joining"
 
 
@@ -160,3 +161,12 @@ def test_leaving_the_group() -> None:
     assert bench.respond(request, -1) == [Left()]
     assert bench.membership.has_left
     assert bench.step(100) == []
+
+
+def test_a_rejection_ends_without_a_rejoin() -> None:
+    bench = Bench()
+    bench.join(A)
+    bench.membership.lookup_failed(error := NotAuthorized())
+    assert bench.take_events() == [HeartbeatFailed(error, fatal=True)]
+    assert [type(event) for event in bench.respond(bench.sent(), 6, A)] == [Accepted]
+    assert bench.respond(bench.sent(3), 6, A) == []
