@@ -46,6 +46,8 @@ def expired(
     yield from _unused_groups(partition, wall_ms, retention_ms)
     tombstones_end = 0
     for tombstone in partition.tombstones:
+        if tombstone.time_ms > wall_ms:
+            continue  # written while a clock was ahead; it expires with the next tombstone
         if tombstone.time_ms >= wall_ms - tombstone_ms:
             break
         tombstones_end = tombstone.log_offset + 1

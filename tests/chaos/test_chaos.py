@@ -52,6 +52,15 @@ async def test_an_impaired_cluster_serves_reports_and_converges(tmp_path: Path) 
 
 
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
+async def test_groups_and_retention_resume_after_a_fault(tmp_path: Path) -> None:
+    kinds = ["emptied-after-clock-jump", "expired-session"]
+    plan = Plan(SEED, kinds, steps=len(kinds), limits=Limits(service=15))
+    outcome = await campaign(tmp_path / "cluster", plan, privileged=False)
+    assert not outcome.violations
+    assert sorted(outcome.faults) == kinds
+
+
+@pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_limits_only_slow_a_workload(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
     slowed = ["slowed-run-quota", "slowed-producer-quota"]

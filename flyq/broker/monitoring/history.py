@@ -82,6 +82,8 @@ class History:
             totals, now_ms, total_changes = read_totals(self._metrics), self._wall_ms(), self._events.leader_changes
             if now_ms - started_ms < SAMPLE_MS // 2:  # the timer fired early, or the clock was set back
                 started_ms = min(started_ms, now_ms)
+                while self._samples and self._samples[-1].at_ms > now_ms:
+                    self._samples.pop()  # charts would show it as the latest sample
                 continue
             self._samples.append(sample(before, totals, now_ms, now_ms - started_ms, total_changes - previous_changes))
             before, started_ms, previous_changes = totals, now_ms, total_changes

@@ -19,7 +19,7 @@ def expired_on_arrival(facts: Facts) -> Iterator[Finding]:
     # `about` holds the diagnostics that a broker reported, or None if the request failed.
     for about in (broker.about for broker in facts.brokers.values() if broker.about is not None):
         for info in about.expired:  # `last_ms` is when the latest expired batch arrived
-            if about.wall_ms - info.last_ms < RECENT_MS:
+            if abs(about.wall_ms - info.last_ms) < RECENT_MS:  # the clock may have been set back
                 records[info.topic] += info.records
     for topic, count in sorted(records.items()):
         observation = (

@@ -46,7 +46,8 @@ from flyq.records.isolation.transactions import OpenTransaction
 from flyq.storage.compaction.backlog import CompactionBacklog, backlog_of
 from flyq.storage.compaction.cleaner import CompactionAborted, CompactionPass, PassSource, PreparedSwap
 from flyq.storage.compaction.key_map import SALT_SIZE
-from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below, marks_after
+from flyq.storage.compaction.mark_ages import MarkAges
+from flyq.storage.compaction.strategy import CompactionView, compactable, expired_below
 from flyq.storage.compaction.swap import complete_swap, drop_swap_files
 from flyq.storage.files.directory_names import NEW_SUFFIX, removed_name
 from flyq.storage.files.failures import is_full, storage_error
@@ -114,6 +115,7 @@ from flyq.storage.segment.retention import (
 from flyq.storage.segment.scan import BASE_OFFSET, LAST_OFFSET_DELTA, RECORD_COUNT, Damage, Fields
 from flyq.storage.segment.sealed_index import IndexDamaged
 from flyq.storage.segment.segment import (
+    CLOCK_SKEW_MS,
     LOG_SUFFIX,
     Segment,
     ShortWrite,
@@ -172,6 +174,7 @@ class Log:
         self.producers.in_transaction = self._transactions.open
         self._fs = fs
         self._clock = clock
+        self._mark_ages = MarkAges()
         self._cache = cache
         self._trimmed_to = self._trim_declined_at = 0
         """`_trimmed_to` is the log start offset when `prepare_trim` last rewrote the oldest segment to free its deleted
@@ -401,8 +404,11 @@ class Log:
     @property
     def segments(self) -> tuple[SegmentInfo, ...]:
         """All segments, oldest first; the last one is active."""
-        now_ms = self._clock.wall_ms()
-        return tuple(segment.info_at(now_ms) for segment in self._segments.all)
+        return self._infos_at(self._segments.all, self._clock.wall_ms())
+
+    def _infos_at(self, segments: Sequence[Segment], now_ms: int) -> tuple[SegmentInfo, ...]:
+        monotonic_ms = self._now_ms()
+        return tuple(segment.info_at(now_ms, monotonic_ms) for segment in segments)
 
     @property
     def recovery_point(self) -> RecoveryPoint:
@@ -501,7 +507,7 @@ class Log:
             self._flushed = min(end, self._range.end)
 
     def _now_ms(self) -> int:
-        """Return the monotonic time in milliseconds, used for producer expiry (P4)."""
+        """Return the monotonic time in milliseconds, used for producer expiry (P4) and other ages."""
         return int(self._clock.monotonic() * 1000)
 
     def _sync_active(self, *, always: bool = False) -> None:
@@ -550,7 +556,8 @@ class Log:
             return False
         return (
             active.size + size > segment_limit(self.config)
-            or now_ms - active.first_append_ms >= self._max_segment_age_ms()
+            # After the clock was set back, the segment would not reach its maximum age in time.
+            or not -CLOCK_SKEW_MS <= now_ms - active.first_append_ms < self._max_segment_age_ms()
             or self._range.end - active.base_offset > _MAX_OFFSETS_PER_SEGMENT
         )
 
@@ -564,7 +571,7 @@ class Log:
     def roll_due(self, now_ms: int, *, disk_low: bool = False) -> bool:
         """Return whether the active segment should be rolled now, without waiting for the next append."""
         active = self._segments.active
-        info = active.info_at(now_ms)
+        info = active.info_at(now_ms, self._now_ms())
         return (
             self._roll_is_due(0, now_ms)
             or roll_for_retention(info, active.first_append_ms, self.config, now_ms)
@@ -582,7 +589,7 @@ class Log:
                 self._finish_truncation()
                 if self._roll_is_due(size, now_ms):
                     self._roll()
-                self._segments.active.last_used = now_ms
+                self._segments.active.last_used = self._now_ms()
                 self._segments.active.open_for_append()
             except OSError as error:
                 self._status.fail(error, "rolling a segment")
@@ -759,8 +766,8 @@ class Log:
             active.first_append_ms = now_ms
         if now_ms > active.last_append_ms:
             active.last_append_ms = now_ms
-        active.last_used = now_ms
         newest, offset, seen_ms = -1, base, self._now_ms()
+        active.last_used = seen_ms
         for batch_position, header in batches:
             active.index_batch(position + batch_position, offset, header.max_timestamp)
             if header.producer_id >= 0 and (not header.attributes & TRANSACTIONAL or self._fold(header, offset)):
@@ -951,6 +958,7 @@ class Log:
         """Return a new `Segment` for the part of `segment` before the batch that contains `offset`. Changes no file."""
         truncated = self._new_segment(segment.base_offset)
         truncated.first_append_ms, truncated.last_append_ms = segment.first_append_ms, segment.last_append_ms
+        truncated.last_used = segment.last_used
         if segment.index.tag == truncated.index.tag and isinstance(truncated.index, ActiveIndex):
             with contextlib.suppress(IndexDamaged):  # `restore_from_file` then rebuilds the index from the log
                 truncated.index.load(*segment.index.raw(), below=offset - segment.base_offset - 1)
@@ -1212,7 +1220,7 @@ class Log:
         with self._lock:
             self._status.check_usable()
             try:
-                return self._segments.purge(sys.maxsize if immediately else now_ms - self.config.file_delete_delay_ms)
+                return self._segments.purge(now_ms, 0 if immediately else self.config.file_delete_delay_ms)
             except OSError as error:
                 self._status.fail(error, "unlinking deleted segments")
 
@@ -1288,12 +1296,11 @@ class Log:
         """
         self._status.check_usable()
         segments, state = self._segments.all, self._state
-        found = compactable(
-            [segment.info_at(now_ms) for segment in segments], self.config, now_ms, self.last_stable_offset
-        )
+        found = compactable(self._infos_at(segments, now_ms), self.config, now_ms, self.last_stable_offset)
         dirty = [segment for segment in segments[: len(found)] if segment.next_offset > self.compacted_to]
         # Tombstones expire once they have been kept for delete.retention.ms.
-        has_expired_tombstones = bool(found) and expired_below(state.marks, self.config, now_ms) > 0
+        marks = self._mark_ages.corrected(state.marks, now_ms, self._now_ms())
+        has_expired_tombstones = bool(found) and expired_below(marks, self.config, now_ms) > 0
         since = self._first_timestamp(dirty, now_ms) if self.config.max_compaction_lag_ms != FOREVER else NO_TIMESTAMP
         return CompactionView(found, self.compacted_to, since, has_expired_tombstones)
 
@@ -1315,17 +1322,18 @@ class Log:
         """
         if not dirty:
             return NO_TIMESTAMP
+        newest_ms = dirty[0].newest_ms(now_ms, self._now_ms())
         try:
             for _, fields, _ in dirty[0].scan(dirty[0].locate(max(self.compacted_to, dirty[0].base_offset))):
                 if fields[BASE_OFFSET] + fields[LAST_OFFSET_DELTA] >= self.compacted_to and fields[RECORD_COUNT]:
                     # Use the base timestamp (field 7), or the max timestamp (8) if the first record has none.
                     first = fields[7] if fields[7] >= 0 else fields[8]
-                    return min(first, dirty[0].first_append_ms or dirty[0].newest_ms(now_ms))
+                    return min(first, newest_ms, dirty[0].first_append_ms or newest_ms)
         except (Damage, CorruptLog, FileNotFoundError):
             pass  # the next compaction pass or read reports the damage
         except OSError as error:
             self._status.raise_read_error(error)
-        return dirty[0].newest_ms(now_ms)
+        return newest_ms
 
     def begin_compaction(
         self,
@@ -1348,10 +1356,11 @@ class Log:
         """
         self._clear_pending_operation()
         segments, state, config = self._segments.all, self._state, self.config
-        found = compactable([segment.info_at(now_ms) for segment in segments], config, now_ms, self.last_stable_offset)
+        found = compactable(self._infos_at(segments, now_ms), config, now_ms, self.last_stable_offset)
         if not 0 < count <= len(found):
             raise CompactionAborted(f"only {len(found)} of the {count} selected segments can be compacted")
-        tombstones_expired_below = 0 if keep_tombstones else expired_below(state.marks, config, now_ms)
+        marks = self._mark_ages.corrected(state.marks, now_ms, self._now_ms())
+        tombstones_expired_below = 0 if keep_tombstones else expired_below(marks, config, now_ms)
         source = self._pass_source(
             segments[:count], state, tombstones_expired_below, self._protected_batches(segments[:count]), keep_free
         )
@@ -1432,6 +1441,7 @@ class Log:
             self._commit_swap(prepared)
             segments, replacement = self._segments.all, prepared.segment
             replacement.last_append_ms = max(segment.last_append_ms for segment in prepared.sources)
+            replacement.last_used = max(segment.last_used for segment in prepared.sources)
             self._segments.replace((*segments[:index], replacement, *segments[index + len(prepared.sources) :]))
             for segment in prepared.sources:
                 segment.retire()
@@ -1510,11 +1520,12 @@ class Log:
                 return
             # `marks` are (end offset, time) pairs that record when ranges were first compacted, for tombstone expiry.
             new_tombstones = compaction.last_tombstone >= (state.marks[-1][0] if state.marks else 0)
-            marks = marks_after(
+            marks = self._mark_ages.after_pass(
                 state.marks,
                 compaction.tombstones_expired_below,
                 compaction.end_offset,
                 now_ms,
+                self._now_ms(),
                 has_tombstones=new_tombstones,
             )
             state = msgspec.structs.replace(self._current_state(), compacted_to=compaction.end_offset, marks=marks)

@@ -9,7 +9,7 @@ Missing or invalid indexes are rebuilt, and interrupted truncations, resets and 
 from __future__ import annotations
 
 from collections.abc import Callable, Container
-from itertools import pairwise
+from itertools import islice, pairwise
 
 import msgspec
 
@@ -136,8 +136,8 @@ class Recovery:
             self._report.removed.append(f"leader epochs at or beyond {end}")
         self._remove_leftovers(bases)
         segments = (*sealed, active)
-        for segment in segments:
-            segment.recover_last_append_ms(self._clock.wall_ms())
+        for number, segment in enumerate(segments, 1):
+            segment.recover_last_append_ms(self._clock.wall_ms(), self._now_ms(), islice(segments, number, None))
         start = self._transactions_from(state, segments)
         transactions = self._restore_transactions(segments, epochs, start, state)
         try:

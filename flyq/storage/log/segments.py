@@ -57,10 +57,12 @@ class LogSegments:
             segment.suffix += DELETED_SUFFIX
             self.deleted.append((segment, now_ms))
 
-    def purge(self, cutoff_ms: int) -> int:
-        """Unlink segments deleted at or before `cutoff_ms` and return the bytes freed. Raises `OSError`."""
+    def purge(self, now_ms: int, delay_ms: int) -> int:
+        """Unlink segments deleted at least `delay_ms` ago and return the bytes freed. Raises `OSError`."""
+        # If the clock was set back, the delay starts again.
+        self.deleted = [(segment, min(deleted_ms, now_ms)) for segment, deleted_ms in self.deleted]
         freed = 0
-        while self.deleted and self.deleted[0][1] <= cutoff_ms:
+        while self.deleted and self.deleted[0][1] <= now_ms - delay_ms:
             segment = self.deleted[0][0]
             # Set this flag before unlinking, or a concurrent reader would mistake the missing file for corruption.
             segment.retired = True

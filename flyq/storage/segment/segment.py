@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from flyq.host.filesystem import Buffer, File, FileSystem
 from flyq.model.errors import CorruptLog
@@ -26,7 +26,7 @@ DELETED_SUFFIX = ".deleted"
 TRANSACTIONS_SUFFIX = ".txn"
 INDEX_SUFFIXES = (OFFSETS.suffix, TIMES.suffix)
 SEGMENT_SUFFIXES = (LOG_SUFFIX, *INDEX_SUFFIXES, TRANSACTIONS_SUFFIX)
-_CLOCK_SKEW_MS = 60_000
+CLOCK_SKEW_MS = 60_000
 """How far a timestamp may be ahead of the broker's clock before it counts as in the future."""
 
 
@@ -74,7 +74,7 @@ class Segment:
         self.last_append_ms = 0
         """Wall time at or after the last append, or 0 if unknown."""
         self.last_used = 0
-        """Wall time (ms) of the last use for appending. The file cache closes the least recently used files first."""
+        """Monotonic time (ms) at or after the last append. The file cache closes the least recently used first."""
         self.sealed = False
         self.retired = False
         self.index: ActiveIndex | SealedIndex
@@ -119,22 +119,28 @@ class Segment:
         """The segment's offsets, size and largest timestamp."""
         return SegmentInfo(self.base_offset, self.next_offset, self.size, self.max_timestamp, self.sealed)
 
-    def info_at(self, now_ms: int) -> SegmentInfo:
+    def info_at(self, now_ms: int, monotonic_ms: int) -> SegmentInfo:
         """Return `info` with `newest_ms` as its timestamp, for retention and compaction."""
-        return SegmentInfo(self.base_offset, self.next_offset, self.size, self.newest_ms(now_ms), self.sealed)
+        newest_ms = self.newest_ms(now_ms, monotonic_ms)
+        return SegmentInfo(self.base_offset, self.next_offset, self.size, newest_ms, self.sealed)
 
-    def newest_ms(self, now_ms: int) -> int:
+    def newest_ms(self, now_ms: int, monotonic_ms: int) -> int:
         """Return the time from which the segment's age is measured, normally its largest timestamp.
 
         While the largest timestamp is in the future, the time of the last append is used instead. Once the clock
         catches up, the timestamp applies again, because the broker's clock may have been slow at the append.
-        """
-        if self.last_append_ms and self.max_timestamp > now_ms + _CLOCK_SKEW_MS:
-            return min(self.max_timestamp, self.last_append_ms)
-        return self.max_timestamp
 
-    def recover_last_append_ms(self, now_ms: int) -> None:
-        """Set `last_append_ms` after a restart.
+        If the last append is in the future too, the clock was wrong then or is wrong now. The monotonic clock gives an
+        age that is safe in both cases.
+        """
+        if not self.last_append_ms or self.max_timestamp <= now_ms + CLOCK_SKEW_MS:
+            return self.max_timestamp
+        if self.last_append_ms <= now_ms + CLOCK_SKEW_MS:
+            return self.last_append_ms
+        return now_ms - (monotonic_ms - self.last_used)
+
+    def recover_last_append_ms(self, now_ms: int, monotonic_ms: int, later: Iterable[Segment]) -> None:
+        """Set `last_append_ms` after a restart. `later` yields the segments that follow this one.
 
         The file's modification time is used only if the largest timestamp is in the future, because copying or
         restoring the file can change the modification time. The result is not capped at `now_ms`: otherwise a broker
@@ -142,6 +148,17 @@ class Segment:
         """
         modified_ms = self._fs.file_times(self.path).modified_ms if self.max_timestamp > now_ms else 0
         self.last_append_ms = modified_ms if modified_ms > 0 else now_ms
+        self.last_used = monotonic_ms
+        if modified_ms <= now_ms + CLOCK_SKEW_MS:
+            return
+        # Use the time of a later segment, so that a restart does not reset the age. It is trusted only if the clocks of
+        # the producer and the broker agreed on it.
+        for segment in later:
+            if segment.size and segment.max_timestamp <= now_ms:
+                written_ms = self._fs.file_times(segment.path).modified_ms
+                if abs(written_ms - segment.max_timestamp) <= CLOCK_SKEW_MS:
+                    self.last_append_ms = written_ms
+                return
 
     # -- Files ----------------------------------------------------------------------------------------------
 

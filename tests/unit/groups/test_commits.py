@@ -120,3 +120,10 @@ def test_expiry_selects_old_offsets_of_empty_groups() -> None:
     assert (first.leader_epoch, first.partition, first.before_ms) == (8, 3, 500)
     assert first.entries == [(b"old", 4, 0)]
     assert [(c.entries, c.tombstones_below) for c in rest if c.entries or c.tombstones_below] == [([], 6)]
+
+
+def test_a_tombstone_from_the_future_does_not_keep_later_ones() -> None:
+    times = enumerate((10**9, 100, 10**9, 900))
+    tombstones = Tombstones([Tombstone(b"t", 4, 0, offset, time_ms) for offset, time_ms in times])
+    partition = OffsetsPartition(3, 1, 8, 7, ((1, 0),), PersistentMap(), tombstones)
+    assert [command.tombstones_below for command in expired(partition, 1_000, tombstone_ms=450)] == [2]

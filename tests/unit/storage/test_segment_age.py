@@ -19,6 +19,7 @@ from tests.support.clock import ManualClock
 from tests.unit.storage.log_helpers import IDENTITY, NOW, batch, config, new_log, put, reopen
 
 FUTURE = NOW * 1000
+YEAR = 365 * 86_400_000
 
 
 def sealed_log(root: Path, timestamp: int = FUTURE, **settings: Any) -> Log:
@@ -106,3 +107,62 @@ def test_correcting_a_slow_broker_clock_does_not_expire_new_records(tmp_path: Pa
     log.high_watermark = 1
     assert expires_after(log, NOW + skew_ms + settings.retention_ms)
     assert not log.compaction_view(NOW).segments
+
+
+def log_at(root: Path, clock: ManualClock, **settings: Any) -> Log:
+    log = Log.create(OsFileSystem(), f"{root}/orders-0", IDENTITY, config(**settings), clock)
+    log.begin_epoch(1)
+    return log
+
+
+def put_now(log: Log, clock: ManualClock, key: bytes = b"key") -> None:
+    put(log, encode_batch([clock.wall_ms()], [key], [None]), now_ms=clock.wall_ms())
+    log.high_watermark += 1
+
+
+@pytest.mark.parametrize("steps", [[-YEAR], [-YEAR, YEAR]])
+def test_retention_is_on_time_after_the_clock_is_set_back(tmp_path: Path, steps: list[int]) -> None:
+    log = log_at(tmp_path, clock := ManualClock(NOW), retention_ms=10_000)
+    put_now(log, clock)
+    assert log.roll_due(NOW - YEAR)
+    log.roll()
+    for step in steps:
+        clock.step_wall(step)
+        clock.advance(10 / len(steps))
+        assert segments_to_delete(log, clock.wall_ms()).segments == 0
+    clock.advance(1)
+    assert segments_to_delete(log, clock.wall_ms()).segments == 1
+
+
+@pytest.mark.parametrize(("modified", "ages_from"), [(NOW - 5000, NOW - 5000), (1000, NOW)])
+def test_a_later_segment_dates_one_written_with_a_fast_clock(tmp_path: Path, modified: int, ages_from: int) -> None:
+    log = sealed_log(tmp_path, NOW + YEAR)
+    put(log, batch(timestamp=NOW - 5000))
+    for path, time_ms in zip(sorted(Path(log.directory).glob("*.log")), (NOW + YEAR, modified), strict=True):
+        os.utime(path, (0, time_ms // 1000))
+    assert expires_after(reopen(log, clean=True), ages_from + 1000)
+
+
+def test_files_deleted_with_a_fast_clock_are_unlinked(tmp_path: Path) -> None:
+    log = sealed_log(tmp_path, file_delete_delay_ms=1000)
+    log.delete_segments(1)
+    assert [log.purge_deleted(NOW - YEAR + ms) > 0 for ms in (0, 999, 1000)] == [False, False, True]
+
+
+@pytest.mark.parametrize("steps", [{1: -YEAR}, {1: -YEAR, 3: YEAR}])
+def test_tombstones_expire_after_the_clock_is_set_back(tmp_path: Path, monkeypatch, steps: dict[int, int]) -> None:
+    monkeypatch.setattr("flyq.storage.compaction.strategy.MAX_MARKS", 4)
+    log = log_at(tmp_path, clock := ManualClock(NOW), cleanup_policy="compact", delete_retention_ms=8000)
+    expired = []
+    for second in range(16):
+        clock.step_wall(steps.get(second, 0))
+        put_now(log, clock, b"%d" % second)
+        log.roll()
+        count = len(log.compaction_view(clock.wall_ms()).segments)
+        compaction = log.begin_compaction(count, clock.wall_ms(), budget=1 << 20, salt=bytes(16), pace=lambda _: None)
+        compaction.build_key_map()
+        assert all(log.swap(prepared) for prepared in compaction.rewrite())
+        log.save_compaction_progress(compaction, clock.wall_ms())
+        expired.append(compaction.tombstones_expired_below)
+        clock.advance(1)
+    assert not any(expired[:8]) and any(expired)
