@@ -300,6 +300,7 @@ class Broker:
             self._config.broker.data_dir,
             self._config.log.cleanup_policy,
             self._config.limits.max_transaction_timeout_ms,
+            kafka.min_session_timeout_ms,
         )
         return KafkaBroker(core, self._config.broker.id, settings)
 

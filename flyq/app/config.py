@@ -46,11 +46,13 @@ from flyq.model.limits import (
     CONNECTION_BYTE_BUDGET,
     GIB,
     HELLO_TIMEOUT_MS,
+    MAX_CLASSIC_SESSION_MS,
     MAX_CONNECTIONS,
     MAX_OPEN_SEGMENT_FILES,
     MAX_PARTITIONS_PER_TOPIC,
     MAX_TRANSACTION_TIMEOUT_MS,
     MIB,
+    MIN_CLASSIC_SESSION_MS,
     MIN_COMPACTION_KEY_BYTES,
 )
 from flyq.model.nearest import did_you_mean
@@ -99,6 +101,7 @@ class KafkaSection(msgspec.Struct, frozen=True):
     advertise: str = ""
     auto_create_topics: bool = True
     num_partitions: int = 1
+    min_session_timeout_ms: int = MIN_CLASSIC_SESSION_MS
 
 
 class LimitsSection(msgspec.Struct, frozen=True):
@@ -251,6 +254,9 @@ KEYS: dict[str, Key] = {
     "kafka.auto_create_topics": Key(boolean, "create a missing topic when an authorized Kafka client asks for it"),
     "kafka.num_partitions": Key(
         integer(1, MAX_PARTITIONS_PER_TOPIC), "partitions of a topic that a Kafka client creates without a count"
+    ),
+    "kafka.min_session_timeout_ms": Key(
+        integer(1, MAX_CLASSIC_SESSION_MS), "lowest session.timeout.ms that a member of a classic group may request"
     ),
     "cluster.brokers": Key(
         members,

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
+from typing import Any
 
 from flyq.broker.cluster.clustered import ClusterControlPlane, ClusterParts
 from flyq.broker.cluster.control_plane import ControlPlane, ControlPlaneContext, StandaloneControlPlane
@@ -481,6 +482,12 @@ class BrokerCore:
             ),
             brokers=sorted(self.image.brokers.keys() - self.image.fenced),
         )
+
+    def log_start_offset(self, topic_id: int, partition: int) -> int:
+        """Return the log start offset of a local replica, or -1 if there is none."""
+        key: Any = topic_id, partition  # equal to a `PartitionId`, which takes longer to create than the lookup
+        found = None if self._partitions is None else self._partitions.directory.online.get(key)
+        return -1 if found is None else found.log_start_offset
 
     @property
     def image(self) -> MetadataImage:

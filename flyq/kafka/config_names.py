@@ -51,6 +51,7 @@ _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "
 """Kafka's config source for each origin of a value. `dynamic` is a value set at run time for one broker."""
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
+_TYPES |= {"group.min.session.timeout.ms": _INT, "group.max.session.timeout.ms": _INT}
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
 _UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
 """FlyQ's values for "no limit", which Kafka writes as `LONG_MAX`."""

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from flyq.kafka.connection import ConnectionCounts, KafkaConnection
-from flyq.kafka.session import KafkaBroker
+from flyq.kafka.session import BoundPort, KafkaBroker
 from flyq.model.errors import BrokerUnreachable
 from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
@@ -28,6 +28,8 @@ class KafkaListener:
         self._tasks: set[asyncio.Future[Any]] = set()
         self._connection = partial(KafkaConnection, broker, counts, self._tasks, name)
         self._registry = broker.registry
+        self._ports = broker.ports
+        self._name = name
         self._tls = tls
         self._server: asyncio.Server | TlsAcceptor | None = None
         self.port = 0
@@ -51,6 +53,7 @@ class KafkaListener:
                 f"cannot listen for Kafka clients on {host}:{port}: {error.strerror or error}; free the port or "
                 f"choose another with {self._setting}"
             ) from None
+        self._ports[self._name] = BoundPort(host, self.port, self._tls is not None)
 
     def _handshake(self) -> HandshakeOptions:
         assert self._tls is not None

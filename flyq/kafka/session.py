@@ -19,7 +19,7 @@ from flyq.kafka.served_ids import ServedIds
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
-from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS
+from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS, MIN_CLASSIC_SESSION_MS
 from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
@@ -53,6 +53,13 @@ class KafkaSettings(NamedTuple):
     data_dir: str = ""
     default_cleanup_policy: str = "delete"
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
+    min_session_timeout_ms: int = MIN_CLASSIC_SESSION_MS
+
+
+class BoundPort(NamedTuple):
+    host: str
+    port: int
+    uses_tls: bool
 
 
 class Node(NamedTuple):
@@ -70,6 +77,9 @@ class KafkaBroker:
         self.cluster_id = core.cluster_id
         self.settings = settings
         self.execute = core.execute
+        self.log_start_offset = core.log_start_offset
+        self.ports: dict[str, BoundPort] = {}
+        """The open Kafka ports, by listener name."""
         self.logins = core.logins
         self.registry = core.registry
         self.lost_brokers = LostBrokers()

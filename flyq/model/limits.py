@@ -148,6 +148,8 @@ MAX_USER_NAME = 128
 """User names appear in every ACL, log line and forwarded request."""
 MAX_ACL_PATTERN = 1_020
 """Long enough for a group id in which every byte is escaped as four characters."""
+MAX_SCRAM_SALT = 512
+"""Bytes. With the longest salts, all users still fit in one page of a metadata export."""
 MAX_USERS = 10_000
 """Every broker holds all users, tokens, ACLs and quotas in its metadata."""
 MAX_TOKENS = 10_000
@@ -178,6 +180,10 @@ MAX_TOPIC_PATTERN = 16 * KIB
 """A subscription's regular expression."""
 MAX_CLASSIC_PROTOCOLS = 32
 """Assignors that one member offers in Kafka's classic group protocol."""
+MIN_CLASSIC_SESSION_MS = 6_000
+"""The default of `kafka.min_session_timeout_ms`, and of Kafka's `group.min.session.timeout.ms`."""
+MAX_CLASSIC_SESSION_MS = 1_800_000
+"""The default of Kafka's `group.max.session.timeout.ms`."""
 MAX_CLASSIC_MEMBER_BYTES = 448 * KIB
 """Applies separately to a classic member's metadata and to its assignment. Together they fit in one command."""
 MAX_ASSIGNED_PARTITIONS = 20_000

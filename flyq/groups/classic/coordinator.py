@@ -34,7 +34,7 @@ from flyq.model.errors import (
     RebalanceInProgress,
     UnknownMember,
 )
-from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_MEMBER_ID, MIB
+from flyq.model.limits import MAX_CLASSIC_MEMBER_BYTES, MAX_CLASSIC_SESSION_MS, MAX_MEMBER_ID, MIB
 from flyq.model.messages.kafka_group import (
     ClassicHeartbeatRequest,
     JoinGroupRequest,
@@ -42,8 +42,6 @@ from flyq.model.messages.kafka_group import (
     SyncGroupRequest,
 )
 
-MIN_SESSION_MS, MAX_SESSION_MS = 6_000, 1_800_000
-"""Kafka's default bounds on a member's session timeout."""
 STORE_TIMEOUT_SECONDS = 5.0
 """A request fails if its change is not stored within this time, so that the client looks for another coordinator."""
 MAX_UNSTORED_BYTES = 32 * MIB
@@ -95,8 +93,10 @@ class ClassicCoordinator:
         self.check(request.group, moment)
         state = self._state(request.group)
         size = sum(len(metadata) for _, metadata in request.protocols)
-        if not MIN_SESSION_MS <= request.session_ms <= MAX_SESSION_MS:
-            raise InvalidSessionTimeout(f"the session timeout must be from {MIN_SESSION_MS} to {MAX_SESSION_MS} ms")
+        if not request.min_session_ms <= request.session_ms <= MAX_CLASSIC_SESSION_MS:
+            raise InvalidSessionTimeout(
+                f"the session timeout must be from {request.min_session_ms} to {MAX_CLASSIC_SESSION_MS} ms"
+            )
         if size > MAX_CLASSIC_MEMBER_BYTES:
             raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
         if state.classic is None and len(state.members):

@@ -24,7 +24,14 @@ from flyq.kafka.session import Call
 from flyq.kafka.tables import configs as t
 from flyq.model import errors as e
 from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, FOLLOWER_REPLICAS, LEADER_REPLICAS
-from flyq.model.limits import DEFAULT_REPLICATION_FACTOR, MAX_CONFIG_VALUE, MAX_TRANSACTION_TIMEOUT_MS
+from flyq.model.limits import (
+    DEFAULT_REPLICATION_FACTOR,
+    MAX_CLASSIC_SESSION_MS,
+    MAX_CONFIG_VALUE,
+    MAX_TRANSACTION_TIMEOUT_MS,
+    MIN_CLASSIC_SESSION_MS,
+)
+from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
 from flyq.model.messages import kafka_admin as ka
@@ -37,6 +44,7 @@ _SET, _DELETE, _APPEND, _SUBTRACT = range(4)
 # The defaults of some read-only broker settings. Any other value is reported with the origin "broker".
 _READ_ONLY_DEFAULTS = {
     "auto.create.topics.enable": "true",
+    "group.min.session.timeout.ms": MIN_CLASSIC_SESSION_MS,
     "num.partitions": 1,
     "transaction.max.timeout.ms": MAX_TRANSACTION_TIMEOUT_MS,
 }
@@ -94,24 +102,51 @@ async def describe(call: Call, request: t.DescribeConfigsRequest) -> t.DescribeC
 
 
 def _read_only_configs(call: Call) -> dict[str, m.ConfigValue]:
-    broker = call.broker
+    broker, listeners = call.broker, _listener_configs(call)
     values = {
+        **listeners,
         "auto.create.topics.enable": str(broker.settings.auto_create_topics).lower(),
         "broker.id": broker.broker_id,
         "default.replication.factor": min(DEFAULT_REPLICATION_FACTOR, len(broker.image.assignable_brokers)),
         "delete.topic.enable": "true",
+        "group.max.session.timeout.ms": MAX_CLASSIC_SESSION_MS,
+        "group.min.session.timeout.ms": broker.settings.min_session_timeout_ms,
         "log.dirs": broker.settings.data_dir,
         "node.id": broker.broker_id,
         "num.partitions": broker.settings.num_partitions,
         "transaction.max.timeout.ms": broker.settings.max_transaction_timeout_ms,
         "unclean.leader.election.enable": "false",
     }
-    configured = {"broker.id", "node.id", "log.dirs"} | {
+    configured = {"broker.id", "node.id", "log.dirs", *listeners} | {
         name for name in _READ_ONLY_DEFAULTS if values[name] != _READ_ONLY_DEFAULTS[name]
     }
     return {
         key: m.ConfigValue(str(value), "broker" if key in configured else "default") for key, value in values.items()
     }
+
+
+def _listener_configs(call: Call) -> dict[str, str]:
+    """Describe the Kafka ports. As is usual in Kafka, the default listener is named after its security protocol."""
+    broker = call.broker
+    state = broker.image.brokers.get(broker.broker_id)
+    bound, advertised, protocols = [], [], []
+    for listener, port in broker.ports.items():
+        protocol = ("SASL_" if broker.image.security.enabled else "") + ("SSL" if port.uses_tls else "PLAINTEXT")
+        name = listener.upper() or protocol
+        bound.append(_listener_url(name, port.host, port.port))
+        protocols.append(f"{name}:{protocol}")
+        if state is not None and (endpoint := state.endpoints.get(endpoint_name(KAFKA, listener))) is not None:
+            host = call.peer.host if broker.settings.advertise_local and not listener else endpoint.host
+            advertised.append(_listener_url(name, host, endpoint.port))
+    return {
+        "advertised.listeners": ",".join(advertised),
+        "listener.security.protocol.map": ",".join(protocols),
+        "listeners": ",".join(bound),
+    }
+
+
+def _listener_url(name: str, host: str, port: int) -> str:
+    return f"{name}://[{host}]:{port}" if ":" in host else f"{name}://{host}:{port}"
 
 
 async def replace_all(call: Call, request: t.AlterConfigsRequest) -> t.AlterConfigsResponse:

@@ -16,6 +16,7 @@ from flyq.host.filesystem import Buffer
 from flyq.kafka.api import Api, Body, Result, when_replied
 from flyq.kafka.codec import encode
 from flyq.kafka.errors import Code, Overrides, kafka_code, partition_code
+from flyq.kafka.leader_hints import LeaderHints
 from flyq.kafka.session import Call
 from flyq.kafka.tables import fetch as t
 from flyq.kafka.wire import INT32, Reader, pack_length, pack_string, partition_count
@@ -26,6 +27,8 @@ from flyq.records.header import MAGIC_KAFKA
 
 _FIRST_SESSION_VERSION = 7
 _FIRST_UUID_VERSION = 13
+_FIRST_HINT_VERSION = 16
+_LEADER_TAG = 1
 _FORMATS = (MAGIC_KAFKA,)
 _MAX_SESSION_NAME = 255
 """No topic can have a longer name. A session never stores longer names, which bounds its memory."""
@@ -171,10 +174,11 @@ def _respond(
         del out[4:]
     out += pack_length(len(topics), flexible)
     known_codes: dict[object, Code] = {}
+    hints: LeaderHints | None = None
     for topic, partitions in topics:
         out += topic if version >= _FIRST_UUID_VERSION else pack_string(topic, flexible)
         out += pack_length(len(partitions), flexible)
-        for _ in partitions:
+        for requested in partitions:
             result = next(results)
             code, size = 0, result.size
             if result.error:
@@ -189,6 +193,9 @@ def _respond(
                 del out[-8:]
             if not size:
                 out += no_records
+                if code and version >= _FIRST_HINT_VERSION:
+                    hints = hints or LeaderHints(call, _LEADER_TAG)
+                    out[-1:] = hints.partition_tags(requested.topic_id, result.partition, code)
                 continue
             if type(result) is m.KafkaFetchResult:
                 out += pack_length(len(result.aborted), flexible) + tags.join(result.aborted) + tags
@@ -201,7 +208,7 @@ def _respond(
                 size -= len(piece)
             out = bytearray(tags)
         out += tags
-    body.append(out + tags)
+    body.append(out + (tags if hints is None else hints.response_tags()))
     return body
 
 

@@ -92,6 +92,7 @@ async def join_group(call: Call, request: t.JoinGroupRequest) -> t.JoinGroupResp
         optional_bytes(request.group_instance_id),
         require_member_id=call.version >= 4,
         can_skip_assignment=call.version >= 9,
+        min_session_ms=call.broker.settings.min_session_timeout_ms,
     )
     if len(message.member) > MAX_MEMBER_ID:  # such an id came from a Kafka broker, before a migration to FlyQ
         raise UnknownMember

@@ -11,6 +11,7 @@ import msgspec
 from flyq.kafka.api import Api, Body, Result, when_replied
 from flyq.kafka.errors import Code, Overrides, kafka_code
 from flyq.kafka.handlers.transaction_common import may_use, transactional_id
+from flyq.kafka.leader_hints import LeaderHints
 from flyq.kafka.produce_request import read_produce
 from flyq.kafka.session import Call
 from flyq.kafka.tables import produce as t
@@ -23,8 +24,15 @@ from flyq.model.request import Reply
 from flyq.model.security import ResourceKind
 from flyq.records.header import MAGIC_KAFKA, check_batch
 
-_RESULT = struct.Struct(">ihqq")
-"""Partition, error code, base offset and log append time."""
+_RESULT = struct.Struct(">ihqqq")
+"""Partition, error code, base offset, log append time and log start offset."""
+_FIRST_LOG_START_VERSION = 5
+_FIRST_HINT_VERSION = 10
+_LEADER_TAG = 0
+_ERRORS_WITH_LOG_START = (
+    Code.INVALID_RECORD, Code.INVALID_TIMESTAMP, Code.INVALID_PRODUCER_EPOCH, Code.OUT_OF_ORDER_SEQUENCE_NUMBER,
+)  # fmt: skip
+"""From the log start offset, a producer can tell whether retention has removed its earlier batches."""
 _LOCAL_TIMEOUT_MS = 30_000
 """The timeout for acks=0 and acks=1. Kafka ignores the request's own timeout for those, so it may have any value."""
 _MAX_RECORD_ERROR_MESSAGES = 10
@@ -62,6 +70,7 @@ class _Write(msgspec.Struct, gc=False):
     message: str | None = None
     offset: int = -1
     append_time: int = -1
+    log_start: int = -1
     invalid_records: Sequence[int] = ()
 
 
@@ -162,6 +171,8 @@ def _respond(acks: int, topics: _Topics, writes: list[_Write], call: Call, reply
         write = writes[number]
         if result.error:
             write.code, write.message = _error_code(call, write, result), result.message
+            if write.code in _ERRORS_WITH_LOG_START:
+                write.log_start = call.broker.log_start_offset(result.topic_id, result.partition)
             if write.code in (Code.INVALID_RECORD, Code.INVALID_TIMESTAMP):
                 write.invalid_records = _invalid_records(result)
             elif result.error == e.NotAuthorized.code:
@@ -169,14 +180,21 @@ def _respond(acks: int, topics: _Topics, writes: list[_Write], call: Call, reply
                 write.message = ""
             continue
         write.offset = result.base_offset
+        write.log_start = call.broker.log_start_offset(result.topic_id, result.partition)
         if result.append_times:
             write.append_time = result.append_times[0]
         if write.stream is not None:
             call.session.batch_order.acknowledged(write.stream, write.sequence)
-    is_single = acks and len(topics) == 1 and len(topics[0][1]) == 1
+    is_single = acks and len(topics) == 1 and len(topics[0][1]) == 1 and call.version >= _FIRST_LOG_START_VERSION
     if is_single and not (write := topics[0][1][0]).code and not call.rate_quotas:
         start, end = _ONE_SUCCESS[call.version]
-        return [start + topics[0][0] + _RESULT.pack(write.partition, 0, write.offset, write.append_time) + end]
+        fields = _RESULT.pack(write.partition, 0, write.offset, write.append_time, write.log_start)
+        return [start + topics[0][0] + fields + end]
+    return _encode_response(call, acks, topics)
+
+
+def _encode_response(call: Call, acks: int, topics: _Topics) -> Body:
+    hints: LeaderHints | None = None
     flexible = call.flexible
     tags = b"\0" * flexible
     parts = [pack_length(len(topics), flexible)]
@@ -188,9 +206,13 @@ def _respond(acks: int, topics: _Topics, writes: list[_Write], call: Call, reply
             end = _SUCCESS_RESULT_SUFFIX[call.version]
             if write.message:
                 end = _result_suffix(call.version, write.message, write.invalid_records)
-            parts += _RESULT.pack(write.partition, write.code, write.offset, write.append_time), end
+            if write.code and call.version >= _FIRST_HINT_VERSION:
+                hints = hints or LeaderHints(call, _LEADER_TAG)
+                end = end[:-1] + hints.partition_tags(write.topic_id, write.partition, write.code)
+            fields = _RESULT.pack(write.partition, write.code, write.offset, write.append_time, write.log_start)
+            parts += fields if call.version >= _FIRST_LOG_START_VERSION else fields[:-8], end
         parts.append(tags)
-    parts += INT32.pack(call.throttle_ms()), tags
+    parts += INT32.pack(call.throttle_ms()), tags if hints is None else hints.response_tags()
     return [b"".join(parts)] if acks else None
 
 
@@ -207,13 +229,13 @@ def _invalid_records(result: m.ProduceResult) -> Sequence[int]:
 
 
 def _result_suffix(version: int, message: str | None, invalid_records: Sequence[int] = ()) -> bytes:
-    """Encode the end of a partition's result: the log start offset (always -1), record errors and error message."""
+    """Encode the end of a partition's result: record errors, the error message and empty tagged fields."""
     if version < 8:
-        return b"\xff" * (0 if version < 5 else 8)
+        return b""
     flexible = version >= 9
     tags = b"\0" * flexible
     text, null = pack_string(message, flexible) + tags, pack_string(None, flexible) + tags
-    parts = [b"\xff" * 8, pack_length(len(invalid_records), flexible)]
+    parts = [pack_length(len(invalid_records), flexible)]
     for position, number in enumerate(invalid_records):
         parts += INT32.pack(number), text if position < _MAX_RECORD_ERROR_MESSAGES else null
     return b"".join(parts) + text

@@ -10,7 +10,7 @@ from flyq.kafka.handlers.admin_common import CLUSTER_ERRORS, duplicates, fail, i
 from flyq.kafka.session import Call
 from flyq.kafka.tables import users as t
 from flyq.model import errors as e
-from flyq.model.limits import MAX_USER_NAME
+from flyq.model.limits import MAX_SCRAM_SALT, MAX_USER_NAME
 from flyq.model.messages import security as s
 from flyq.model.messages.kafka_admin import KafkaUserChange
 from flyq.model.security import MIN_SCRAM_ITERATIONS, SCRAM_ITERATIONS, Operation, ResourceKind, ScramHash, User
@@ -101,10 +101,10 @@ def _refusal(call: Call, item: t.Deletion | t.Upsertion) -> tuple[Code, str] | N
         return None
     if not MIN_SCRAM_ITERATIONS <= item.iterations <= SCRAM_ITERATIONS:
         return Code.UNACCEPTABLE_CREDENTIAL, f"iterations must be from {MIN_SCRAM_ITERATIONS} to {SCRAM_ITERATIONS}"
-    if not 8 <= len(item.salt) <= 64 or len(item.salted_password) != algorithm.size:
+    if len(item.salt) > MAX_SCRAM_SALT or len(item.salted_password) != algorithm.size:
         return (
             Code.UNACCEPTABLE_CREDENTIAL,
-            f"the salt must have 8 to 64 bytes, and the salted password must have {algorithm.size} bytes",
+            f"the salt can have at most {MAX_SCRAM_SALT} bytes, and the salted password must have {algorithm.size}",
         )
     return None
 

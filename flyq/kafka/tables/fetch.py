@@ -8,7 +8,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
+from msgspec import field
+
 from flyq.kafka.codec import NO_UUID, Int8, Int16, Int32, Int64, Message, Uuid, V
+from flyq.kafka.tables.leader_hints import CurrentLeader, NodeEndpoint
 
 
 class FetchPartition(Message):
@@ -59,6 +62,7 @@ class FetchPartitionResult(Message):
     aborted_transactions: Sequence[AbortedTransaction] | None = None
     preferred_read_replica: Annotated[Int32, V(11)] = -1
     records: bytes | None = None
+    current_leader: Annotated[CurrentLeader, V(12, tag=1)] = field(default_factory=CurrentLeader)
 
 
 class FetchTopicResult(Message):
@@ -72,3 +76,4 @@ class FetchResponse(Message):
     error_code: Annotated[Int16, V(7)] = 0
     session_id: Annotated[Int32, V(7)] = 0
     responses: Sequence[FetchTopicResult] = ()
+    node_endpoints: Annotated[Sequence[NodeEndpoint], V(16, tag=0)] = ()

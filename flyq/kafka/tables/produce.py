@@ -9,7 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
+from msgspec import field
+
 from flyq.kafka.codec import Int16, Int32, Int64, Message, V
+from flyq.kafka.tables.leader_hints import CurrentLeader, NodeEndpoint
 
 
 class ProducePartition(Message):
@@ -42,6 +45,7 @@ class ProducePartitionResult(Message):
     log_start_offset: Annotated[Int64, V(5)] = -1
     record_errors: Annotated[Sequence[RecordError], V(8)] = ()
     error_message: Annotated[str | None, V(8)] = None
+    current_leader: Annotated[CurrentLeader, V(10, tag=0)] = field(default_factory=CurrentLeader)
 
 
 class ProduceTopicResult(Message):
@@ -52,6 +56,7 @@ class ProduceTopicResult(Message):
 class ProduceResponse(Message):
     responses: Sequence[ProduceTopicResult] = ()
     throttle_time_ms: Annotated[Int32, V(1)] = 0
+    node_endpoints: Annotated[Sequence[NodeEndpoint], V(10, tag=0)] = ()
 
 
 class InitProducerIdRequest(Message):

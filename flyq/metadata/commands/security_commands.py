@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from flyq.metadata.commands.field_types import MAX_ID, TimeMs
-from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_USER_NAME
+from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_SCRAM_SALT, MAX_USER_NAME
 from flyq.model.security import MAX_SCRAM_ITERATIONS, MIN_SCRAM_ITERATIONS, Operation, ResourceKind, ScramHash
 
 Ascii: TypeAlias = Annotated[str, Meta(max_length=255, pattern=r"^[ -~]*\Z")]
@@ -25,7 +25,7 @@ Scopes: TypeAlias = Annotated[list[Operation], Meta(max_length=20)]
 class Scram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A SCRAM-SHA-256 password verifier. See `flyq.model.security.ScramCredential`."""
 
-    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    salt: Annotated[bytes, Meta(max_length=MAX_SCRAM_SALT)]
     iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
     stored_key: Sha256
     server_key: Sha256
@@ -34,7 +34,7 @@ class Scram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ScramSha512(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Like `Scram`, with SHA-512. Requires feature level 6."""
 
-    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    salt: Annotated[bytes, Meta(max_length=MAX_SCRAM_SALT)]
     iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
     stored_key: Sha512
     server_key: Sha512

@@ -34,7 +34,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
-from flyq.model.feature_levels import SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import SCRAM_SALT_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
 from flyq.model.quota_subjects import join_subject
 from flyq.model.security import (
@@ -72,7 +72,7 @@ def switch_security(image: MetadataImage, index: int, command: SwitchSecurity) -
         name = check_user_name(command.super_user)
         existing = view.user(name)
         created_ms = existing.created_ms if existing is not None else command.time_ms
-        user = User(name, _credential(command.scram), created_ms, index, _sha512(image, command.scram_sha512))
+        user = User(name, _credential(image, command.scram), created_ms, index, _sha512(image, command.scram_sha512))
         changed["users"] = {**view.users, name: user}
         changed["acls"] = _merge_acls(view.acls, [_allow_all_acl(user_principal(name))])
     return _security_decision(view, index, {"enabled": command.enabled}, **changed)
@@ -85,7 +85,7 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
     if view.user(name) is not None:
         raise UserExists(f"user {name} already exists")
     _check_limit(view.users, MAX_USERS, "users")
-    user = User(name, _credential(command.scram), command.time_ms, index, _sha512(image, command.scram_sha512))
+    user = User(name, _credential(image, command.scram), command.time_ms, index, _sha512(image, command.scram_sha512))
     return _security_decision(view, index, users=_copy(view.users) | {name: user})
 
 
@@ -102,7 +102,7 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
         scram = sha512 = None
     # `command.only`, if set, limits the change to the credential for that hash function.
     if command.only is not ScramHash.SHA_512:
-        scram = _credential(command.scram)
+        scram = _credential(image, command.scram)
     if command.only is not ScramHash.SHA_256:
         sha512 = _sha512(image, command.scram_sha512)
     user = User(user.name, scram, user.created_ms, index, sha512, bool(command.only and scram and sha512))
@@ -295,10 +295,17 @@ def feature_level_for_password(image: MetadataImage) -> int:
 def _sha512(image: MetadataImage, scram: ScramSha512 | None) -> ScramCredential | None:
     if scram is not None and image.feature_level < SCRAM_SHA_512_LEVEL:
         raise InvalidRequest(f"SCRAM-SHA-512 needs feature level {SCRAM_SHA_512_LEVEL}")
-    return _credential(scram)
+    return _credential(image, scram)
 
 
-def _credential(scram: Scram | ScramSha512 | None) -> ScramCredential | None:
+def needs_salt_level(scram: Scram | ScramSha512 | None) -> bool:
+    """Return whether brokers below `SCRAM_SALT_LEVEL` would refuse this credential's salt."""
+    return scram is not None and not 8 <= len(scram.salt) <= 64
+
+
+def _credential(image: MetadataImage, scram: Scram | ScramSha512 | None) -> ScramCredential | None:
+    if needs_salt_level(scram) and image.feature_level < SCRAM_SALT_LEVEL:
+        raise InvalidRequest(f"a salt of fewer than 8 or more than 64 bytes needs feature level {SCRAM_SALT_LEVEL}")
     return None if scram is None else ScramCredential(scram.salt, scram.iterations, scram.stored_key, scram.server_key)
 
 

@@ -12,6 +12,7 @@ from flyq.model.limits import (
     MAX_CLASSIC_PROTOCOLS,
     MAX_GROUP_MEMBERS,
     MAX_KAFKA_SUBSCRIBED_TOPICS,
+    MIN_CLASSIC_SESSION_MS,
 )
 from flyq.model.messages.core import Epoch, Message, Millis, Name, Result
 from flyq.model.messages.group import (
@@ -39,6 +40,7 @@ class JoinGroupRequest(Message):
         member: Empty for a new member.
         require_member_id: A new dynamic member gets `MemberIdRequired` with its id, and must join again with that id.
         can_skip_assignment: The client understands `JoinGroupResponse.skip_assignment`.
+        min_session_ms: The lowest `session_ms` that the Kafka listener is configured to allow.
     """
 
     group: GroupId
@@ -50,6 +52,7 @@ class JoinGroupRequest(Message):
     instance: InstanceId | None = None
     require_member_id: bool = False
     can_skip_assignment: bool = False
+    min_session_ms: int = MIN_CLASSIC_SESSION_MS
 
 
 class JoinGroupResponse(Message):

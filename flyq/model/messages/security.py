@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta, field
 
-from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND
+from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_SCRAM_SALT
 from flyq.model.messages.core import Message, Millis, Name, Result
 from flyq.model.security import Operation, ResourceKind
 
@@ -57,7 +57,7 @@ class DescribeUsersResponse(Message):
 class Scram(Message):
     """The stored form of a password (RFC 5802 with SHA-256)."""
 
-    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    salt: Annotated[bytes, Meta(max_length=MAX_SCRAM_SALT)]
     iterations: Annotated[int, Meta(ge=0, lt=2**31)]
     stored_key: Sha256
     server_key: Sha256
@@ -66,7 +66,7 @@ class Scram(Message):
 class ScramSha512(Message):
     """Like `Scram`, with SHA-512."""
 
-    salt: Annotated[bytes, Meta(min_length=8, max_length=64)]
+    salt: Annotated[bytes, Meta(max_length=MAX_SCRAM_SALT)]
     iterations: Annotated[int, Meta(ge=0, lt=2**31)]
     stored_key: Sha512
     server_key: Sha512

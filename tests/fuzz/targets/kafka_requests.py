@@ -70,7 +70,13 @@ def _execute(request: ServiceRequest) -> Reply:
 
 
 _BROKER: Any = SimpleNamespace(
-    execute=_execute, topic_id=len, id_of_uuid=sum, image=MetadataImage("c"), registry=SimpleNamespace(meter=None)
+    execute=_execute,
+    topic_id=len,
+    id_of_uuid=sum,
+    image=MetadataImage("c"),
+    registry=SimpleNamespace(meter=None),
+    log_start_offset=max,
+    settings=KafkaSettings(),
 )
 
 
@@ -120,7 +126,12 @@ def _succeed(request: ServiceRequest) -> Reply:
 
 
 _CORE: Any = SimpleNamespace(
-    cluster_id="c", execute=_succeed, logins=None, registry=_BROKER.registry, image=MetadataImage("c")
+    cluster_id="c",
+    execute=_succeed,
+    log_start_offset=max,
+    logins=None,
+    registry=_BROKER.registry,
+    image=MetadataImage("c"),
 )
 
 

@@ -31,9 +31,15 @@ from flyq.metadata.commands.security_commands import (
     ScramSha512,
     SwitchSecurity,
 )
-from flyq.metadata.controller.security import feature_level_for_password, super_users
+from flyq.metadata.controller.security import feature_level_for_password, needs_salt_level, super_users
 from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownToken
-from flyq.model.feature_levels import CLIENT_QUOTAS_LEVEL, KAFKA_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import (
+    CLIENT_QUOTAS_LEVEL,
+    KAFKA_LEVEL,
+    SCRAM_SALT_LEVEL,
+    SCRAM_SHA_512_LEVEL,
+    SECURITY_LEVEL,
+)
 from flyq.model.messages import security as s
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.kafka_admin import KafkaUserChange
@@ -247,7 +253,9 @@ class SecurityController:
         if (only_mechanism or sha512) and self._context.image().feature_level < SCRAM_SHA_512_LEVEL:
             await self._proposer.refresh(deadline)  # the local feature level and broker versions may be outdated
         image, level = self._context.image(), SECURITY_LEVEL
-        if only_mechanism is ScramHash.SHA_512 or (sha512 and not scram):
+        if needs_salt_level(scram) or needs_salt_level(sha512):
+            level = SCRAM_SALT_LEVEL
+        elif only_mechanism is ScramHash.SHA_512 or (sha512 and not scram):
             level = SCRAM_SHA_512_LEVEL
         elif sha512:
             level = feature_level_for_password(image)
