@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable
 
 from flyq.host.pattern_worker import MATCH_TIMEOUT_SECONDS, MAX_NAMES, PatternProcess
-from flyq.model.regex import compile_equivalent
+from flyq.model.regex.dialects import compile_equivalent
 
 _log = logging.getLogger("flyq.client")
 
@@ -18,7 +18,7 @@ repeated, `re` needs about len(name) ** repetitions steps at worst."""
 
 
 class NamePattern:
-    """Uses `re` if the pattern cannot backtrack far, otherwise RE2, or failing that `re` in a helper process."""
+    """Uses `re` if the pattern cannot backtrack far, otherwise an automaton, or else `re` in a helper process."""
 
     def __init__(self, pattern: re.Pattern[str]) -> None:
         self._pattern = pattern

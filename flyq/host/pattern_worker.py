@@ -1,12 +1,13 @@
 """The helper process that matches names against a regular expression, and its client.
 
-Matching runs in a separate process because both engines can be slow: RE2 can take a second to compile a pattern, and
-Python's `re` backtracks until a signal interrupts it. The limits on compiling and matching with `re` count CPU time, so
+Matching runs in a separate process because both engines can be slow: the automaton for a huge pattern is slow, and
+Python's `re` backtracks until a signal interrupts it. The limits on compiling and matching count CPU time, so
 that the load of the machine does not change a result.
 """
 
 from __future__ import annotations
 
+import functools
 import json
 import re
 import signal
@@ -17,13 +18,15 @@ from typing import NamedTuple
 
 from flyq.host.helper import Helper, serve_requests
 from flyq.model.limits import MIB
-from flyq.model.regex import OPEN_REPETITION, compile_re2, to_python_syntax
+from flyq.model.regex.dialects import OPEN_REPETITION, compile_re2, to_python_syntax
 
 MATCH_TIMEOUT_SECONDS = 0.1
 """The CPU time limit for matching one name with `re`. A name that takes longer counts as not matching."""
 MAX_NAMES = 2_000
 """The most names in one request."""
 _COMPILE_SECONDS = 2.0
+_LINEAR_MATCH_SECONDS = 2.0
+"""Reached only by a pattern that expands to tens of thousands of parts which can all match at once."""
 _SLICE_SECONDS = 0.05
 _RESPONSE_SECONDS = 30.0
 
@@ -112,13 +115,14 @@ def _match(pattern: str, flags: int | None, names: list[str]) -> Progress:
     return Progress(done, matched, too_slow, time.process_time() - start)
 
 
+@functools.lru_cache(maxsize=1)  # the next slice of names reuses the automaton's cached transitions
 def _compile_kafka(pattern: str) -> Callable[[str], bool]:
-    """Compile with RE2 if possible. FlyQ 0.2.0 used `re`, so patterns that only `re` accepts must stay valid."""
+    """Compile as RE2 if possible. FlyQ 0.2.0 used `re`, so patterns that only `re` accepts must stay valid."""
     if OPEN_REPETITION.search(pattern):  # `re` reads `a{,3}` as a repetition, but RE2 as literal text
         with suppress(ValueError):
             return _compile_python(to_python_syntax(pattern), 0)
     try:
-        return compile_re2(pattern)
+        return _limited(compile_re2(pattern), _LINEAR_MATCH_SECONDS)
     except ValueError:
         with suppress(ValueError):
             return _compile_python(to_python_syntax(pattern), 0)
@@ -132,10 +136,13 @@ def _compile_python(pattern: str, flags: int) -> Callable[[str], bool]:
             compiled = re.compile(pattern, flags)
     except (re.error, OverflowError, RecursionError, MemoryError, TimeoutError) as error:
         raise ValueError(str(error) or type(error).__name__) from None
+    return _limited(compiled.fullmatch, MATCH_TIMEOUT_SECONDS)
 
+
+def _limited(match: Callable[[str], object], seconds: float) -> Callable[[str], bool]:
     def matches(name: str) -> bool:
-        with _time_limit(MATCH_TIMEOUT_SECONDS):
-            return compiled.fullmatch(name) is not None
+        with _time_limit(seconds):
+            return bool(match(name))
 
     return matches
 

@@ -136,7 +136,7 @@ class TopicPatterns:
             entry.has_warned = True
             _log.warning(
                 "subscription pattern %.200r skips topic %s and any other that takes more than %g s to match; "
-                "use RE2 syntax, which has no such limit",
+                "use RE2 syntax, which needs no backtracking",
                 *(entry.text, names[progress.too_slow[0]], MATCH_TIMEOUT_SECONDS),
             )
 
