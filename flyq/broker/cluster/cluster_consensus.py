@@ -50,6 +50,8 @@ DEADLINE_SECONDS = 30.0
 """The time limit of a call whose caller passes no deadline."""
 LEADER_WAIT_SECONDS = 6.0
 """How long to wait for a leader before raising `NotAvailable`. It allows for an election and its first retries."""
+LEADER_CHECK_SECONDS, MAX_LEADERLESS_CHECKS = 1.0, 4
+"""Limit the wait for a committed entry while no leader is known that could send it."""
 INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.02, 0.25
 
 _NOT_PROPOSED_ERRORS = (NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable)
@@ -69,18 +71,25 @@ class AppliedIndexWaiter:
         node.subscribe(self._on_applied, self._wake_up_to)
 
     async def until(self, index: int, deadline: float) -> None:
-        """Wait until `index` is applied. Raises `RequestTimedOut`, or the error passed to `fail_all`."""
-        if self._node.applied_index() >= index:
-            return
-        if self._error is not None:
-            raise self._error
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        heapq.heappush(self._waiting, (index, next(self._sequence), future))
-        try:
-            async with asyncio.timeout_at(deadline):
-                await future
-        except TimeoutError:
-            raise RequestTimedOut("the change is committed, but not applied on this broker yet") from None
+        """Wait until `index` is applied. Raises `RequestTimedOut`, or the error passed to `fail_all`.
+
+        The wait ends early if this node stays without a leader, as it does when only its Raft port is cut off.
+        """
+        loop, leaderless_checks = asyncio.get_running_loop(), 0
+        while self._node.applied_index() < index:
+            if self._error is not None:
+                raise self._error
+            future: asyncio.Future[None] = loop.create_future()
+            heapq.heappush(self._waiting, (index, next(self._sequence), future))
+            check_at = loop.time() + LEADER_CHECK_SECONDS
+            try:
+                async with asyncio.timeout_at(min(deadline, check_at)):
+                    await future
+                    return
+            except TimeoutError:
+                leaderless_checks = leaderless_checks + 1 if self._node.leader() is None else 0
+                if deadline <= check_at or leaderless_checks == MAX_LEADERLESS_CHECKS:
+                    raise RequestTimedOut("the change is committed, but not applied on this broker yet") from None
 
     def fail_all(self, error: FlyqError) -> None:
         """Fail current and future waits with `error`, because no more entries will be applied."""

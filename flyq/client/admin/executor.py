@@ -34,6 +34,7 @@ class RequestExecutor:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.broker_timeout = min(_BROKER_TIMEOUT_SECONDS, cluster.settings.request_timeout_ms / 1000)
+        self._confirmed_at = float("-inf")
 
     async def read(self, api: Api[Q, R], request: Q) -> R:
         """Send a read-only request to any broker, retrying on retriable errors."""
@@ -103,7 +104,10 @@ class RequestExecutor:
             return await self.cluster.any_connection(frozenset((controller,)))
 
     async def _confirm_controller(self) -> None:
-        """Refresh the metadata if the controller sent nothing recently: a hung broker keeps its connections open."""
+        """Ask another broker who the controller is, unless that was just done and the controller is responsive.
+
+        A hung broker keeps its connections open, and one that is cut off from the other brokers even responds.
+        """
         cluster, controller = self.cluster, self.cluster.cache.controller
         if (
             controller is None
@@ -111,10 +115,12 @@ class RequestExecutor:
             or not (connection := cluster.ready_connection(controller))
         ):
             return
-        if asyncio.get_running_loop().time() - connection.last_received > _IDLE_SECONDS:
+        now = asyncio.get_running_loop().time()
+        if now - min(connection.last_received, self._confirmed_at) > _IDLE_SECONDS:
             with contextlib.suppress(TimeoutError, FlyqError):
                 async with asyncio.timeout(_CONTROLLER_TIMEOUT_SECONDS):
                     await cluster.refresh((), avoid=(controller,))
+                self._confirmed_at = now
 
     async def ask_brokers(
         self, query: Callable[[Connection], Awaitable[T]], brokers: Iterable[int] | None = None

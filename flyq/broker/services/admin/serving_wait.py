@@ -31,6 +31,8 @@ from flyq.replica.peers.calls import Method
 
 VERSION = 1
 PAUSE_SECONDS = 0.1
+UNREACHABLE_SECONDS = 2.0
+"""A broker without a connection is waited for this long. If it is still unfenced then, only the link has failed."""
 MAX_TIMEOUT_MS = 600_000
 MAX_CONCURRENT_WAITS = 16
 """The limit on concurrent local waits, each of which is rechecked at every partition change.
@@ -86,7 +88,7 @@ class ServingWait:
             self._semaphore.release()
 
     async def wait(self, topic_id: int, count: int, deadline: float) -> None:
-        """Wait until every live broker serves its replicas of partitions 0 to `count` - 1.
+        """Wait until every live, reachable broker serves its replicas of partitions 0 to `count` - 1.
 
         At `deadline` (event loop time) it raises `RequestTimedOut`: the topic exists, but is not yet served
         everywhere. If a partition is offline on its leader, it raises the error that took it offline.
@@ -111,6 +113,7 @@ class ServingWait:
     async def _wait_remote(self, broker: int, topic_id: int, count: int, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         assert self._calls is not None
+        connected_at = loop.time()
         while broker in self._image().brokers and broker not in self._image().fenced:
             remaining_seconds = deadline - loop.time()
             body = cbor.encode([VERSION, max(1, min(round(remaining_seconds * 1000), MAX_TIMEOUT_MS)), topic_id, count])
@@ -123,6 +126,10 @@ class ServingWait:
                     raise
                 return  # an offline follower just leaves the ISR, and does not block writes
             except _RETRIABLE_ERRORS as error:
+                if not isinstance(error, BrokerUnreachable):
+                    connected_at = loop.time()
+                elif loop.time() - connected_at >= UNREACHABLE_SECONDS:
+                    return
                 if loop.time() + PAUSE_SECONDS >= deadline:
                     raise RequestTimedOut(
                         f"the partitions were created, but not all replicas on broker {broker} are online yet: "

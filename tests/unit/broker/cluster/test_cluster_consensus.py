@@ -308,3 +308,16 @@ async def test_malformed_requests_are_refused() -> None:
     with pytest.raises(InvalidRequest):
         await pair.consensus.propose(bytes(MAX_COMMAND_BYTES + 1))
     assert pair.node.commands == []
+
+
+async def test_a_committed_entry_is_awaited_only_while_a_leader_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cluster_consensus, "LEADER_CHECK_SECONDS", 0.001)
+    node = FakeNode(leader=2)
+    waiter, deadline = cluster_consensus.AppliedIndexWaiter(node), asyncio.get_running_loop().time() + 3600
+    first, second = (asyncio.ensure_future(waiter.until(index, deadline)) for index in (1, 2))
+    assert not (await asyncio.wait([first, second], timeout=0.05))[0]
+    node.apply(1)
+    await first
+    node.leads = None
+    with pytest.raises(RequestTimedOut, match="committed, but not applied"):
+        await asyncio.wait_for(second, 30)

@@ -119,6 +119,16 @@ async def test_fenced_brokers_are_not_waited_for(monkeypatch: pytest.MonkeyPatch
     await task
 
 
+async def test_a_live_broker_behind_a_failed_link_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(serving_wait, "UNREACHABLE_SECONDS", 0.01)
+    world = World()
+    for broker in (1, 2):
+        world.waits[broker].served.set()
+    world.script[3] = [BrokerUnreachable()] * 10_000
+    await world.wait(30)
+    assert world.waits[2].requests and not world.waits[3].requests
+
+
 async def test_an_offline_leader_is_reported_but_not_an_offline_follower() -> None:
     world = World()
     world.waits[1].served.set()
