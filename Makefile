@@ -80,6 +80,7 @@ sim: $(VENV)/.installed-test
 	$(PY) -m tests.sim.run_storage --first $(FIRST) --seeds $(SEEDS) --what transactions $(ARGS)
 	$(PY) -m tests.sim.raft.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.replication.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(PY) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 
@@ -87,6 +88,7 @@ sim-mutants: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
 	$(PY) -m tests.sim.raft.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.replication.mutants --first $(FIRST) $(ARGS)
+	$(PY) -m tests.sim.replication.link_mutants
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)
 

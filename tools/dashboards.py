@@ -297,6 +297,13 @@ BROKERS = Dashboard(
             text="99th percentile",
             bad=0.1,
         ),
+        Panel(
+            "Round trip between brokers",
+            {"{{instance}} to {{peer}} ({{port}})": "flyq_link_round_trip_seconds{@}"},
+            SECONDS,
+            bad=0.3,
+        ),
+        Panel("Links between brokers", {"{{instance}} to {{peer}} ({{port}})": "flyq_link_up{@}"}),
         Panel("Active controller", {"{{instance}}": "flyq_raft_is_leader{@}"}),
         Panel(
             "Metadata lag",

@@ -466,6 +466,7 @@ class BrokerCore:
             quarantined=self._partitions.quarantined if self._partitions is not None else (),
             removal_errors=self._partitions.removal_errors if self._partitions is not None else (),
             membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
+            link_problems=self._control_plane.link_problems() if self._control_plane is not None else (),
             differing_brokers=self._control_plane.differing_brokers() if self._control_plane is not None else {},
             disk_free=free,
             disk_total=total,

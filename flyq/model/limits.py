@@ -227,7 +227,7 @@ RAFT_HANDSHAKE_TIMEOUT_MS = 5_000
 RAFT_LINK_TIMEOUT_MS = 3_500
 """Silence after which a link is closed; longer than the longest election timeout."""
 RAFT_LINK_IDLE_MS = 500
-"""A node that has sent nothing for this long sends a heartbeat, so that an idle link is known to be alive."""
+"""A node sends two pings in this time, so that an idle link is known to be alive."""
 MAX_UNAUTHENTICATED_PEERS = 32
 """Unauthenticated peer connections, about 40 KiB each. At the limit, the oldest is evicted."""
 MAX_RAFT_HELLO = 1_024

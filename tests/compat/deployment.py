@@ -23,7 +23,7 @@ async def start(version: Version, *nodes: Node) -> None:
         env = version.environment(FLYQ_STORAGE__HOUSEKEEPING_INTERVAL_MS="500")
         with node.log.open("ab") as log:
             node.process = await asyncio.create_subprocess_exec(
-                *command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                *node.prefix, *command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         node.expect_running = True
     for node in nodes:

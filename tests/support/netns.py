@@ -168,6 +168,13 @@ class NetnsCluster(ProcessCluster):
         for node in self.nodes.values():
             node.network = f"/run/netns/{network.names[node.node_id]}"
 
+    def cut_peer_port(self, node: Node) -> None:
+        """Drop the replication packets that reach `node`, whichever end has connected. `Network.heal` ends this."""
+        rule = ("-n", self.network.names[node.node_id], "rule", "add", "pref", _DROP, "iif", "eth0", "ipproto", "6")
+        for each in self.nodes.values():
+            side = ("dport",) if each is node else ("from", each.host, "sport")
+            ip(*rule, *side, str(self.ports[3 * each.node_id - 2]), "blackhole")
+
     async def cut_off(self, node: Node, *, clients: bool = True) -> None:
         """Isolate `node`. With `clients`, also check that it no longer responds."""
         self.network.cut(node.node_id, clients=clients)

@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 from flyq.broker.cluster.cluster_consensus import Calls, ClusterConsensus
 from flyq.broker.cluster.control_plane import ConnectionCounts, ControlPlane, ControlPlaneContext, Partitions
 from flyq.broker.cluster.disk_monitor import DiskMonitor
+from flyq.broker.cluster.link_monitor import LinkMonitor
 from flyq.broker.cluster.membership import Membership
 from flyq.broker.cluster.metadata_check import (
     MetadataCheck,
@@ -29,6 +30,7 @@ from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError
+from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.tls import Address
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
@@ -37,6 +39,7 @@ from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
+from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.manager import OpenReport
@@ -60,6 +63,8 @@ class PeerTable(Protocol):
     def set_peer(self, peer: int, address: Address | None, /) -> None: ...
 
     def remove_peer(self, peer: int, /) -> None: ...
+
+    def link_states(self) -> Mapping[int, LinkState]: ...
 
 
 class RaftTransport(Transport, PeerTable, Protocol):
@@ -123,12 +128,18 @@ class ClusterControlPlane(ControlPlane):
         )
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
         self._controller_proposals = Proposals(self._consensus.propose_locally)
+        self._links = LinkMonitor(self._node, self.connectivity, lambda: self.machine.image, self._controller_proposals)
         self._membership = Membership(
-            self._node, parts.network, context.clock, lambda: self.machine.image, self._controller_proposals
+            self._node,
+            parts.network,
+            context.clock,
+            lambda: self.machine.image,
+            self._controller_proposals,
+            check_links=self._links.check,
         )
         self._disk_monitor = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
         self._partitions: Partitions | None = None
-        self._dispatcher = PeerDispatcher(self._membership.peer_refused)
+        self._dispatcher = PeerDispatcher(self._peer_refused)
         self._dispatcher.serve(Method.HEARTBEAT, self._membership.handle_heartbeat)
         self._dispatcher.serve(Method.PROPOSE, self._consensus.handle_propose)
         self._dispatcher.serve(Method.BARRIER, self._consensus.handle_barrier)
@@ -232,6 +243,16 @@ class ClusterControlPlane(ControlPlane):
                 transport.set_peer(peer, Address(endpoint.host, endpoint.port) if endpoint else None)
             for peer in image.roster.removed:
                 transport.remove_peer(peer)
+
+    def _peer_refused(self, peer: int) -> None:
+        if self.connectivity().may_have_exited(peer):
+            self._membership.peer_refused(peer)
+
+    def connectivity(self) -> Connectivity:
+        return Connectivity(self._parts.network.link_states(), self._parts.raft.link_states())
+
+    def link_problems(self) -> Sequence[tuple[str, str]]:
+        return [(problem.code, text) for problem, text in self._links.report.problems.items()]
 
     async def _propose(self, command: bytes, seconds: float) -> Applied:
         return await self._consensus.propose(command, asyncio.get_running_loop().time() + seconds)

@@ -26,6 +26,7 @@ from flyq.raft.standalone import StandaloneNode
 from flyq.raft.store.store import mark_standalone
 from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
+from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.manager import LogManager, OpenReport
@@ -154,6 +155,14 @@ class ControlPlane(ABC):
     def differing_brokers(self) -> Mapping[int, int]:
         """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison (M13)."""
         return {}
+
+    def connectivity(self) -> Connectivity:
+        """The state of the links to other brokers (B7)."""
+        return Connectivity()
+
+    def link_problems(self) -> Sequence[tuple[str, str]]:
+        """The reason code and description of each link that is down or slow (B7)."""
+        return ()
 
     def connection_counts(self) -> ConnectionCounts:
         return ConnectionCounts(1, 0, 0)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, Protocol
 
 from flyq.broker.cluster.cluster_consensus import Calls
@@ -50,7 +50,8 @@ class Membership:
 
     `start` starts the timer; heartbeats are sent only after `start_heartbeats`. `propose` must submit a command to the
     local Raft node, without forwarding it or waiting for the result. `preferred_seconds` is how long a preferred
-    replica must have been eligible before it is elected.
+    replica must have been eligible before it is elected. `check_links` is called with the time on each tick, and
+    returns the brokers that must not be fenced (B8).
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class Membership:
         propose: Callable[[Command], None],
         *,
         preferred_seconds: float = SETTLED_SECONDS,
+        check_links: Callable[[float], Collection[int]] = lambda now: (),
     ) -> None:
         self._broker_id = node.node_id
         self._node = node
@@ -70,6 +72,7 @@ class Membership:
         self._image = image
         self._propose = propose
         self._preferred_seconds = preferred_seconds
+        self._check_links = check_links
         self._lease: Lease | None = None
         self._sessions: Sessions | None = None
         self._preferred_election = PreferredLeaderElection()
@@ -194,11 +197,12 @@ class Membership:
         return self._sessions
 
     def _check_sessions(self, now: float) -> None:
+        spared = self._check_links(now)
         sessions = self._controller_sessions(now)
         if sessions is None or now < self._grace_ends:
             return
         image = self._image()
-        for command in sessions.tick(image, now):
+        for command in sessions.tick(image, now, spared):
             self._propose(command)
         elections = self._preferred_election.tick(image, now)
         if elections is not None:

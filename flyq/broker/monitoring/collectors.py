@@ -59,6 +59,7 @@ class BrokerCollector:
         """Yield all metrics. Each None marks a point at which the caller may let other tasks run."""
         yield from self._broker()
         yield from self._connections()
+        yield from self._links()
         yield from self._cluster()
         yield from self._consensus()
         yield from self._replication()
@@ -95,6 +96,12 @@ class BrokerCollector:
         wait_seconds_by_limit = [((limit,), seconds) for limit, seconds in registry.wait_seconds_by_limit.items()]
         yield metric_snapshot("flyq_quota_throttle_seconds_total", wait_seconds_by_limit)
         yield single_snapshot("flyq_unsent_answer_bytes", registry.unsent)
+
+    def _links(self) -> Iterator[Snapshot]:
+        links = {(str(peer), port): state for peer, port, state in self._control_plane.connectivity().links()}
+        yield metric_snapshot("flyq_link_up", [(labels, int(state.connected)) for labels, state in links.items()])
+        round_trips = [(labels, state.round_trip) for labels, state in links.items() if state.round_trip is not None]
+        yield metric_snapshot("flyq_link_round_trip_seconds", round_trips)
 
     def _cluster(self) -> Iterator[Snapshot | None]:
         image, broker_id = self._context.image(), self._context.broker_id

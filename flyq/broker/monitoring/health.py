@@ -52,6 +52,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """Partition directories that the metadata does not account for."""
     removal_errors: Sequence[str] = ()
     """Why directories of deleted partitions are still on disk."""
+    link_problems: Sequence[tuple[str, str]] = ()
+    """The reason code and description of each link to another broker that is down or slow."""
     differing_brokers: Mapping[int, int] = {}
     """The brokers whose metadata differs from this broker's, each with the Raft index at which it differed."""
     disk_full: bool = False
@@ -109,6 +111,7 @@ def not_ready(facts: HealthFacts) -> list[Reason]:
 def not_healthy(facts: HealthFacts) -> list[Reason]:
     """Return the problems that need an operator's attention; none if the broker is healthy."""
     found = not_ready(facts)
+    found += map(Reason._make, facts.link_problems[:_MAX_LISTED])
     for broker, index in facts.differing_brokers.items():
         found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))
     for partition_id, reason in sorted(facts.offline.items())[:_MAX_LISTED]:

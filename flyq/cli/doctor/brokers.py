@@ -200,7 +200,11 @@ def _reported_problems(
     subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int
 ) -> Iterator[Finding]:
     for reason in diagnostics.reasons:
-        yield Finding(ERROR, reason.code, subject, reason.text, "see the runbook")
+        if reason.code == codes.SLOW_LINK:
+            advice = "writes wait for this link: check the latency, loss and bandwidth between the two brokers"
+            yield Finding(WARNING, reason.code, subject, reason.text, advice)
+        else:
+            yield Finding(ERROR, reason.code, subject, reason.text, "see the runbook")
 
 
 def _clock(subject: str, broker: BrokerFacts, diagnostics: DescribeBrokerResponse, _: int) -> Iterator[Finding]:

@@ -23,8 +23,8 @@ LOG_PERIOD = 1.0
 class RefusedError(Exception):
     """A connection was refused and must not become a link.
 
-    `transient` means that the peer may just have exited or restarted, so the connecting side retries with the normal
-    backoff.
+    `transient` means that the peer may just have exited, restarted or been unreachable, so the connecting side retries
+    with the normal backoff.
     """
 
     def __init__(self, refusal: Refusal, reason: str, *, transient: bool = False) -> None:
@@ -70,7 +70,7 @@ async def verify_hello(link: Link, local: Identity, members: Collection[int], pe
     except FlyqError as error:
         raise RefusedError(Refusal.HELLO, error.message) from None
     except TimeoutError:
-        raise RefusedError(Refusal.HELLO, "timed out waiting for the hello") from None
+        raise RefusedError(Refusal.HELLO, "timed out waiting for the hello", transient=True) from None
     except OSError as error:
         raise RefusedError(Refusal.HELLO, f"no valid hello: {error}", transient=True) from None
     if hello.cluster_id != local.cluster_id:

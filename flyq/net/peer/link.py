@@ -26,6 +26,7 @@ from flyq.net.peer.frame import (
     encode_frame,
     frame_head,
 )
+from flyq.net.peer.round_trips import LinkState, RoundTrips
 from flyq.net.peer.send_queue import SendQueue
 from flyq.net.peer.transport import Hello, LinkSettings, decode_hello, encode_hello
 from flyq.security.tls.identity import Identity
@@ -61,7 +62,8 @@ class Link(asyncio.BufferedProtocol):
         self._ping_waiter: asyncio.Future[None] | None = None
         self._on_message: Callable[[Any], None] | None = None
         self._on_protocol_error: Callable[[FlyqError], None] | None = None
-        self._last_sent = self._last_received = self._loop.time()
+        self._last_received = self._loop.time()
+        self.round_trips = RoundTrips(self._last_received)
         self.received_nothing = True
         """Whether no bytes have been received yet."""
         self.hello: Hello | None = None
@@ -192,13 +194,12 @@ class Link(asyncio.BufferedProtocol):
             free = self._settings.max_unsent - unsent
             if size > free + (self._settings.control_reserve if size <= _MAX_CONTROL_BYTES else 0):
                 return False
-        self._last_sent = self._loop.time()
         head = frame_head(KIND_MESSAGE, size)
         self._send_queue.put((head, *parts), len(head) + size, flush)
         return True
 
     def keep_alive(self, *, check_timeout: bool) -> None:
-        """Send a heartbeat if idle, or abort if the peer has been silent too long. Call this a few times a second.
+        """Send a ping, or abort if the peer has been silent too long. Call this a few times a second.
 
         `check_timeout=False` skips the silence check. Pass it after an event loop stall, when the peer's data may have
         arrived but not been read yet (RF10).
@@ -206,8 +207,11 @@ class Link(asyncio.BufferedProtocol):
         now = self._loop.time()
         if check_timeout and now - self._last_received >= self._settings.dead_timeout:
             self.abort()
-        elif now - self._last_sent >= self._settings.heartbeat_interval:
-            self._write(encode_frame(KIND_PONG))
+        else:
+            self._write(encode_frame(KIND_PING, self.round_trips.ping(now)))
+
+    def state(self) -> LinkState:
+        return self.round_trips.state(self._last_received, self._loop.time())
 
     async def is_alive(self, timeout: float) -> bool:
         """Ping the peer and return whether anything arrives within `timeout` seconds."""
@@ -297,14 +301,18 @@ class Link(asyncio.BufferedProtocol):
         elif frame.kind == KIND_MESSAGE:
             started = self._loop.time()
             self._on_message(frame.body if self._settings.zero_copy else bytes(frame.body))
-            self._delivery_seconds += self._loop.time() - started
+            seconds = self._loop.time() - started
+            self.round_trips.busy_seconds += seconds
+            self._delivery_seconds += seconds
             if self._delivery_seconds >= self._settings.delivery_seconds:
                 # A follower that catches up on small batches could otherwise block the loop for most of a second.
                 self._delivery_seconds, self._yielding = 0.0, True
                 self._set_reading(False)
                 self._loop.call_soon(self._resume_delivery)
         elif frame.kind == KIND_PING:
-            self._write(encode_frame(KIND_PONG))
+            self._write(encode_frame(KIND_PONG, self.round_trips.pong(frame.body)))
+        elif frame.kind == KIND_PONG:
+            self.round_trips.record_pong(frame.body, self._loop.time())
         elif frame.kind == KIND_HELLO:
             raise InvalidRequest("unexpected second hello")
 
@@ -328,7 +336,6 @@ class Link(asyncio.BufferedProtocol):
     def _write(self, data: bytes) -> None:
         """Queue a frame. The frames of one loop iteration share a TLS record and a system call if they fit."""
         if not self._closing:
-            self._last_sent = self._loop.time()
             self._send_queue.put((data,), len(data))
 
     def _flush_tls(self) -> None:

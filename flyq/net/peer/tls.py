@@ -27,6 +27,7 @@ from flyq.net.dial import dial
 from flyq.net.listen import close_port, listen_addresses
 from flyq.net.peer.handshake import ProbeProtocol, Refusals, RefusedError, is_loopback, verify_certificate, verify_hello
 from flyq.net.peer.link import Link
+from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.transport import RAFT, Hello, LinkSettings, Receiver, Refusal
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls
@@ -209,6 +210,10 @@ class TlsTransport:
 
     def connected(self, peer: int) -> bool:
         return peer in self._links
+
+    def link_states(self) -> dict[int, LinkState]:
+        """Return the state of the link to each peer, connected or not."""
+        return {peer: self._links[peer].state() if peer in self._links else LinkState() for peer in self._peers}
 
     def disconnect(self, peer: int) -> None:
         """Abort the link, if there is one. The receiver's `peer_lost` is called later."""
@@ -403,9 +408,10 @@ class TlsTransport:
         self._ticker = loop.call_at(self._tick_due, self._tick)
 
     def _tick(self) -> None:
-        check_timeout = asyncio.get_running_loop().time() - self._tick_due < STALL_SECONDS
+        late = max(0.0, asyncio.get_running_loop().time() - self._tick_due)
         for link in list(self._links.values()):
-            link.keep_alive(check_timeout=check_timeout)
+            link.round_trips.busy_seconds += late
+            link.keep_alive(check_timeout=late < STALL_SECONDS)
         self._schedule_tick()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:

@@ -168,7 +168,7 @@ class LinkSettings(msgspec.Struct, frozen=True, kw_only=True):
     handshake_timeout: float = RAFT_HANDSHAKE_TIMEOUT_MS / 1000
     """The timeout for the TLS handshake, and then again for the hello."""
     heartbeat_interval: float = RAFT_LINK_IDLE_MS / 1000
-    """A side that has sent nothing for this long sends a heartbeat."""
+    """Each side sends two pings in this time, so that a working link is never silent for this long."""
     dead_timeout: float = RAFT_LINK_TIMEOUT_MS / 1000
     """A link that has received nothing for this long is closed."""
     max_backoff: float = 0.5

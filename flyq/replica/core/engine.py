@@ -28,6 +28,7 @@ from flyq.replica.core.links import HEARTBEAT_SECONDS, Link
 from flyq.replica.core.messages import PartitionPush, PeerFrame, copy_if_empty
 from flyq.replica.core.outputs import Now, Outbox, Step, SweptTransaction, WriteOutcome
 from flyq.replica.core.produce import Batches
+from flyq.replica.core.reachability import Reachability
 from flyq.replica.core.replica import Replica
 from flyq.replica.core.state import ReplicationState
 from flyq.replica.core.store import FOREVER, ReplicaLog
@@ -67,6 +68,7 @@ class ReplicationEngine:
         self.replicas: dict[PartitionId, Replica] = {}
         self.shared = shared
         self._links = shared.links
+        self._reachability = Reachability(shared)
         self._early_pushes: dict[PartitionId, tuple[int, PartitionPush]] = {}
         """The latest empty push and its sender, for each partition whose log is not open yet. Dropping the push would
         delay a new topic until the leader retries after 0.5 s. A stale push is harmless, because its leader epoch is
@@ -251,25 +253,20 @@ class ReplicationEngine:
                 self._due_at[partition] = due
         if now.seconds >= self._reachability_checked_at + HEARTBEAT_SECONDS:
             self._reachability_checked_at = now.seconds
-            self._resign_if_isolated(now)
+            self._check_reachability(now)
 
-    def _resign_if_isolated(self, now: Now) -> None:
-        """Give up leadership of the partitions that have too few reachable followers (L8).
-
-        This is done only while the broker holds a valid lease from the controller, which shows that the controller is
-        reachable.
-        """
-        if not self.shared.lease.held(now.seconds):
-            return
-        reachable = {peer for peer, link in self._links.items() if link.is_reachable(now.seconds)}
-        live = set(self._links) - self.shared.image.fenced
-        if live <= reachable:
-            return
-        for replica in self.replicas.values():
-            if isinstance(replica.role, Leader) and len(replica.state.replicas) > 1:
-                others = live.intersection(replica.state.replicas)
-                # Fenced followers do not count: another leader could not use them either.
-                if len(others & reachable) < min(replica.min_insync - 1, len(others)):
+    def _check_reachability(self, now: Now) -> None:
+        """Let the leaders remove unreachable followers (L11), or resign if too few would remain (L8)."""
+        reachability = self._reachability
+        if reachability.update(now.seconds):
+            for replica in self.replicas.values():
+                replica.refresh(now)
+            self._due_at.update(dict.fromkeys(self.replicas, _IMMEDIATELY))
+        if reachability.is_partial:
+            for replica in self.replicas.values():
+                if isinstance(replica.role, Leader) and reachability.must_resign(
+                    replica.state, replica.min_insync, now.seconds
+                ):
                     replica.role.resign(now)
 
     @property

@@ -143,6 +143,14 @@ def without_impaired(isr: Collection[int], me: int, impaired: Collection[int], m
     return healthy | {me} if len(healthy) >= min_insync else set(isr)
 
 
+def without_unreachable(
+    wanted: Collection[int], isr: Collection[int], unreachable: Collection[int], min_insync: int
+) -> set[int]:
+    """Return the `wanted` ISR without unreachable followers. Current members stay unless `min_insync` remain (L11)."""
+    reachable = {broker for broker in wanted if broker not in unreachable}
+    return reachable if len(reachable) >= min_insync else reachable | set(wanted).intersection(isr)
+
+
 def must_leave(progress: Progress, log_end: int, now: float) -> bool:
     """Return whether a follower has lagged for too long to stay in the ISR (L7)."""
     return progress.matched < log_end and now - progress.caught_up_at > LAG_SECONDS

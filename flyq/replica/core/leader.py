@@ -40,6 +40,7 @@ from flyq.replica.core.isr import (
     new_high_watermark,
     quorum,
     without_impaired,
+    without_unreachable,
 )
 from flyq.replica.core.messages import NONE, PartitionAck
 from flyq.replica.core.outputs import (
@@ -315,6 +316,9 @@ class Leader:
                 ):
                     new_isr = set(isr) if new_isr is None else new_isr
                     new_isr.add(broker)
+            if unreachable := self._shared.unreachable:
+                new_isr = without_unreachable(new_isr or isr, isr, unreachable, self.min_insync)
+                new_isr = None if new_isr == set(isr) else new_isr
             if impaired := self._shared.image.impaired:
                 new_isr = without_impaired(new_isr or isr, self._shared.me, impaired, self.min_insync)
                 new_isr = None if new_isr == set(isr) else new_isr

@@ -41,6 +41,8 @@ class ReplicationState:
         self.out = Outbox()
         self.links: dict[int, Link] = {}
         """Keyed by peer id."""
+        self.unreachable: frozenset[int] = frozenset()
+        """The unfenced peers that leaders keep out of the ISR, because their links have failed (L11)."""
         self.tails = Tails()
         """Limits the total size of the caches in which leaders keep their latest appends."""
         self.lease = Lease(incarnation)

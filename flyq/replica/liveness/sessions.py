@@ -8,6 +8,8 @@ An incarnation is a number that identifies one run of a broker process and incre
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from flyq.metadata.commands.commands import Command, FenceBroker, UnfenceBroker
 from flyq.metadata.image.image import BrokerState, MetadataImage
 from flyq.replica.core.lease import BrokerHeartbeat
@@ -17,6 +19,8 @@ REFUSED_SECONDS = 0.3
 """A broker that has refused connections for this long is considered dead."""
 STALE_SECONDS = 4.0
 """A broker's heartbeats are ignored once its metadata has lagged the controller's for this long without advancing."""
+SPARED_SECONDS = 0.3
+"""When a broker is no longer spared (B8), the time left for its next heartbeat."""
 TICK_SECONDS = 0.1
 RETRY_SECONDS = 0.5
 """The retry interval for a proposal whose effect is not yet in the metadata."""
@@ -88,8 +92,11 @@ class Sessions:
             session = self._sessions[broker] = _Session(self._started_at + SESSION_SECONDS)
         return session
 
-    def tick(self, image: MetadataImage, now: float) -> list[Command]:
-        """Check the sessions and return the commands to propose. Call this every `TICK_SECONDS`."""
+    def tick(self, image: MetadataImage, now: float, spared: Collection[int] = ()) -> list[Command]:
+        """Check the sessions and return the commands to propose. Call this every `TICK_SECONDS`.
+
+        The `spared` brokers are not fenced, because the fault may be the controller's (B8).
+        """
         pause = max(0.0, now - self._next_tick_at)
         self._next_tick_at = now + TICK_SECONDS
         commands: list[Command] = []
@@ -102,6 +109,8 @@ class Sessions:
                 # A new incarnation has just registered, so it is alive even if no heartbeat has arrived yet.
                 session.expires_at, session.refused_at = max(session.expires_at, now + SESSION_SECONDS), None
             session.registered_incarnation = broker.incarnation
+            if broker.broker_id in spared and not broker.fenced:
+                session.expires_at, session.refused_at = max(session.expires_at, now + SPARED_SECONDS), None
             if session.applied_index >= image.index:
                 session.behind_since = None
             else:

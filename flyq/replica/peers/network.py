@@ -29,6 +29,7 @@ from flyq.model.errors import (
     RequestTimedOut,
 )
 from flyq.model.limits import MAX_PEER_UNSENT
+from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, LinkSettings, Receiver, Refusal
 from flyq.protocol.codec import decode_error, encode_error
@@ -201,6 +202,10 @@ class PeerNetwork:
         """See `TlsTransport.remove_peer`."""
         if self._tls_transport is not None:
             self._tls_transport.remove_peer(peer)
+
+    def link_states(self) -> dict[int, LinkState]:
+        """See `TlsTransport.link_states`."""
+        return self._tls_transport.link_states() if self._tls_transport is not None else {}
 
     def connected(self, peer: int) -> bool:
         return self._transport.connected(peer)

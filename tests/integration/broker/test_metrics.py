@@ -20,7 +20,13 @@ from flyq.storage.log.log import Log
 from flyq.telemetry.catalogue import METRICS
 from tests.support.scripted_members import ScriptedMember, settle
 
-OF_CLUSTERS = {"flyq_raft_follower_lag_entries", "flyq_follower_lag_records", "flyq_follower_lag_seconds"}
+OF_CLUSTERS = {
+    "flyq_link_up",
+    "flyq_link_round_trip_seconds",
+    "flyq_raft_follower_lag_entries",
+    "flyq_follower_lag_records",
+    "flyq_follower_lag_seconds",
+}
 """A standalone broker has no peers to report on."""
 OF_TROUBLE = {
     "flyq_health_problems", "flyq_request_item_errors_total", "flyq_forwarded_requests_total",

@@ -40,6 +40,26 @@ async def test_a_broken_link_between_two_brokers(hosts: NetnsCluster) -> None:
         await traffic.verify()
 
 
+async def test_a_controller_without_its_peer_port_gives_up_the_role(hosts: NetnsCluster) -> None:
+    """The other two serve, also a client that knew the old controller, and report the link (B7, B8)."""
+    async with Traffic(hosts, partitions=3) as traffic:
+        controller, admin = await hosts.raft_leader(), (await hosts.client()).admin
+        await admin.create_topics({"before": None})
+        hosts.cut_peer_port(controller)
+        successor = await hosts.raft_leader(excluding=[controller])
+
+        async def is_reported() -> bool:
+            _, text = await successor.get("/metrics", 10.0)
+            link = f'flyq_link_up{{peer="{controller.node_id}",port="peer"}} 0'
+            return link in text and 'flyq_health_problems{code="link-down"} 1' in text
+
+        await hosts.until(is_reported, "the link is reported")
+        await admin.create_topics({"during": None})
+        await traffic.acknowledged(30)
+        hosts.network.heal()
+        await traffic.verify()
+
+
 EXPECTED = {"lost-write", "unseen", "inconsistent-offsets", "nonmonotonic-send"}
 """One kind or another, as the log of the new leader is longer or shorter than that of the old one."""
 

@@ -220,7 +220,7 @@ async def test_an_idle_link_stays_open_and_a_silent_one_is_closed(net: Net, monk
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(low_events.events.get(), 0.8)
     assert high_events.events.empty()
-    monkeypatch.setattr(high._links[0], "keep_alive", lambda *, check_timeout: None)  # the peer falls silent
+    monkeypatch.setattr(high._links[0], "_write", lambda data: None)  # the peer falls silent
     assert (await low_events.next())[:2] == ("lost", 1)
 
 

@@ -319,7 +319,7 @@ async def test_a_silent_peer_is_lost_and_an_idle_one_is_not(net: Net) -> None:
         await asyncio.wait_for(one.next("lost"), 0.8)
     transport = two.network._tls_transport
     assert transport is not None
-    transport._links[1].keep_alive = lambda *, check_timeout: None  # type: ignore[method-assign]
+    transport._links[1]._write = lambda data: None  # type: ignore[method-assign]
     assert (await one.next("lost"))[1] == 2
 
 

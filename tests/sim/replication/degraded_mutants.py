@@ -45,7 +45,7 @@ def i20_impaired_leaders_stay() -> Patches:
 @mutant
 def i20_dead_brokers_are_not_fenced() -> Patches:
     """I20, B5: the partitions of a dead broker wait for its return."""
-    yield Sessions, "tick", lambda self, image, now: []
+    yield Sessions, "tick", lambda self, image, now, spared=(): []
 
 
 @mutant

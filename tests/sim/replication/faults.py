@@ -411,6 +411,7 @@ class Faults:
         network.loss = network.duplication = network.reorder = world.proposal_loss = world.proposal_duplication = 0.0
         network.delay, world.io = 0.002, 0.001
         network.cut.clear()
+        network.port_delays.clear()
         for node in world.nodes.values():
             node.fs.heal()
             node.fs.cold_chance = 0.0

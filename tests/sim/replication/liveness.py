@@ -87,10 +87,10 @@ class Liveness:
         quiet = rng.choice((0, 0, 4, RECOVERY_SECONDS))
         self._wait(quiet)
         for elapsed in range(quiet, OUTAGE_SECONDS, PROBE_SECONDS):
-            probes = [self._produce(partition) for partition in served]
+            probes = [self.produce(partition) for partition in served]
             self._wait(PROBE_SECONDS)
             for probe in probes if elapsed >= RECOVERY_SECONDS else ():
-                self._check_probe(probe, f"{elapsed} s after broker {victim.id} became {kind}")
+                self.check_probe(probe, f"{elapsed} s after broker {victim.id} became {kind}")
         if rng.random() < 0.7:
             self._delete_during_outage(served)
         world.kept_down.clear()
@@ -116,7 +116,7 @@ class Liveness:
         state = self._world.consensus.image.partition(partition)
         return None if state is None or state.leader is None else self._world.nodes[state.leader]
 
-    def _produce(self, partition: PartitionId) -> Request:
+    def produce(self, partition: PartitionId) -> Request:
         clients = self._world.clients
         clients.number += 1
         request = Request(clients.number, partition, -1, 1, b"<%d>" % clients.number)
@@ -124,7 +124,7 @@ class Liveness:
             clients.deliver(leader, request)
         return request
 
-    def _check_probe(self, probe: Request, when: str) -> None:
+    def check_probe(self, probe: Request, when: str) -> None:
         world, partition = self._world, probe.partition
         state, acked = world.consensus.image.partition(partition), world.oracle.histories[partition].acked
         assert probe in acked, f"I20: produce fails {when}: {state}"

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import random
+from math import inf
 from typing import Any, NamedTuple
+
+PEER, RAFT = PORTS = ("peer", "raft")
 
 
 class Message(NamedTuple):
@@ -25,18 +28,25 @@ class Network:
         self.reorder = 0.0
         self.delay = 0.002
         self.cut: set[tuple[int, int]] = set()
+        self.port_delays: dict[tuple[int, int, str], float] = {}
+        """Additional seconds by sender, receiver and port. Infinity cuts that direction."""
         self._last: dict[tuple[int, int], float] = {}
 
-    def arrivals(self, sender: int, receiver: int, now: float) -> list[float]:
+    def arrivals(self, sender: int, receiver: int, now: float, port: str = PEER) -> list[float]:
         """Return the arrival times of a message sent now: none if it is lost, two if it is duplicated."""
         rng, link = self.rng, (sender, receiver)
-        if link in self.cut or rng.random() < self.loss:
+        delay = self.port_delay(sender, receiver, port)
+        if delay == inf or rng.random() < self.loss:
             return []
-        times = [self._arrival(link, now)]
+        times = [self._arrival(link, now) + delay]
         if rng.random() < self.duplication:
             late = 1.0 if rng.random() < 0.2 else 20 * self.delay  # some duplicates outlive a leader epoch
             times.append(now + rng.expovariate(1 / late))
         return times
+
+    def port_delay(self, sender: int, receiver: int, port: str) -> float:
+        """Return the delay that faults add to one direction of one port."""
+        return inf if (sender, receiver) in self.cut else self.port_delays.get((sender, receiver, port), 0.0)
 
     def _arrival(self, link: tuple[int, int], now: float) -> float:
         rng = self.rng
@@ -47,6 +57,6 @@ class Network:
         self._last[link] = arrival
         return arrival
 
-    def reachable(self, a: int, b: int) -> bool:
+    def reachable(self, a: int, b: int, port: str = RAFT) -> bool:
         """Return whether messages pass in both directions."""
-        return (a, b) not in self.cut and (b, a) not in self.cut
+        return self.port_delay(a, b, port) + self.port_delay(b, a, port) < inf

@@ -7,7 +7,7 @@ and proposes commands. It makes no protocol decisions.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.metadata.image.delta import delta_between
@@ -471,14 +471,18 @@ class Node:
             for log in self.manager.logs.values():
                 log.expire_producers()
 
+    def check_links(self) -> Collection[int]:
+        """Return the brokers that must not be fenced (B8). The ideal log has no port, so there are none."""
+        return ()
+
     def _check_sessions(self, leader: int | None) -> None:
-        world = self.world
+        world, spared = self.world, self.check_links()
         if leader != self.id:
             self.sessions = None
             return
         if self.sessions is None:
             self.sessions = self.sessions_class(self.id, world.now)
-        for command in self.sessions.tick(self.image, world.now):
+        for command in self.sessions.tick(self.image, world.now, spared):
             world.propose(self.id, command)
 
     # -- shutdown -----------------------------------------------------------------------------------------------

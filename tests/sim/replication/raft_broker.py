@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flyq.metadata.commands.commands import Command, encode_command
@@ -27,6 +28,7 @@ from flyq.raft.machine_types import (
 from flyq.raft.messages import Append, Message
 from flyq.replica.liveness.disk_state import DiskReporter
 from tests.sim.replication.consensus import CLUSTER
+from tests.sim.replication.link_monitor import LinkMonitor
 from tests.sim.replication.node import DOWN, STARTING, Node
 from tests.sim.replication.raft_consensus import DIRECTORY, US, Member
 from tests.support.sim_filesystem import SimFileSystem
@@ -58,6 +60,7 @@ class RaftBroker(Node):
         self.raft = Member(node_id, seed + 7, self.fs, world.settings.config(node_id))
         self.raft.initialise()
         self.metadata = MetadataMachine(CLUSTER)
+        self.links = LinkMonitor(self)
         self.commit = 0
         self.restoring: SnapshotData | None = None
         self._applying = False
@@ -67,6 +70,7 @@ class RaftBroker(Node):
     # -- start and stop ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
+        self.links = LinkMonitor(self)
         super().start()
         assert self.manager is not None
         self.raft.incarnation = self.manager.incarnation_tracker.incarnation
@@ -176,17 +180,19 @@ class RaftBroker(Node):
         machine = self.raft.machine
         return machine is not None and machine.has_lease(self.raft.clock(self.world.microseconds()))
 
-    def hand_over_controller(self, reporter: DiskReporter) -> None:
+    def successors(self) -> list[int]:
+        """Return the voters that could take over, if this broker leads Raft."""
         machine = self.raft.machine
-        if machine is not None and machine.role is Role.LEADER:
-            voters = [
-                node
-                for node, progress in machine.progress.items()
-                if not progress.rejoin and machine.peers[node].process_id
-            ]
-            if (successor := reporter.successor(self.image, voters, self.world.now)) is not None:
-                self.world.counts["controller handover"] += 1
-                self.raft_event(TransferRequest(successor))
+        followers = machine.progress.items() if machine is not None else ()
+        return [node for node, progress in followers if not progress.rejoin and machine.peers[node].process_id]
+
+    def hand_over_controller(self, reporter: DiskReporter) -> None:
+        if (successor := reporter.successor(self.image, self.successors(), self.world.now)) is not None:
+            self.world.counts["controller handover"] += 1
+            self.raft_event(TransferRequest(successor))
+
+    def check_links(self) -> Collection[int]:
+        return self.links.check()
 
     # -- events -----------------------------------------------------------------------------------------------
 

@@ -40,6 +40,8 @@ class RaftWorld(World):
         self.writer_stalled_until: dict[int, float] = {}
         self.proposals: dict[int, tuple[int, Proposal]] = {}
         self.tickets = 0
+        self.refusing: set[tuple[int, int]] = set()
+        """The (caller, callee) pairs for which a firewall refuses connections to the peer port."""
         super().__init__(seed, brokers, with_raft(node_class))
         self.brokers = [cast(RaftBroker, node) for node in self.nodes.values()]
         self._members = [broker.raft for broker in self.brokers]

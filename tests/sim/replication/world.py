@@ -18,7 +18,7 @@ from flyq.replica.core.messages import decode_frame, encode_frame
 from flyq.replica.liveness.sessions import REFUSED_SECONDS
 from tests.sim.replication.clients import Clients
 from tests.sim.replication.consensus import Consensus
-from tests.sim.replication.network import Message, Network
+from tests.sim.replication.network import PEER, RAFT, Message, Network
 from tests.sim.replication.node import DOWN, UP, Node
 from tests.sim.replication.oracle import Oracle
 from tests.sim.replication.traps import Traps
@@ -164,7 +164,7 @@ class World:
         message = Message(kind, sender, receiver, content)
         if kind == "frame":
             self.traps.sent(message)
-        for when in self.network.arrivals(sender, receiver, self.now):
+        for when in self.network.arrivals(sender, receiver, self.now, RAFT if kind == "raft" else PEER):
             self.at(when, self.deliver, message)
 
     def deliver(self, message: Message) -> None:

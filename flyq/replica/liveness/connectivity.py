@@ -1,0 +1,77 @@
+"""What one broker's connections show about the other brokers, and which link problems it reports (B7)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from typing import NamedTuple
+
+from flyq.model import reasons
+from flyq.net.peer.round_trips import LinkState
+
+FAILING_SECONDS = 0.9
+"""A link that confirms no ping this recent cannot sustain a lease (L9, RF10). It shows before a session expires."""
+DOWN_SECONDS = 3.0
+"""A link that is silent for this long is down. If only one direction fails, the other end soon closes it (RF15)."""
+REPORT_SECONDS = 5.0
+"""How long a problem must last before it is reported. A dead broker is fenced, and a new one connected, by then."""
+
+_DISCONNECTED = LinkState()
+_PORT_NAMES = {"peer": "peer", "raft": "Raft"}
+
+
+class Connectivity(NamedTuple):
+    """The state of each link that this broker should have, by port and broker id."""
+
+    peer: Mapping[int, LinkState] = {}
+    raft: Mapping[int, LinkState] = {}
+
+    def links(self) -> Iterator[tuple[int, str, LinkState]]:
+        """Yield the broker id, port name and state of each link."""
+        for port, states in (("peer", self.peer), ("raft", self.raft)):
+            for broker, state in states.items():
+                yield broker, port, state
+
+    def running(self) -> set[int]:
+        """Return the brokers from which something has just arrived, on either port."""
+        return {broker for broker, _, state in self.links() if state.silent < FAILING_SECONDS}
+
+    def partly_reachable(self) -> set[int]:
+        """Return the running brokers with a failing link. A dead or paused broker is silent on both ports instead."""
+        return self.running() & {broker for broker, _, state in self.links() if state.unconfirmed >= FAILING_SECONDS}
+
+    def may_have_exited(self, broker: int) -> bool:
+        """Return whether a refusal on the peer port can mean that the broker has exited, and so holds no lease (B5)."""
+        return not self.raft.get(broker, _DISCONNECTED).connected
+
+
+class LinkProblem(NamedTuple):
+    """A link that is down or slow. `code` is from `flyq.model.reasons`."""
+
+    code: str
+    broker: int
+    port: str
+
+
+class LinkReport:
+    """Tracks the link problems that have lasted long enough to be reported."""
+
+    def __init__(self) -> None:
+        self.problems: dict[LinkProblem, str] = {}
+        """Each problem with its description."""
+        self._since: dict[LinkProblem, float] = {}
+
+    def update(self, connectivity: Connectivity, unfenced: Collection[int], now: float) -> None:
+        """Update `problems`. A link is reported as down only if its broker is running or in `unfenced`."""
+        alive, found = connectivity.running().union(unfenced), {}
+        for broker, port, state in connectivity.links():
+            if broker not in alive:
+                continue
+            if state.slow and state.silent < DOWN_SECONDS:
+                code, text = reasons.SLOW_LINK, f"is slow: round trips take at least {state.round_trip:.2f} s"
+            elif state.silent >= DOWN_SECONDS:
+                code, text = reasons.LINK_DOWN, "is down, although that broker is running"
+            else:
+                continue
+            found[LinkProblem(code, broker, port)] = f"the {_PORT_NAMES[port]} port link to broker {broker} {text}"
+        self._since = {problem: self._since.get(problem, now) for problem in found}
+        self.problems = {key: text for key, text in found.items() if now - self._since[key] >= REPORT_SECONDS}

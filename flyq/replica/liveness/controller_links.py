@@ -1,0 +1,121 @@
+"""The controller's decisions about brokers that it reaches only partly (B8, B9). Times are in seconds.
+
+A wrong decision costs a change of controller or of partition leaders, never safety.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from math import inf
+
+from flyq.metadata.commands.commands import PartitionAtEpoch, Resign
+from flyq.metadata.image.image import MetadataImage
+from flyq.replica.core.engine import MAX_PARTITIONS_PER_COMMAND
+from flyq.replica.liveness.connectivity import FAILING_SECONDS, Connectivity
+
+MIN_SUSPECT_LINKS = 2
+"""With failing links to this many brokers, a single fault can only be at the controller's end."""
+CONFIRM_SECONDS = 2.0
+"""How long links must keep failing before the controller acts. Longer than a lease (L9)."""
+MIN_TENURE_SECONDS = 0.5
+"""A new controller stays this long, so that its predecessor sees that the transfer succeeded."""
+TRANSFER_SECONDS = 1.5
+"""A Raft leadership transfer has ended by then (RF8)."""
+SETTLED_SECONDS = 10.0
+"""A transfer has helped if this broker is not a suspect controller again within this time."""
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 30.0, 300.0
+RESIGN_RETRY_SECONDS = 1.0
+
+
+class ControllerSuspicion:
+    """Decides when the controller gives up its role instead of fencing other brokers (B8).
+
+    Every broker keeps one for as long as it runs, because the backoff must outlast a term.
+    """
+
+    def __init__(self, me: int) -> None:
+        self.spared: Collection[int] = ()
+        """The brokers that must not be fenced now."""
+        self._me = me
+        self._failing_since = self._leading_since = inf
+        self._suspected_at = self._transferred_at = self._retry_at = -inf
+        self._backoff = MIN_BACKOFF_SECONDS
+        self._tried: list[int] = []
+        """The targets of the transfers since another broker was last the controller."""
+
+    def tick(
+        self, image: MetadataImage, links: Connectivity, leader: int | None, successors: Sequence[int], now: float
+    ) -> int | None:
+        """Update `spared`, and return the voter to transfer Raft leadership to, if any.
+
+        `successors` are the voters that could take over; it is empty unless this node is the Raft leader.
+        """
+        failing = links.partly_reachable() & image.brokers.keys()
+        suspect = len(failing) >= MIN_SUSPECT_LINKS
+        self._failing_since = min(self._failing_since, now) if suspect else inf
+        self._leading_since = min(self._leading_since, now) if successors else inf
+        self._update_backoff(leader, now)
+        self.spared = ()
+        if not suspect or not successors:
+            return None
+        self._suspected_at = now
+        candidates = links.running().intersection(successors)
+        # Once the failing brokers are fenced, another attempt is worthwhile only if they are at least half.
+        served = self._retry_at > -inf and failing <= image.fenced and 2 * len(failing) <= len(links.running())
+        if now < self._retry_at or served or not candidates:
+            return None
+        self.spared = failing
+        if now < max(
+            self._failing_since + CONFIRM_SECONDS,
+            self._leading_since + MIN_TENURE_SECONDS,
+            self._transferred_at + TRANSFER_SECONDS,
+        ):
+            return None
+        if candidates.issubset(self._tried):
+            self._tried.clear()
+        # Ties go to the lowest id, so that a role that no broker can fill better soon returns to one in backoff.
+        successor = min(
+            candidates.difference(self._tried),
+            key=lambda voter: (voter in image.impaired, voter in failing, voter in image.fenced, voter),
+        )
+        self._tried.append(successor)
+        self._transferred_at = now
+        return successor
+
+    def _update_backoff(self, leader: int | None, now: float) -> None:
+        if now - self._suspected_at >= SETTLED_SECONDS:
+            self._retry_at, self._backoff = -inf, MIN_BACKOFF_SECONDS
+            self._tried.clear()
+        elif self._tried and leader not in (None, self._me):
+            self._retry_at, self._backoff = now + self._backoff, min(2 * self._backoff, MAX_BACKOFF_SECONDS)
+            self._tried.clear()
+
+
+class LeaselessLeaders:
+    """Moves leaderships off a broker whose heartbeats arrive, but get no response in time to renew its lease (B9)."""
+
+    def __init__(self) -> None:
+        self._broker: int | None = None
+        self._due_at = inf
+
+    def tick(self, image: MetadataImage, links: Connectivity, is_controller: bool, now: float) -> Resign | None:
+        """Return the command to propose, if any."""
+        late = [
+            broker
+            for broker, state in links.peer.items()
+            if state.unconfirmed >= FAILING_SECONDS and broker in image.brokers and broker not in image.fenced
+        ]
+        # With several late brokers, leaderships could move back and forth between them.
+        broker = late[0] if is_controller and len(late) == 1 else None
+        if broker != self._broker:
+            self._broker, self._due_at = broker, now + CONFIRM_SECONDS
+        if broker is None or now < self._due_at:
+            return None
+        self._due_at = now + RESIGN_RETRY_SECONDS
+        partitions = [
+            PartitionAtEpoch(*state.id, state.leader_epoch)
+            for topic in image.topics_by_id.values()
+            for state in topic.partitions
+            if state.leader == broker and len(set(state.isr) - image.impaired - {broker}) >= image.min_insync(state)
+        ]
+        return Resign(broker, partitions[:MAX_PARTITIONS_PER_COMMAND]) if partitions else None

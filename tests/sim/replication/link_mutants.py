@@ -1,0 +1,88 @@
+"""Mutants of the rules for partial network faults, each with a fault that must expose it:
+
+python -m tests.sim.replication.link_mutants
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from typing import NamedTuple
+
+from flyq.net.peer.round_trips import RoundTrips
+from flyq.replica.core.isr import without_unreachable
+from flyq.replica.core.reachability import Reachability
+from flyq.replica.liveness.connectivity import Connectivity, LinkReport
+from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+from flyq.replica.liveness.sessions import Sessions
+from tests.sim.replication.link_faults import run_fault
+from tests.support.mutation import FunctionEdit, check_detection
+
+
+class Mutant(NamedTuple):
+    fault: str
+    edit: FunctionEdit
+
+
+MUTANTS = {
+    "b5_any_refusal_means_an_exit": Mutant(
+        "follower: peer refused", FunctionEdit(Connectivity.may_have_exited, "return not", "return True or not")
+    ),
+    "b7_slow_links_are_not_reported": Mutant(
+        "two followers: peer slow out",
+        FunctionEdit(RoundTrips.record_pong, "self._round_trip >= SLOW_SECONDS", "False"),
+    ),
+    "b7_cut_links_are_not_reported": Mutant(
+        "two followers: raft cut in", FunctionEdit(LinkReport.update, "state.silent >= DOWN_SECONDS", "False")
+    ),
+    "b8_the_controller_trusts_itself": Mutant(
+        "controller: peer cut both",
+        FunctionEdit(ControllerSuspicion.tick, "len(failing) >= MIN_SUSPECT_LINKS", "False"),
+    ),
+    "b8_a_suspect_controller_fences": Mutant(
+        "controller: peer cut in", FunctionEdit(Sessions.tick, "broker.broker_id in spared", "False")
+    ),
+    "b8_transfers_have_no_backoff": Mutant(
+        "all: peer cut", FunctionEdit(ControllerSuspicion.tick, "now < self._retry_at or served", "False")
+    ),
+    "b9_leaders_without_a_lease_stay": Mutant(
+        "controller and follower: peer slow in", FunctionEdit(LeaselessLeaders.tick, "len(late) == 1", "False")
+    ),
+    "l8_two_replicas_swap_roles": Mutant(
+        "two followers: peer cut both", FunctionEdit(Reachability.must_resign, "len(followers) == 1", "False")
+    ),
+    "l8_resignations_have_no_backoff": Mutant(
+        "follower and three of five: peer cut both",
+        FunctionEdit(Reachability.must_resign, "RESIGN_BACKOFF_SECONDS", "0"),
+    ),
+    "l11_unreachable_followers_stay": Mutant(
+        "two followers: peer cut out", FunctionEdit(Reachability.update, "now - since >= REMOVAL_SECONDS", "False")
+    ),
+    "l11_unreachable_followers_join": Mutant(
+        "two followers: peer cut in",
+        FunctionEdit(without_unreachable, "not in unreachable", "not in unreachable or broker not in isr"),
+    ),
+}
+
+
+def hunt(name: str, seed: int = 0) -> str | None:
+    """Return the violation that the mutant causes, or None."""
+    with MUTANTS[name].edit.applied():
+        try:
+            run_fault(MUTANTS[name].fault, seed, writes=False)
+        except AssertionError as error:
+            check_detection(error)
+            return str(error).partition("\n")[0]
+    return None
+
+
+def main() -> int:
+    logging.disable(logging.WARNING)
+    found = {name: hunt(name) for name in MUTANTS}
+    for name, violation in found.items():
+        print(f"{name}: {(violation or 'NOT CAUGHT')[:150]}")
+    return 0 if all(found.values()) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

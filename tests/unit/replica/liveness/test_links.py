@@ -1,0 +1,78 @@
+"""Link reports (B7) and the controller's decisions (B8, B9), in cases that the simulation does not reach."""
+
+from __future__ import annotations
+
+import pytest
+
+from flyq.metadata.commands.commands import CreateTopic, FenceBroker, RegisterBroker, encode_command
+from flyq.metadata.machine import MetadataMachine
+from flyq.net.peer.round_trips import LinkState
+from flyq.replica.liveness.connectivity import Connectivity, LinkReport
+from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+
+GOOD, LATE, STALLED, CLOSED = LinkState(0.1, 0.1), LinkState(1.5, 0.1), LinkState(1.2, 1.2), LinkState()
+ISOLATED = Connectivity({2: CLOSED, 3: STALLED}, {2: GOOD, 3: GOOD})
+
+
+def image(*commands, brokers=3):
+    machine = MetadataMachine("c")
+    registrations = [RegisterBroker(broker, 1, bytes(8), {}) for broker in range(1, brokers + 1)]
+    for index, command in enumerate([*registrations, *commands], 1):
+        machine.apply(index, encode_command(command)).reply.unwrap()
+    return machine.image
+
+
+def transfers(suspicion, metadata, links, begin, end, *, succeed=True):
+    """Return the time and target of each transfer by broker 1, which is the controller again right afterwards."""
+    found = []
+    for now in range(begin, end):
+        if (target := suspicion.tick(metadata, links, 1, list(links.raft), now)) is not None:
+            found.append((now, target))
+            suspicion.tick(metadata, links, target if succeed else None, [], now)
+    return found
+
+
+@pytest.mark.parametrize("dead", [CLOSED, STALLED])
+def test_dead_brokers_are_never_spared(dead):
+    suspicion = ControllerSuspicion(1)
+    links = Connectivity({2: dead, 3: dead, 4: CLOSED, 5: GOOD}, {2: dead, 3: dead, 4: GOOD, 5: GOOD})
+    assert transfers(suspicion, image(brokers=5), links, 0, 60) == []
+    assert not suspicion.spared
+
+
+def test_transfers_that_do_not_help_become_rare():
+    suspicion = ControllerSuspicion(1)
+    assert [at for at, _ in transfers(suspicion, image(), ISOLATED, 0, 800)] == [2, 32, 92, 212, 452, 752]
+    assert not suspicion.spared
+
+
+def test_a_controller_that_serves_a_majority_tries_only_once():
+    links = Connectivity({2: CLOSED, 3: CLOSED, 4: GOOD, 5: GOOD}, dict.fromkeys((2, 3, 4, 5), GOOD))
+    metadata = image(FenceBroker(2, 1), FenceBroker(3, 1), brokers=5)
+    assert transfers(ControllerSuspicion(1), metadata, links, 0, 800) == [(2, 4)]
+
+
+def test_a_failed_transfer_tries_the_next_voter():
+    found = transfers(ControllerSuspicion(1), image(FenceBroker(2, 1)), ISOLATED, 0, 5, succeed=False)
+    assert found == [(2, 3), (4, 2)]
+
+
+def test_an_isolated_broker_that_is_elected_again_later_gives_up_the_role_again():
+    suspicion = ControllerSuspicion(1)
+    assert transfers(suspicion, image(), ISOLATED, 0, 3) == [(2, 2)]
+    assert transfers(suspicion, image(), ISOLATED, 15, 17) == [(16, 2)]
+
+
+@pytest.mark.parametrize(("third", "factor", "moves"), [(GOOD, 3, True), (LATE, 3, False), (GOOD, 1, False)])
+def test_leaderships_move_only_if_other_brokers_can_serve_them(third, factor, moves):
+    rule, metadata, links = LeaselessLeaders(), image(CreateTopic("t", 3, factor)), Connectivity({2: LATE, 3: third})
+    assert [rule.tick(metadata, links, True, now) is not None for now in (0, 1, 2)] == [False, False, moves]
+
+
+def test_a_dead_or_starting_broker_is_no_link_problem():
+    report, starting = LinkReport(), Connectivity({2: CLOSED}, {2: GOOD})
+    for now in range(64):
+        report.update(Connectivity({2: CLOSED}, {2: CLOSED}) if now < 60 else starting, {2} if now < 4 else (), now)
+        assert not report.problems
+    report.update(starting, (), 65)
+    assert list(report.problems) == [("link-down", 2, "peer")]
