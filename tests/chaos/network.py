@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import re
 import subprocess
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 from tests.chaos import shaping
 from tests.chaos.context import FaultContext, NoEffect
@@ -97,22 +97,22 @@ async def flapping(context: FaultContext, step: Step) -> None:
 
 
 @contextlib.asynccontextmanager
-async def dropping(node: Node, chain: str, *match: str) -> AsyncIterator[None]:
-    """Drop the packets that an iptables rule matches. Raises `NoEffect` on exit if there were none."""
-    await _run_in_namespace(node, "iptables", "-A", chain, *match, "-j", "DROP")
-    try:
+async def dropping(node: Node, *rules: Sequence[str]) -> AsyncIterator[None]:
+    """Drop the packets that match a rule: an iptables chain and its options. Raises `NoEffect` if there were none."""
+    async with contextlib.AsyncExitStack() as stack:
+        for rule in rules:
+            await _run_in_namespace(node, "iptables", "-A", *rule, "-j", "DROP")
+            stack.push_async_callback(_run_in_namespace, node, "iptables", "-D", *rule, "-j", "DROP")
         yield
-        found = _DROPPED.search(await _run_in_namespace(node, "iptables", "-nvxL", chain))
-    finally:
-        await _run_in_namespace(node, "iptables", "-D", chain, *match, "-j", "DROP")
-    if found is None or not int(found[1]):
+        counts = _DROPPED.findall(await _run_in_namespace(node, "iptables", "-nvxL"))
+    if not any(map(int, counts)):
         raise NoEffect("no packet was dropped")
 
 
 async def loss(context: FaultContext, step: Step) -> None:
     """Drop 30% of a broker's incoming packets."""
     node = step.random().choice(context.nodes)
-    async with dropping(node, "INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3"):
+    async with dropping(node, ("INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.3")):
         await asyncio.sleep(2 * step.hold)
 
 

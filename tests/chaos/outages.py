@@ -13,7 +13,7 @@ from functools import partial
 
 import flyq
 from flyq.model.errors import TopicExists, UnknownTopic
-from tests.chaos import disks, ports, reports
+from tests.chaos import disks, links, reports
 from tests.chaos.context import RECOVERY_SECONDS, NoEffect
 from tests.chaos.quiet import expect_idle
 from tests.chaos.service import open_probe, repeated
@@ -144,14 +144,15 @@ async def _choose_broker(context, step, probe):
     return node
 
 
-async def _check_service(context, step, probe, node, *, quiet):
+async def _check_service(context, step, probe, node, *, quiet, shown_by=None):
     """Check service until the reports have been checked and the fault has been held long enough."""
     end = time.monotonic() + context.limits.hold
     if quiet:
         await asyncio.sleep(min(2 * step.hold, context.limits.hold))
     late = await probe.run_round(context.limits.service)
     healthy_node = context.cluster.others(node)[0]
-    shown = asyncio.create_task(reports.expect_shown(context, step, healthy_node, reports.about_broker(node.node_id)))
+    shown_by = shown_by or reports.about_broker(node.node_id)
+    shown = asyncio.create_task(reports.expect_shown(context, step, healthy_node, shown_by))
     try:
         if quiet:
             await shown
@@ -180,23 +181,18 @@ async def outage(impair, context, step, *, quiet=False):
         await reports.expect_cleared(context, step, node)
 
 
-async def degradation(impair, context, step):
-    """Impair a part of one broker. Service must continue, but the reports need not name the broker."""
+async def link_fault(impair, context, step, *, pair):
+    """Impair one broker's links to one other broker, or to all. Service must continue, and the reports show a link."""
     await context.wait_until_healthy()
     async with open_probe(context.cluster, RECOVERY_SECONDS) as probe:
-        node = await _choose_broker(context, step, probe)
-        async with impair(context, node, step.random()):
-            end = time.monotonic() + context.limits.hold
-            while not (late := await probe.run_round(context.limits.service)) and time.monotonic() < end:  # noqa: ASYNC110
-                await asyncio.sleep(_ROUND_PAUSE_SECONDS)
-            for text in late:
-                context.violation(f"{step}: no service: {text}")
+        node, rng = await _choose_broker(context, step, probe), step.random()
+        rng.random()  # The first number chose the broker.
+        chosen = links.choose(context, node, rng, pair=pair)
+        async with impair(context, chosen) as codes:
+            shown_by = partial(chosen.is_shown_by, codes=codes)
+            await _check_service(context, step, probe, node, quiet=False, shown_by=shown_by)
         await context.wait_until_healthy()
-
-
-def _peer_port_cut(context, node, rng):
-    rng.random()  # The first number chose the broker.
-    return ports.cut(context, node, rng, ("replication", "raft"))
+        await reports.expect_cleared(context, step, node)
 
 
 _UNPRIVILEGED = {
@@ -210,6 +206,8 @@ _PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
 
 FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}
-PRIVILEGED["held-port-cut"] = partial(degradation, _peer_port_cut)
+PRIVILEGED["held-port-cut"] = partial(link_fault, links.cut, pair=False)
+PRIVILEGED["held-link-cut"] = partial(link_fault, links.cut, pair=True)
+PRIVILEGED["held-link-delay"] = partial(link_fault, links.delay, pair=True)
 QUIET = {f"quiet-{name}": partial(outage, _UNPRIVILEGED[name], quiet=True) for name in ("dead", "hung")}
 QUIET_PRIVILEGED = {f"quiet-{name}": partial(outage, _PRIVILEGED[name], quiet=True) for name in ("full", "frozen")}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-from collections.abc import AsyncIterator, Sequence
 
 from tests.chaos.context import FaultContext, NoEffect
 from tests.chaos.network import dropping
@@ -18,30 +17,27 @@ PORTS = ("client", "replication", "raft", "kafka")
 _DELAY_SECONDS = (0.05, 0.2, 0.4, 1.0)
 
 
-def _choose(context: FaultContext, node: Node, rng: random.Random, names: Sequence[str]) -> tuple[str, bool, str]:
-    """Return a port number, whether packets to it are affected (otherwise those from it), and a description."""
+def port_number(context: FaultContext, node: Node, name: str) -> str:
+    """Return the number of one of a broker's `PORTS`."""
     ports, index = context.cluster.ports, node.node_id - 1
-    numbers = dict(zip(PORTS, [*ports[3 * index : 3 * index + 3], ports[3 * len(context.nodes) + index]], strict=True))
-    name, incoming = rng.choice(names), rng.random() < 0.5
-    return str(numbers[name]), incoming, f"packets {'to' if incoming else 'from'} the {name} port of {node!r}"
+    return str([*ports[3 * index : 3 * index + 3], ports[3 * len(context.nodes) + index]][PORTS.index(name)])
 
 
-@contextlib.asynccontextmanager
-async def cut(
-    context: FaultContext, node: Node, rng: random.Random, names: Sequence[str] = PORTS
-) -> AsyncIterator[None]:
-    """Drop the packets to or from one of the named ports."""
-    port, incoming, description = _choose(context, node, rng, names)
-    context.log(f"dropping {description}")
-    chain, side = ("INPUT", "--dport") if incoming else ("OUTPUT", "--sport")
-    async with dropping(node, chain, "-p", "tcp", side, port):
-        yield
+def _choose(context: FaultContext, node: Node, rng: random.Random) -> tuple[str, bool, str]:
+    """Return a port number, whether packets to it are affected (otherwise those from it), and a description."""
+    name, incoming = rng.choice(PORTS), rng.random() < 0.5
+    description = f"packets {'to' if incoming else 'from'} the {name} port of {node!r}"
+    return port_number(context, node, name), incoming, description
 
 
 async def cut_port(context: FaultContext, step: Step) -> None:
     """Drop the packets to or from one port."""
     rng = step.random()
-    async with cut(context, rng.choice(context.nodes), rng):
+    node = rng.choice(context.nodes)
+    port, incoming, description = _choose(context, node, rng)
+    context.log(f"dropping {description}")
+    chain, side = ("INPUT", "--dport") if incoming else ("OUTPUT", "--sport")
+    async with dropping(node, (chain, "-p", "tcp", side, port)):
         await asyncio.sleep(1 + 3 * step.hold)
 
 
@@ -49,7 +45,7 @@ async def delay_port(context: FaultContext, step: Step) -> None:
     """Delay the packets to or from one port by up to a second."""
     rng, network = step.random(), context.network
     node, seconds = rng.choice(context.nodes), rng.choice(_DELAY_SECONDS)
-    port, incoming, description = _choose(context, node, rng, PORTS)
+    port, incoming, description = _choose(context, node, rng)
     context.log(f"delaying {description} by {seconds} s")
     senders = {
         network.names[each.node_id]: each.host for each in (context.cluster.others(node) if incoming else [node])

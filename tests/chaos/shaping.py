@@ -49,8 +49,8 @@ class Delay:
         self._seconds = seconds
 
     @contextlib.contextmanager
-    def applied(self, namespace: str, source: str, selector: Sequence[str]) -> Iterator[None]:
-        """Delay the TCP packets of the host `source` that match the `ip rule` selector. Those in flight are lost."""
+    def applied(self, namespace: str, source: str, *selectors: Sequence[str]) -> Iterator[None]:
+        """Delay the TCP packets of the host `source` that match an `ip rule` selector. Those in flight are lost."""
         loop = asyncio.get_running_loop()
         with contextlib.ExitStack() as stack:
             with inside(f"/run/netns/{namespace}"):
@@ -63,8 +63,9 @@ class Delay:
             stack.callback(loop.remove_reader, tun)
             ip("-n", namespace, "link", "set", _TUN, "up")
             ip("-n", namespace, "route", "add", "default", "dev", _TUN, "src", source, "table", _TABLE)
-            ip("-n", namespace, "rule", "add", "pref", _TABLE, "ipproto", "6", *selector, "lookup", _TABLE)
-            stack.callback(ip, "-n", namespace, "rule", "del", "pref", _TABLE)
+            for selector in selectors:
+                ip("-n", namespace, "rule", "add", "pref", _TABLE, "ipproto", "6", *selector, "lookup", _TABLE)
+                stack.callback(ip, "-n", namespace, "rule", "del", "pref", _TABLE)
             yield
 
     def _receive(self, tun: int, raw: socket.socket) -> None:
