@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import sys
+import time
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
@@ -13,10 +16,12 @@ from obstore.store import MemoryStore
 
 from flyq import errors
 from flyq.client import backup
-from flyq.client.backup import object_storage
+from flyq.client.backup import checkpoint, object_storage, partition_copy
 from flyq.client.backup.directory import BackupDirectory
 from flyq.client.backup.manifest import encode_manifest
-from tests.support.backups import ORDERS, back_up, broker, contents, produce
+from flyq.records.message import StoredRecord
+from tests.support.backups import COMPACTED, ORDERS, admin_command, back_up, broker, compact, contents, produce
+from tests.support.kafka_batches import kafka_batch, produce_batch
 from tests.support.object_stores import cloud_environment, http_server
 
 
@@ -125,6 +130,156 @@ async def test_a_run_that_is_overtaken_while_copying_fails(client, url, monkeypa
         await back_up(client, url, lambda: client.admin.create_backup(url, keep=1, full=True))
     assert len(data_files(url)) == 1
     await client.admin.verify_backup(url)
+
+
+async def fail():
+    raise errors.StorageFull
+
+
+async def assert_restores(client, location) -> None:
+    expected = await contents(client)
+    await client.admin.restore_backup(location, ["orders"], rename={"orders": "copy"}, configs={"retention.ms": -1})
+    assert await contents(client, "copy") == expected
+
+
+def stored_bytes(location) -> bytes:
+    storage = BackupDirectory(str(location)).storage
+    return b"".join(storage.read(name, 1 << 20) for name in data_files(location))
+
+
+@pytest.mark.parametrize("stored", [True, False], ids=["stored", "written by 0.3"])
+async def test_a_run_without_options_keeps_the_history_of_the_schedule(client, location, stored):
+    directory, day = BackupDirectory(str(location)), 86_400_000
+    ids = [(await client.admin.create_backup(location, keep_for_ms=30 * day)).backup_id for _ in range(5)]
+    manifest = directory.read_manifest()
+    for entry, age in zip(manifest.history, (10, 15, 20, 31), strict=True):
+        entry.replaced_ms -= age * day
+    manifest.retention = manifest.retention if stored else None
+    directory.storage.replace("manifest", encode_manifest(manifest))
+    first, second = await client.admin.create_backup(location), await client.admin.create_backup(location)
+    assert (first.removed, second.removed) == ((ids[0],) if stored else (), ())
+    assert any("no backup is removed" in warning for warning in second.warnings) != stored
+
+
+async def test_runs_and_dry_runs_name_what_they_remove(client, tmp_path):
+    path = tmp_path / "backup"
+    first, second = [await client.admin.create_backup(path) for _ in range(2)]
+    for options, verb in (["--dry-run"], "would remove"), ([], "removed"):
+        assert await client.admin.list_backups(path) == [second, first]
+        output = await admin_command(client, "backup", "create", path, "--keep", 2, *options)
+        assert f"retention: --keep 2; {verb} 1 backup(s)\n  {first.backup_id}" in output
+        assert "changes from --keep 3 --keep-for 7d to --keep 2" in output
+    assert (await client.admin.create_backup(path)).removed == (second.backup_id,)
+
+
+async def test_no_backup_is_removed_during_a_restore(client, url, monkeypatch):
+    await client.admin.create_backup(url)
+    await client.admin.delete_topics(["orders"])
+    monkeypatch.setattr("flyq.client.backup.restore.RestoreRun._restore_partition", lambda *_: fail())
+    with pytest.raises(errors.StorageFull):
+        await client.admin.restore_backup(url)
+    assert not (await client.admin.create_backup(url, keep=1)).removed
+    with pytest.raises(errors.UsageError, match="is being restored"):
+        await client.admin.create_backup(url, erase_deleted=True)
+
+
+@pytest.mark.parametrize(("batch", "options"), [("kafka", {"keep": 1}), ("transaction", {"erase_deleted": True})])
+async def test_deleted_records_are_erased_even_inside_a_batch(client, location, batch, options):
+    values = [b"<first>", b"<second>", b"<third>"]
+    if batch == "kafka":
+        topic_id = (await client.admin.describe_topics(["orders"]))["orders"].topic_id
+        records = [StoredRecord(n, time.time_ns() // 10**6, b"k", value, ()) for n, value in enumerate(values)]
+        await produce_batch(await client._require_open_cluster().any_connection(), topic_id, kafka_batch(records))
+    else:
+        async with client.producer(transactional_id="t", linger_ms=1000) as producer, producer.transaction():
+            for value in values:
+                await producer.send("orders", value, key=b"k", headers=[("h", b"1")])
+    await client.admin.create_backup(location)
+    for count in 1, 2:
+        await client.admin.delete_records({ORDERS: 2 + count})
+        await client.admin.create_backup(location, **options)
+        assert [value for value in values if value in stored_bytes(location)] == values[count:]
+    before = data_files(location)
+    await produce(client, "z")
+    await client.admin.create_backup(location, keep=1)
+    assert before < data_files(location)
+    await assert_restores(client, location)
+
+
+async def test_erasing_covers_compaction_and_keeps_the_retention(client, url, monkeypatch):
+    await client.admin.alter_configs("orders", COMPACTED)
+    await produce(client, "c", b"<private>")
+    first = await client.admin.create_backup(url, keep=9)
+    await produce(client, "cde")
+    await compact(client, 2)
+    assert b"<private>" in stored_bytes(url)
+    assert (await client.admin.create_backup(url, erase_deleted=True)).removed == (first.backup_id,)
+    assert b"<private>" not in stored_bytes(url) and BackupDirectory(url).read_manifest().retention.keep == 9
+    monkeypatch.setattr("obstore.delete", Mock(side_effect=PermissionError))
+    with pytest.raises(errors.StorageFailed, match="not removed"):
+        await client.admin.create_backup(url, erase_deleted=True)
+
+
+@pytest.fixture
+def interrupt(client, url, monkeypatch):
+    """Return a function that starts a backup, and awaits an event once a checkpoint names its first file."""
+    monkeypatch.setattr(partition_copy, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(partition_copy, "FILE_BYTES", 1)
+    monkeypatch.setattr(checkpoint, "_INTERVAL_BYTES", 1)
+
+    async def run(event) -> None:
+        async def after_the_checkpoint():
+            async with asyncio.timeout(60):
+                while not checkpoints(url):  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
+            await event()
+
+        await produce(client, "cdef")
+        await back_up(client, url, after_the_checkpoint)
+
+    return run
+
+
+def checkpoints(url) -> list[str]:
+    return [name for name in BackupDirectory(url).storage.listing() if name.startswith("checkpoint-")]
+
+
+@pytest.mark.parametrize("change", [None, "full", "file lost", "checkpoint damaged", "topic recreated"])
+async def test_a_failed_run_is_continued_if_its_files_are_still_valid(client, url, interrupt, change):
+    await client.admin.create_backup(url)
+    before, storage = data_files(url), BackupDirectory(url).storage
+    with pytest.raises(errors.StorageFull):
+        await interrupt(fail)
+    [uploaded], [name] = data_files(url) - before, checkpoints(url)
+    if change == "file lost":
+        storage.remove_all([uploaded])
+    elif change == "checkpoint damaged":
+        storage.replace(name, bytes(storage.read(name, 1 << 20)).replace(b'"crc32c":', b'"crc32c":1'))
+    elif change == "topic recreated":
+        await client.admin.delete_topics(["orders"])
+        await client.admin.create_topics(["orders"])
+        await produce(client, "uvwxyz")
+    await client.admin.create_backup(url, full=change == "full")
+    assert (uploaded in data_files(url), checkpoints(url)) == (change is None, [])
+    await assert_restores(client, url)
+
+
+async def test_a_run_that_loses_leaves_the_files_that_the_winner_took_from_it(client, url, interrupt):
+    with pytest.raises(errors.DataFolderLocked):
+        await interrupt(lambda: client.admin.create_backup(url))
+    assert (len(data_files(url)), checkpoints(url)) == (6, [])
+    await assert_restores(client, url)
+
+
+async def test_a_continued_run_does_not_resurrect_a_deleted_key(client, url, interrupt):
+    await client.admin.alter_configs("orders", COMPACTED)
+    with pytest.raises(errors.StorageFull):
+        await interrupt(fail)
+    await produce(client, "a", None)
+    await produce(client, "yz")
+    await compact(client, 0, 6)
+    await client.admin.create_backup(url)
+    await assert_restores(client, url)
 
 
 async def test_a_damaged_object_is_named(client, url):

@@ -124,10 +124,47 @@ async def test_kill_during_an_upload(source, url, proxy):
     process.kill()
     await process.communicate()
     proxy.handler = proxy.forward
-    [leftover] = await names(url) - before
+    [leftover] = (name for name in await names(url) - before if name.endswith(".batches"))
     await assert_restores(source, url, expected)
     await source.admin.create_backup(url)
     assert leftover not in await names(url)
+
+
+async def test_a_killed_run_is_continued(source, url, proxy):
+    await produce(source, range(8), bytes(3 << 20))
+    uploads, recorded = [], asyncio.Event()
+
+    async def accept_one_upload(request):
+        if is_upload(request, ".batches"):
+            uploads.append(request)
+            if len(uploads) > 1:
+                await process.wait()
+                return web.Response(status=500)
+        response = await proxy.forward(request)
+        if "/checkpoint-" in request.path:
+            recorded.set()
+        return response
+
+    proxy.handler = accept_one_upload
+    process = await start(source, "create", url)
+    try:
+        await asyncio.wait_for(recorded.wait(), 60)
+    finally:
+        process.kill()
+        await process.communicate()
+    proxy.handler = proxy.forward
+    report = await run(source, "create", url)
+    assert report["copied_bytes"] == report["size_bytes"] - uploads[0].content_length
+    await assert_restores(source, url)
+
+
+async def test_a_server_that_wants_bare_etags(source, url, proxy):
+    async def refuse_quotes(request):
+        return web.Response(status=412) if '"' in request.headers.get("If-Match", "") else await proxy.forward(request)
+
+    proxy.handler = refuse_quotes
+    backups = [await source.admin.create_backup(url) for _ in range(3)]
+    assert await source.admin.list_backups(url) == backups[::-1]
 
 
 async def test_run_that_is_stopped_before_its_commit_loses(source, url, proxy):

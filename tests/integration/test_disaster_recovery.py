@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
-import sys
 
 import aiohttp
 import pytest
@@ -12,24 +10,13 @@ import pytest
 from flyq import errors
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun
-from tests.support.backups import ORDERS, broker, contents, produce
-from tests.support.commands import environment
+from tests.support.backups import ORDERS, admin_command, broker, contents, produce
 
 FILE = """
 topics.orders = {partitions = 2}
 topics.audit = {configs = {"cleanup.policy" = "delete"}}
 """
 DEFAULTS = {"retention.ms": "31536000000", "cleanup.policy": "compact"}
-
-
-async def admin(client, *arguments, succeeds: bool = True) -> str:
-    command = sys.executable, "-m", "flyq", "admin", *map(str, arguments), "-b", client.address
-    process = await asyncio.create_subprocess_exec(
-        *command, env=environment(), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    output = (await process.communicate())[0].decode()
-    assert (process.returncode == 0) == succeeds, output
-    return output
 
 
 async def settings(client) -> tuple[dict, dict]:
@@ -63,22 +50,22 @@ async def test_from_total_loss_to_the_next_backup(tmp_path, path, new):
     file.write_text(FILE)
     apply, scheduled = ("apply", file, "--yes"), ("backup", "create", path, "--keep-for", "30d")
     async with broker(tmp_path / "old") as old:
-        await admin(old, *apply)
+        await admin_command(old, *apply)
         await old.admin.alter_cluster_configs(DEFAULTS)
         await produce(old, "abc")
         await old.admin.reset_group_offsets("billing", {ORDERS: 2})
-        await admin(old, *scheduled)
+        await admin_command(old, *scheduled)
         expected = await contents(old), await settings(old)
     shutil.rmtree(tmp_path / "old")
 
-    await admin(new, *apply)
-    assert "restore all of it first" in await admin(new, *scheduled, succeeds=False)
-    await admin(new, "backup", "restore", path, "--yes")
-    await admin(new, *apply)
+    await admin_command(new, *apply)
+    assert "restore all of it first" in await admin_command(new, *scheduled, succeeds=False)
+    await admin_command(new, "backup", "restore", path, "--yes")
+    await admin_command(new, *apply)
     assert (await contents(new), await settings(new)) == expected
     assert (await new.admin.group_offsets("billing"))[ORDERS].offset == 2
     await produce(new, "d")
-    assert "takes over the location" in await admin(new, *scheduled)
+    assert "takes over the location" in await admin_command(new, *scheduled)
 
     async with aiohttp.request("GET", f"http://{new.address}/metrics") as response:
         assert "\nflyq_last_backup_timestamp_seconds " in await response.text()

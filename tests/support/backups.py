@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 from flyq.records.reader import read_records
+from tests.support.commands import environment
 
 ORDERS = TopicPartition("orders", 0)
 COMPACTED = {
@@ -106,6 +108,16 @@ async def broker(path: Path):
     async with Broker(config) as running, connect(f"127.0.0.1:{running.port}") as client:
         client.address, client.broker = f"127.0.0.1:{running.port}", running
         yield client
+
+
+async def admin_command(client, *arguments, succeeds: bool = True) -> str:
+    command = sys.executable, "-m", "flyq", "admin", *map(str, arguments), "-b", client.address
+    process = await asyncio.create_subprocess_exec(
+        *command, env=environment(), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+    )
+    output = (await process.communicate())[0].decode()
+    assert (process.returncode == 0) == succeeds, output
+    return output
 
 
 def files(path: Path) -> dict[str, bytes]:

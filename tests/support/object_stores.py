@@ -10,6 +10,7 @@ import contextlib
 import io
 import json
 import os
+import ssl
 import subprocess
 import tempfile
 import time
@@ -119,12 +120,12 @@ Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 @contextlib.asynccontextmanager
-async def http_server(handler: Handler) -> AsyncIterator[int]:
+async def http_server(handler: Handler, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:
     """Serve `handler` on loopback, and yield the port."""
     runner = web.ServerRunner(web.Server(handler), shutdown_timeout=1)
     await runner.setup()
     try:
-        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
         yield runner.addresses[0][1]
     finally:
         await runner.cleanup()

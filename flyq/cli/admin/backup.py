@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -30,11 +32,13 @@ from flyq.cli.common.runtime import Target
 from flyq.client.backup.catalog import list_backups, missing_topic
 from flyq.client.backup.create import BackupRun
 from flyq.client.backup.directory import MANIFEST, BackupDirectory, manifest_name
+from flyq.client.backup.location import open_storage
 from flyq.client.backup.manifest import Manifest
+from flyq.client.backup.operations import opened
 from flyq.client.backup.plan import RestoreOptions, RestorePlan
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun, plan_restore
-from flyq.client.backup.retention import Retention
+from flyq.client.backup.retention import Retention, as_options
 from flyq.host.allocator import reuse_freed_memory, use_one_heap
 from flyq.host.clock import SystemClock
 from flyq.model.config_input import normalize_config
@@ -103,7 +107,13 @@ def backup() -> None:
     help="Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2. Needed at most once.",
 )
 @click.option("--take-over", is_flag=True, help="Continue another cluster's backups. Not needed after a full restore.")
+@click.option(
+    "--erase-deleted",
+    is_flag=True,
+    help="Leave no deleted record in LOCATION: copy all records again, and remove every earlier backup.",
+)
 @dry_run_option
+@yes_option
 @progress_option
 @format_option
 @target_options
@@ -114,7 +124,9 @@ def create(
     keep_for: str | None,
     raise_feature_level: bool,
     take_over: bool,
+    erase_deleted: bool,
     dry_run: bool,
+    yes: bool,
     no_progress: bool,
     form: str,
     target: Target,
@@ -122,7 +134,8 @@ def create(
     """Add a backup of a running cluster to LOCATION, and remove expired backups.
 
     Requires a superuser. If the command fails, the earlier backups remain valid. A backup is kept if --keep or
-    --keep-for keeps it. If neither is given, they are 3 and 7d, and the last backup of a deleted topic is kept too.
+    --keep-for keeps it. LOCATION stores these options, which are 3 and 7d at first. If neither is given, the stored
+    ones apply, and the last backup of a deleted topic is kept too.
 
     \b
     Examples:
@@ -130,35 +143,33 @@ def create(
       flyq admin backup create s3://backups/flyq --keep-for 30d
     """
     retention = Retention(keep, None if keep_for is None else _parse_age(keep_for))
-    directory = BackupDirectory(path)
-    if dry_run:
-        target.run(_preview_backup, directory, take_over, form)
-        return
+    storage = open_storage(path)  # refuse an invalid location before connecting
+    if erase_deleted and not dry_run:
+        confirm(f"Remove every earlier backup in {storage.path}?", yes=yes)
     use_one_heap()  # otherwise each upload thread keeps its freed buffers
+    new_run = partial(
+        BackupRun,
+        full=full,
+        retention=retention,
+        raise_feature_level=raise_feature_level,
+        take_over=take_over,
+        erase_deleted=erase_deleted,
+    )
 
     async def run(client: Client) -> dict[str, Any]:
-        with directory.opened(write=True), _progress("copying", None, no_progress) as advance:
-            job = BackupRun(
-                Remote(client),
-                directory,
-                advance,
-                full=full,
-                retention=retention,
-                raise_feature_level=raise_feature_level,
-                take_over=take_over,
-            )
-            manifest = await job.run(SystemClock().wall_ms())
-            reused = {file.name for file in job.previous.files()} if job.previous else set()
-            copied = sum(file.size for file in manifest.files() if file.name not in reused)
-            return _describe(directory, manifest) | {
-                "result": "backed up",
-                "copied_bytes": copied,
-                "warnings": job.warnings,
-            }
+        async with opened(path, write=not dry_run, on_retry=_warn_of) as directory:
+            with _progress("copying", None, no_progress or dry_run) as advance:
+                job = await asyncio.to_thread(new_run, Remote(client), directory, advance)
+                return await _back_up(job, directory, dry_run)
 
     document = target.run(run)
     _warn(document["warnings"])
-    _print_backup(form, document, f"{format_size(document['copied_bytes'])} copied")
+    if dry_run:
+        emit(form, document, document["topics"], _COLUMNS[:2])
+    else:
+        _print_backup(form, document, f"{format_size(document['copied_bytes'])} copied")
+    if form != JSON:
+        _print_removals(document, "would remove" if dry_run else "removed")
 
 
 @backup.command("list", epilog=EXIT_CODES)
@@ -174,13 +185,15 @@ def list_command(path: str, form: str) -> int:
     Examples:
       flyq admin backup list /backups/flyq
     """
-    directory = BackupDirectory(path)
+    directory = BackupDirectory(path, _warn_of)
     errors: list[FlyqError] = []
     with directory.opened():
         backups = list(list_backups(directory, errors.append))
     if errors and not backups:
         raise errors[0]
-    rows = [{key: value for key, value in asdict(info).items() if key != "warnings"} for info in backups]
+    rows = [
+        {key: value for key, value in asdict(info).items() if key not in ("warnings", "removed")} for info in backups
+    ]
     emit(form, {"backups": rows}, rows, _LIST_COLUMNS)
     for error in errors:
         note(f"flyq: error: {error.message}")
@@ -200,7 +213,7 @@ def verify(path: str, backup_id: str | None, name: str, no_progress: bool, form:
     Examples:
       flyq admin backup verify /backups/flyq
     """
-    directory = BackupDirectory(path)
+    directory = BackupDirectory(path, _warn_of)
     with directory.opened():
         manifest = _read_manifest(directory, backup_id, name)
         problems = _verify(directory, manifest, None, no_progress)
@@ -263,7 +276,7 @@ def restore(
       flyq admin backup restore /backups/flyq orders -c retention.ms=-1
       flyq admin backup restore /backups/flyq orders --rename orders=orders-old
     """
-    directory, overrides = BackupDirectory(path), normalize_config(parse_topic_configs(configs))
+    directory, overrides = BackupDirectory(path, _warn_of), normalize_config(parse_topic_configs(configs))
     rename, access = parse_configs(renames, "--rename"), not names if access is None else access
 
     async def run(client: Client, manifest: Manifest, options: RestoreOptions) -> dict[str, Any]:
@@ -292,12 +305,28 @@ def restore(
         print(f"{result}: " + ", ".join(f"{kind} {count}" for kind, count in document["added"].items()))
 
 
-async def _preview_backup(client: Client, directory: BackupDirectory, take_over: bool, form: str) -> None:
-    with directory.opened():
-        metadata = await BackupRun(Remote(client), directory, lambda size: None, take_over=take_over).validate()
-    # A backup skips any topic that is itself only partly restored from a backup.
-    rows = [{"name": topic.name, "partitions": topic.partitions} for topic in metadata.topics if not topic.incomplete]
-    emit(form, {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}, rows, _COLUMNS[:2])
+async def _back_up(job: BackupRun, directory: BackupDirectory, dry_run: bool) -> dict[str, Any]:
+    document: dict[str, Any]
+    if dry_run:
+        metadata = await job.preview(SystemClock().wall_ms())
+        # A backup skips any topic that is itself only partly restored from a backup.
+        rows = [{"name": t.name, "partitions": t.partitions} for t in metadata.topics if not t.incomplete]
+        document = {"result": "would back up", "cluster_id": metadata.cluster_id, "topics": rows}
+    else:
+        manifest = await job.run(SystemClock().wall_ms())
+        document = _describe(directory, manifest) | {"result": "backed up", "copied_bytes": job.copied_bytes}
+    return document | {
+        "retention": None if job.stored_retention is None else as_options(job.stored_retention),
+        "removed": [{"backup_id": b.backup_id, "replaced_ms": b.replaced_ms, "held": b.held} for b in job.removed],
+        "warnings": job.warnings,
+    }
+
+
+def _print_removals(document: dict[str, Any], verb: str) -> None:
+    print(f"retention: {document['retention'] or 'not set'}; {verb} {len(document['removed'])} backup(s)")
+    for entry in document["removed"]:
+        held = " (held)" if entry["held"] else ""
+        print(f"  {entry['backup_id']}{held}, the latest until {_format_time(entry['replaced_ms'])}")
 
 
 async def _restore(job: RestoreRun, plan: RestorePlan, no_progress: bool) -> None:
@@ -396,7 +425,11 @@ def _preview(plan: RestorePlan, form: str) -> dict[str, Any]:
 
 def _warn(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        note(f"flyq: warning: {warning}")
+        _warn_of(warning)
+
+
+def _warn_of(warning: str) -> None:
+    note(f"flyq: warning: {warning}")
 
 
 @contextlib.contextmanager

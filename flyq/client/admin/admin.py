@@ -1243,11 +1243,13 @@ class Admin:
         full: bool = False,
         raise_feature_level: bool = False,
         take_over: bool = False,
+        erase_deleted: bool = False,
     ) -> BackupInfo:
         """Add a backup of the cluster, and remove the backups that have expired. Requires a superuser.
 
-        A backup is kept if either limit keeps it. If neither is given, the limits are 3 backups and 7 days, and the
-        last backup of a deleted topic or a truncated partition is kept as well.
+        A backup is kept if either limit keeps it. The location stores the limits, which are 3 backups and 7 days at
+        first. If neither is given, the stored ones apply, and the last backup of a deleted topic or a truncated
+        partition is kept as well.
 
         Args:
             location: A directory, or an `s3://`, `gs://` or `az://` URL, which requires `flyq[cloud]`.
@@ -1256,9 +1258,11 @@ class Admin:
             full: Copy all records again, instead of sharing them with the previous backup.
             raise_feature_level: Record the backup's time for monitoring even if that prevents a rollback to FlyQ 0.2.
             take_over: Continue the backups of another cluster. This is not needed after a full restore from them.
+            erase_deleted: Copy all records again and remove every earlier backup, so that the location holds no
+                record that the cluster has deleted.
 
         Returns:
-            The new backup, with any warnings.
+            The new backup, with any warnings and the IDs of the removed backups.
 
         Raises:
             UsageError: The location or a limit is invalid.
@@ -1276,6 +1280,7 @@ class Admin:
             full=full,
             raise_feature_level=raise_feature_level,
             take_over=take_over,
+            erase_deleted=erase_deleted,
         )
 
     async def list_backups(self, location: str | os.PathLike[str]) -> list[BackupInfo]:

@@ -11,10 +11,10 @@ from flyq.model.errors import CorruptState, FlyqError, UnknownTopic, Unsupported
 from flyq.model.nearest import did_you_mean
 
 
-def describe(manifest: Manifest, *, held: bool = False, warnings: tuple[str, ...] = ()) -> BackupInfo:
+def describe(manifest: Manifest, *, held: bool = False) -> BackupInfo:
     size, topics = sum(file.size for file in manifest.files()), tuple(manifest.partitions)
     cluster_id = manifest.metadata.cluster_id
-    return BackupInfo(manifest.backup_id, cluster_id, manifest.created_ms, size, topics, held, warnings)
+    return BackupInfo(manifest.backup_id, cluster_id, manifest.created_ms, size, topics, held)
 
 
 def list_backups(directory: BackupDirectory, on_error: Callable[[FlyqError], None]) -> Iterator[BackupInfo]:

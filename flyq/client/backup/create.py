@@ -11,15 +11,29 @@ import contextlib
 import secrets
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import partial
 
+from flyq.client.backup.checkpoint import Checkpoints, PartialCopy
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.history import History
-from flyq.client.backup.manifest import Manifest, PartitionBackup
+from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, StoredRetention
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
-from flyq.client.backup.retention import Retention
+from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
 from flyq.client.backup.takeover import is_successor
-from flyq.model.errors import FlyqError, ForeignFolder, NotAvailable, UnknownPartition, UnknownTopic, UnsupportedVersion
+from flyq.client.backup.trim import trimmed
+from flyq.model.errors import (
+    CorruptState,
+    DeserializeError,
+    FlyqError,
+    ForeignFolder,
+    NotAvailable,
+    StorageFailed,
+    UnknownPartition,
+    UnknownTopic,
+    UnsupportedVersion,
+    UsageError,
+)
 from flyq.model.feature_levels import BACKUP_LEVEL
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic, RecordBackupRequest
 from flyq.protocol import apis
@@ -31,9 +45,10 @@ class BackupRun:
     """Writes one backup to a directory that is open for writing.
 
     `remote` reads from the cluster. `on_progress` receives the size of each copied chunk. With `full`, no file of the
-    previous backup is reused. `retention` selects the earlier backups to keep. `raise_feature_level` lets the cluster
-    record the backup's time even if that prevents a rollback. `take_over` permits continuing the backups of any other
-    cluster. The constructor does blocking I/O.
+    previous backup is reused. `retention` replaces the location's retention, unless it is the default.
+    `raise_feature_level` lets the cluster record the backup's time even if that prevents a rollback. `take_over`
+    permits continuing the backups of any other cluster. `erase_deleted` leaves only the records that the cluster still
+    has in the location. The constructor does blocking I/O.
     """
 
     def __init__(
@@ -46,17 +61,20 @@ class BackupRun:
         retention: Retention | None = None,
         raise_feature_level: bool = False,
         take_over: bool = False,
+        erase_deleted: bool = False,
     ) -> None:
         self._remote = remote
         self._directory = directory
         self._on_progress = on_progress
-        self._full = full
-        self._retention = retention or Retention()
+        self._full = full or erase_deleted
+        self._erase_deleted = erase_deleted
         self._raise_feature_level = raise_feature_level
         self._take_over = take_over
         directory.check_destination()
         self._history = History(directory)
         self.previous = self._history.latest
+        self._retention, self.stored_retention = choose_retention(retention or Retention(), self.previous)
+        self._checkpoints: Checkpoints | None = None
         self._previous_topics = (
             {_identity(topic) for topic in self.previous.metadata.topics} if self.previous else set()
         )
@@ -66,6 +84,19 @@ class BackupRun:
         self._skipped: dict[str, str] = {}
         self._losses: list[str] = []
         self.warnings: list[str] = []
+        self.copied_bytes = 0
+
+    @property
+    def removed(self) -> list[KeptBackup]:
+        """The backups that `run` has removed, or that `preview` would remove."""
+        return self._history.expired
+
+    async def preview(self, now_ms: int) -> ClusterMetadata:
+        """Like `validate`, but also set `removed` and `warnings`."""
+        metadata = await self.validate()
+        retention, hold = self._retention_for(metadata), bool(self._all_losses(metadata))
+        await asyncio.to_thread(self._history.select, retention, now_ms, hold_previous=hold)
+        return metadata
 
     async def validate(self) -> ClusterMetadata:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
@@ -74,6 +105,8 @@ class BackupRun:
             if not self._take_over:
                 await asyncio.to_thread(self._require_successor, self.previous, metadata)
             self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
+        if self._erase_deleted and (name := _restoring(metadata)):
+            raise UsageError(f"topic {name} is being restored; finish that before erasing the earlier backups")
         return metadata
 
     def _require_successor(self, latest: Manifest, cluster: ClusterMetadata) -> None:
@@ -89,16 +122,76 @@ class BackupRun:
         """Write the backup. Raises `FlyqError` or `OSError`, in which case the earlier backups stay valid."""
         metadata = await self.validate()
         try:
-            async with _worker_threads() as workers:
-                await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
-                manifest = self._manifest(await self._copy_all(metadata, workers), now_ms)
-                await asyncio.wrap_future(workers.submit(self._commit, manifest))
+            async with self._worker_threads() as workers:
+                await asyncio.wrap_future(workers.submit(self._prepare, metadata.cluster_id))
+                metadata = await self._copy_all(metadata, workers)
+                retention = self._retention_for(metadata)
+                manifest = self._manifest(metadata, now_ms)
+                if (retention.keep, retention.keep_for_ms) == (1, None):  # otherwise earlier backups have the records
+                    partitions = ((topic, number) for topic in metadata.topics for number in range(topic.partitions))
+                    await for_each(partitions, lambda item: asyncio.wrap_future(workers.submit(self._trim, *item)))
+                await asyncio.wrap_future(workers.submit(self._commit, manifest, retention))
         except BaseException:
-            async with _worker_threads() as workers:
+            async with self._worker_threads() as workers:
                 await asyncio.wrap_future(workers.submit(self._history.remove_leftovers))
             raise
         await self._record(manifest)
         return manifest
+
+    @contextlib.asynccontextmanager
+    async def _worker_threads(self) -> AsyncIterator[Executor]:
+        """Yield an executor, and wait for its work even if cancelled: no write may outlast the directory's lock."""
+        workers = ThreadPoolExecutor(2 * CONCURRENCY)  # each copy appends to one file and finishes another
+
+        def close() -> None:
+            workers.shutdown()
+            if self._checkpoints is not None:
+                self._checkpoints.close()
+
+        try:
+            yield workers
+        except BaseException:
+            self._directory.storage.stop_retrying()
+            raise
+        finally:
+            try:
+                await asyncio.to_thread(close)
+            finally:
+                close()
+
+    def _prepare(self, cluster_id: str) -> None:
+        self._history.remove_leftovers()
+        # A local directory frees the space of a failed run instead. A checkpoint may hold records deleted since.
+        if not self._directory.storage.has_lock and not self._erase_deleted:
+            self._checkpoints = Checkpoints(self._directory, self.previous, cluster_id, self._full)
+            self._checkpoints.load(self._history.sizes)
+
+    def _retention_for(self, metadata: ClusterMetadata) -> Retention:
+        """Return the retention to apply, and warn if it is not the location's usual one."""
+        before, after = self.previous.retention if self.previous else None, self.stored_retention
+        is_established = before != StoredRetention() or bool(self.previous and self.previous.history)
+        if before is not None and after is not None and after != before and is_established:
+            self.warnings.append(f"the location's retention changes from {as_options(before)} to {as_options(after)}")
+        if self._erase_deleted:
+            return Retention(1)
+        if after is None:
+            self.warnings.append("no backup is removed until --keep or --keep-for sets this location's retention")
+        if self.previous is not None and (name := _restoring(metadata)):
+            self.warnings.append(f"no backup is removed while topic {name} is being restored")
+            return KEEP_ALL
+        return self._retention
+
+    def _trim(self, topic: ExportedTopic, number: int) -> None:
+        backup = self._copied[_identity(topic), number]
+        if not backup.files or backup.files[0].base_offset == backup.start_offset:
+            return
+        try:
+            backup.files[0] = trimmed(self._directory, backup.files[0], topic.topic_id, number, backup.start_offset)
+        except (CorruptState, DeserializeError) as error:
+            message = f"the deleted records of {topic.name}-{number} were not erased: {error.message}"
+            if self._erase_deleted:
+                raise CorruptState(message) from None
+            self.warnings.append(message)
 
     async def _record(self, manifest: Manifest) -> None:
         """Update the cluster's last-backup metric. The backup is complete even if this fails."""
@@ -118,7 +211,8 @@ class BackupRun:
         metadata.topics = [topic for topic in metadata.topics if topic.name not in self._skipped]
         copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
         transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
-        return Manifest(secrets.token_hex(8), now_ms, metadata, copied, self._cut if transactional else 0)
+        cut = self._cut if transactional else 0
+        return Manifest(secrets.token_hex(8), now_ms, metadata, copied, cut, retention=self.stored_retention)
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
         """Copy all partitions, and return the metadata at the cut that the copies are consistent with (T12).
@@ -146,10 +240,13 @@ class BackupRun:
         if topic.name in self._skipped:
             return
         key = _identity(topic), number
-        copy = PartitionCopy(self._remote, self._directory, workers, topic, number, self._cut)
+        checkpoints, label = self._checkpoints, f"{topic.topic_id}-{topic.created_ms}-{number}"
+        on_file = partial(checkpoints.record, label) if checkpoints else None
+        copy = PartitionCopy(self._remote, self._directory, workers, topic, number, self._cut, on_file)
         try:
-            previous = self._copied.get(key) or await self._reusable(topic, number, copy)
-            self._copied[key] = await copy.run(previous, self._on_progress)
+            interrupted = checkpoints.get(label) if checkpoints else None
+            previous = self._copied.get(key) or await self._reusable(topic, number, copy, interrupted)
+            self._copied[key] = await copy.run(previous, self._count)
         except (UnknownTopic, UnknownPartition):
             self._skipped[topic.name] = "it was deleted during the backup"
         if copy.lowest_cut > self._lowest_cut:
@@ -157,32 +254,50 @@ class BackupRun:
         if copy.truncated:
             self._losses.append(f"partition {topic.name}-{number} was truncated")
 
-    async def _reusable(self, topic: ExportedTopic, number: int, copy: PartitionCopy) -> PartitionBackup | None:
-        """Return the partition in the previous backup, if the copy can continue it."""
+    def _count(self, size: int) -> None:
+        self.copied_bytes += size
+        self._on_progress(size)
+
+    async def _reusable(
+        self, topic: ExportedTopic, number: int, copy: PartitionCopy, interrupted: PartialCopy | None
+    ) -> PartitionBackup | None:
+        """Return the partition in an interrupted run or in the previous backup, if the copy can continue it."""
+        resumed = None
+        if interrupted and interrupted.lowest_cut <= self._cut and not await self._size_problem(interrupted.backup):
+            resumed = copy.resume(interrupted)
         if self.previous is None or _identity(topic) not in self._previous_topics:
-            return None
+            return resumed
         partitions = self.previous.partitions[topic.name]
         if number >= len(partitions):
-            return None
-        if not self._full and self._has_files(partitions[number]):
-            return partitions[number]
-        await copy.check_truncation(partitions[number])
-        return None
-
-    def _has_files(self, partition: PartitionBackup) -> bool:
-        problems = (self._directory.size_problem(file, self._history.sizes) for file in partition.files)
-        problem = next(filter(None, problems), "")
-        if problem:
+            return resumed
+        if resumed is None and not self._full:
+            if not (problem := await self._size_problem(partitions[number])):
+                return partitions[number]
             self.warnings.append(f"{problem}; the partition was copied again")
-        return not problem
+        await copy.check_truncation(partitions[number])
+        return resumed
 
-    def _commit(self, manifest: Manifest) -> None:
-        self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
-        deleted = self._previous_topics - set(map(_identity, manifest.metadata.topics))
+    async def _size_problem(self, partition: PartitionBackup) -> str:
+        for file in partition.files:
+            is_listed = self._history.sizes.get(file.name) == file.size
+            if not is_listed and (problem := await asyncio.to_thread(self._directory.size_problem, file)):
+                return problem
+        return ""
+
+    def _all_losses(self, metadata: ClusterMetadata) -> list[str]:
+        """Return the reasons why the previous backup may have the only copy of some records."""
+        deleted = self._previous_topics - set(map(_identity, metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
-        if self.previous is not None and self.previous.metadata.cluster_id != manifest.metadata.cluster_id:
+        if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
             losses.append(f"this cluster takes over the location from cluster {self.previous.metadata.cluster_id}")
-        listing = self._history.commit(manifest, self._retention, hold_previous=bool(losses))
+        return losses
+
+    def _commit(self, manifest: Manifest, retention: Retention) -> None:
+        self.warnings += [f"topic {name} is not included: {reason}" for name, reason in self._skipped.items()]
+        if self._checkpoints is not None:
+            self._checkpoints.flush()  # so that the listing includes the last checkpoint
+        losses = self._all_losses(manifest.metadata)
+        listing = self._history.commit(manifest, retention, hold_previous=bool(losses))
         if losses and self.previous is not None:
             fate = f"is kept as {manifest_name(self.previous.backup_id)}"
             if all(backup.backup_id != self.previous.backup_id for backup in manifest.history or ()):
@@ -192,17 +307,14 @@ class BackupRun:
         try:
             self._history.prune(manifest, listing)
         except (FlyqError, OSError) as error:
-            self.warnings.append(f"the backup is complete, but unused files were not removed: {error}")
+            message = f"the backup is complete, but unused files were not removed: {error}"
+            if self._erase_deleted:
+                raise StorageFailed(message) from None
+            self.warnings.append(message)
 
 
-@contextlib.asynccontextmanager
-async def _worker_threads() -> AsyncIterator[Executor]:
-    """Yield an executor, and wait for its work even if cancelled: no write may outlast the directory's lock."""
-    with ThreadPoolExecutor(2 * CONCURRENCY) as workers:  # each copy appends to one file and finishes another
-        try:
-            yield workers
-        finally:
-            await asyncio.to_thread(workers.shutdown)
+def _restoring(metadata: ClusterMetadata) -> str | None:
+    return next((topic.name for topic in metadata.topics if topic.incomplete), None)
 
 
 def _identity(topic: ExportedTopic) -> tuple[str, int, int]:

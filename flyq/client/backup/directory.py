@@ -11,7 +11,7 @@ from typing import NamedTuple
 from fastcrc.crc32 import iscsi as crc32c
 
 from flyq.client.backup.location import open_storage
-from flyq.client.backup.manifest import DataFile, Manifest, decode_manifest
+from flyq.client.backup.manifest import DataFile, Manifest, decode_manifest, manifest_header
 from flyq.client.backup.storage import LOCK, NewFile, Storage
 from flyq.host.filesystem import DISK_FULL_ERRNOS
 from flyq.model.errors import (
@@ -31,7 +31,7 @@ MANIFEST = "manifest"
 CHUNK_BYTES = 4 * MIB
 _VERIFY_THREADS = 4
 _EARLIER_MANIFEST = re.compile(r"manifest-([0-9a-f]{16})")
-_MAX_MANIFEST_BYTES = GIB
+MAX_MANIFEST_BYTES = GIB
 
 
 class Chunk(NamedTuple):
@@ -69,13 +69,14 @@ class BackupDirectory:
     """The backups at one location: manifests, and the immutable data files that they share.
 
     `location` is a local directory or the URL of a prefix in object storage. Raises `UsageError` if it is invalid.
+    `on_retry` receives a message when object storage fails and the request is repeated.
     """
 
-    def __init__(self, location: str | Storage) -> None:
-        self.storage = open_storage(location) if isinstance(location, str) else location
+    def __init__(self, location: str | Storage, on_retry: Callable[[str], None] | None = None) -> None:
+        self.storage = open_storage(location, on_retry) if isinstance(location, str) else location
         self.path, self.path_of, self.file_bytes = self.storage.path, self.storage.path_of, self.storage.file_bytes
         self.created: list[str] = []
-        """The names that were passed to `open_new`."""
+        """The data files and checkpoints that this run has begun to write."""
 
     @contextlib.contextmanager
     def opened(self, *, write: bool = False) -> Iterator[None]:
@@ -114,13 +115,19 @@ class BackupDirectory:
         return self._read(manifest_name(backup_id))[0]
 
     def _read(self, name: str) -> tuple[Manifest | None, object]:
+        path = self.path_of(name)
         try:
-            data, version = self.storage.read_versioned(name, _MAX_MANIFEST_BYTES + 1)
+            data, version = self.storage.read_versioned(name, CHUNK_BYTES)
+            if len(data) == CHUNK_BYTES:  # check a large file before reading all of it
+                if self.storage.size(name) > MAX_MANIFEST_BYTES:
+                    raise CorruptState(f"{path} is too large to be a backup manifest: over {MAX_MANIFEST_BYTES} bytes")
+                manifest_header(data, path)
+                data, version = self.storage.read_versioned(name, MAX_MANIFEST_BYTES)
+            return decode_manifest(data, path), version
         except FileNotFoundError:
             return None, None
-        if len(data) > _MAX_MANIFEST_BYTES:
-            raise CorruptState(f"{self.path_of(name)} is too large to be a backup manifest")
-        return decode_manifest(data, self.path_of(name)), version
+        except MemoryError:
+            raise StorageFailed(f"{path}: this process has too little memory to read the manifest") from None
 
     def read_manifest(self, name: str = MANIFEST) -> Manifest:
         """Read and validate a manifest. Raises `CorruptState`, `UnsupportedVersion` or `UsageError`."""
@@ -198,6 +205,9 @@ class BackupDirectory:
                 if problem:
                     found[file.name] = problem
                 on_progress(file.size)
+        except BaseException:
+            self.storage.stop_retrying()
+            raise
         finally:
             workers.shutdown(cancel_futures=True)
         return found

@@ -3,7 +3,7 @@
 A run reads the latest manifest, writes data files with new random names, lists the directory, and commits by replacing
 the manifest if it is unchanged. It then removes only unused files from that listing. Any other run that wrote such a
 file had read an older manifest, so it can never commit. A later run uses only the files that the new manifest keeps,
-and files that are not in the listing. Removal is therefore safe however long it is delayed.
+and files that were written after the commit. Removal is therefore safe however long it is delayed.
 
 The manifest names the backups that are kept. A name that is missing from a listing can thus only delay a removal, and
 an expired manifest that a delayed run writes again is not a backup.
@@ -12,13 +12,15 @@ an expired manifest that a delayed run writes again is not a backup.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
-from flyq.client.backup.directory import MANIFEST, BackupDirectory, earlier_id, manifest_name
+from flyq.client.backup.checkpoint import CHECKPOINT_FILE
+from flyq.client.backup.directory import MANIFEST, MAX_MANIFEST_BYTES, BackupDirectory, earlier_id, manifest_name
 from flyq.client.backup.manifest import DATA_FILE, KeptBackup, Manifest, encode_manifest
 from flyq.client.backup.retention import Retention
-from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed
+from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UnsupportedVersion
 
 
 class History:
@@ -29,6 +31,8 @@ class History:
         self.latest, self._version = directory.read_latest()
         self.sizes = self._storage.listing()
         """The size of each file when the run began."""
+        self.expired: list[KeptBackup] = []
+        """The backups that `select` did not keep."""
         self._may_have_committed = False
         if self.latest is None and any(map(earlier_id, self.sizes)):
             self._require_unchanged()
@@ -36,58 +40,112 @@ class History:
                 f"{self._storage.path_of(MANIFEST)} is missing, but earlier backups exist; use a new location"
             )
 
+    def select(self, retention: Retention, now_ms: int, *, hold_previous: bool) -> tuple[list[KeptBackup], set[str]]:
+        """Return the backups before a new one, newest first, and the IDs of those to keep. Changes no file."""
+        if self.latest is None:
+            return [], set()
+        replaced = KeptBackup(self.latest.backup_id, max(now_ms, self.latest.created_ms), hold_previous)
+        earlier = self._earlier(self.latest, now_ms)
+        present = [replaced, *filter(self._exists, earlier)]
+        kept = {backup.backup_id for backup in retention.kept(present, now_ms)}
+        self.expired = [backup for backup in present if backup.backup_id not in kept]
+        return [replaced, *earlier], kept
+
     def commit(self, manifest: Manifest, retention: Retention, *, hold_previous: bool) -> dict[str, int]:
         """Make `manifest` the latest backup, and set its history. Return the listing to pass to `prune`."""
         previous, now_ms = self.latest, manifest.created_ms
         self._require_unchanged()
-        manifest.history = []
-        if previous is not None:
-            replaced = KeptBackup(previous.backup_id, max(now_ms, previous.created_ms), hold_previous)
-            manifest.history = retention.kept([replaced, *self._earlier(previous, now_ms)], now_ms)
-            if replaced in manifest.history:
-                data = encode_manifest(replace(previous, history=None))
-                self._storage.replace(manifest_name(previous.backup_id), data)
+        earlier, kept = self.select(retention, now_ms, hold_previous=hold_previous)
+        manifest.history = list(self._with_files(manifest, earlier, kept))
+        data = encode_manifest(manifest)
+        if len(data) > MAX_MANIFEST_BYTES:
+            raise StorageFailed(f"the manifest would exceed {MAX_MANIFEST_BYTES} bytes; no backup was added")
+        if previous is not None and previous.backup_id in kept:
+            self._storage.replace(manifest_name(previous.backup_id), encode_manifest(replace(previous, history=None)))
         listing = self._storage.listing()
         for file in manifest.files():
             if problem := self._directory.size_problem(file, listing):
                 self._require_unchanged()
                 raise StorageFailed(f"{problem}; no backup was added")
         self._may_have_committed = True
-        self._storage.replace_if_unchanged(MANIFEST, encode_manifest(manifest), self._version)
+        self._storage.replace_if_unchanged(MANIFEST, data, self._version)
         # Read the outcome: if a response was lost, the repeated request fails although the first one succeeded.
-        latest, _ = self._directory.read_latest()
+        latest, version = self._directory.read_latest()
         if latest is None or manifest.backup_id not in (latest.backup_id, *(b.backup_id for b in latest.history or ())):
+            if version == self._version:
+                raise StorageFailed(
+                    f"{self._storage.path}: the store refused a conditional write of the manifest, or returned an "
+                    "outdated one, although no other backup was added"
+                )
             raise self._conflict()
         return listing
 
     def prune(self, latest: Manifest | None, listing: dict[str, int]) -> None:
-        """Remove the files in `listing` that no backup uses. Removes nothing if a manifest cannot be read."""
-        used = {file.name for file in latest.files()} if latest else set()
-        for backup_id in self._directory.earlier_ids(latest):
-            used.add(manifest_name(backup_id))
-            if (manifest := self._directory.read_earlier(backup_id)) is not None:
-                used.update(file.name for file in manifest.files())
+        """Remove the files in `listing` that no backup uses. Removes nothing if a backup's files are not known."""
+        used: set[str] = set()
+        if latest is not None:
+            used.update(file.name for file in latest.files())
+            earlier = self._earlier(latest, 0)
+            present = {b.backup_id for b in earlier if manifest_name(b.backup_id) in listing or self._exists(b)}
+            for backup in self._with_files(latest, earlier, present):
+                used.add(manifest_name(backup.backup_id))
+                used.update(self._file_names(backup.backup_id) if backup.files is None else backup.files)
         unused = [name for name, size in listing.items() if name not in used and size >= 0]
         self._storage.remove_all(filter(earlier_id, unused))
-        self._storage.remove_all(name for name in unused if re.match(DATA_FILE, name))
+        self._storage.remove_all(
+            name for name in unused if re.match(DATA_FILE, name) or CHECKPOINT_FILE.fullmatch(name)
+        )
 
     def remove_leftovers(self) -> None:
         """Free the space of failed runs, as far as that is safe without a commit. A later `prune` removes the rest."""
+        created = self._directory.created
         try:
             if self._storage.has_lock:
                 self.prune(self._directory.read_latest()[0], self._storage.listing())
-            elif not self._may_have_committed:
-                self._storage.remove_all(self._directory.created)
+            elif not self._may_have_committed and not any(map(CHECKPOINT_FILE.fullmatch, created)):
+                self._storage.remove_all(created)
+            else:  # another run may use the files of a checkpoint, until the manifest changes
+                latest, version = self._directory.read_latest()
+                if latest is not None and version != self._version:
+                    self.prune(latest, dict.fromkeys(created, 0))
         except (FlyqError, OSError):
             return  # do not hide the error of the run; `prune` reports a lasting problem
+
+    def _with_files(self, latest: Manifest, earlier: list[KeptBackup], kept: Collection[str]) -> Iterator[KeptBackup]:
+        """Yield the `kept` backups, each with the files that no newer one uses, unless its manifest is unreadable.
+
+        The backups that use a file are consecutive. So a removed backup can pass files on only to the next older one
+        that is kept, and only that manifest must be read.
+        """
+        used, inherits = {file.name for file in latest.files()}, False
+        for backup in earlier:
+            files = backup.files
+            if backup.backup_id not in kept:
+                inherits |= files != []
+                continue
+            if files is None or inherits:
+                try:
+                    files = sorted(self._file_names(backup.backup_id) - used)
+                except (CorruptState, UnsupportedVersion):
+                    files = None
+            inherits = False
+            used.update(files or ())
+            yield replace(backup, files=files)
+
+    def _file_names(self, backup_id: str) -> set[str]:
+        manifest = self.latest
+        if manifest is None or manifest.backup_id != backup_id:
+            manifest = self._directory.read_manifest(manifest_name(backup_id))
+        return {file.name for file in manifest.files()}
 
     def _earlier(self, previous: Manifest, now_ms: int) -> list[KeptBackup]:
         if previous.history is None:  # FlyQ 0.2 kept a manifest only if the cluster had lost records
             return [KeptBackup(backup_id, now_ms, held=True) for backup_id in self._directory.earlier_ids(previous)]
-        return [backup for backup in previous.history if self._exists(manifest_name(backup.backup_id))]
+        return previous.history
 
-    def _exists(self, name: str) -> bool:
+    def _exists(self, backup: KeptBackup) -> bool:
         """Users remove a backup by deleting its manifest. A listing may be incomplete, so check the file too."""
+        name = manifest_name(backup.backup_id)
         try:
             return name in self.sizes or self._storage.size(name) >= 0
         except FileNotFoundError:

@@ -15,9 +15,10 @@ class BackupInfo:
         created_ms: When the backup began, in milliseconds since the Unix epoch.
         size_bytes: The size of its data files, including those that it shares with other backups.
         topics: The names of its topics.
-        held: Whether it may hold the only copy of a deleted topic or a truncated partition. The default retention
-            never removes such a backup.
+        held: Whether it may hold the only copy of a deleted topic or a truncated partition. Only a run that is given
+            a limit or `erase_deleted` removes such a backup.
         warnings: What `create_backup` reported. Empty in the results of other methods.
+        removed: The IDs of the backups that `create_backup` removed. Empty in the results of other methods.
     """
 
     backup_id: str
@@ -27,3 +28,4 @@ class BackupInfo:
     topics: tuple[str, ...]
     held: bool = False
     warnings: tuple[str, ...] = field(default=(), compare=False)
+    removed: tuple[str, ...] = field(default=(), compare=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 from flyq.client.backup.storage import LocalStorage, Storage
 from flyq.model.errors import UsageError
@@ -31,7 +32,7 @@ def storage_url(location: str) -> str | None:
     return f"{scheme}://{match[2]}"
 
 
-def open_storage(location: str) -> Storage:
+def open_storage(location: str, on_retry: Callable[[str], None] | None = None) -> Storage:
     """Return the storage at `location`, without accessing it. Raises `UsageError` or `StorageFailed`."""
     url = storage_url(location)
     if url is None:
@@ -40,4 +41,4 @@ def open_storage(location: str) -> Storage:
         from flyq.client.backup import object_storage
     except ImportError as error:
         raise UsageError(f"backups in object storage require obstore: pip install 'flyq[cloud]' ({error})") from None
-    return object_storage.ObjectStorage(url, object_storage.connect(url))
+    return object_storage.ObjectStorage(url, object_storage.connect(url), on_retry)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import secrets
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Annotated
@@ -21,6 +22,11 @@ _VERSION_WITHOUT_TRANSACTIONS = 1
 """Written whenever possible, because older releases read only this version."""
 DATA_FILE = r"^[0-9]+-[0-9]+-[0-9]+-[0-9a-f]{16}\.batches\Z"
 _HEADER = re.compile(rb"flyq-backup ([0-9]{1,9}) ([0-9a-f]{64})\n")
+
+
+def data_file_name(topic_id: int, partition: int, base_offset: int) -> str:
+    """Return a name that has never been used."""
+    return f"{topic_id}-{partition}-{base_offset}-{secrets.token_hex(8)}.batches"
 
 
 class DataFile(msgspec.Struct):
@@ -61,12 +67,21 @@ class PartitionBackup(msgspec.Struct, omit_defaults=True):
 class KeptBackup(msgspec.Struct, omit_defaults=True):
     """An earlier backup, which was the latest until `replaced_ms`.
 
-    `held` is set if it may hold the only copy of a deleted topic or a truncated partition.
+    `held` is set if it may hold the only copy of a deleted topic or a truncated partition. `files` names its data
+    files that no newer backup uses, so that a run need not read its manifest. It is None if they are not known.
     """
 
     backup_id: BackupId
     replaced_ms: int
     held: bool = False
+    files: list[str] | None = None
+
+
+class StoredRetention(msgspec.Struct, omit_defaults=True):
+    """The limits of a `Retention`. If neither is set, the default applies."""
+
+    keep: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    keep_for_ms: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
 
 class Manifest(msgspec.Struct, omit_defaults=True):
@@ -76,7 +91,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     transactions that had committed by that index (T12).
 
     `history` has the earlier backups that are kept, newest first. It is None in their own manifests, and in those that
-    FlyQ 0.2 wrote.
+    FlyQ 0.2 wrote. `retention` is that of the location, which FlyQ 0.3 did not store.
     """
 
     backup_id: BackupId
@@ -85,6 +100,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     partitions: dict[str, list[PartitionBackup]]
     cut: Id = 0
     history: list[KeptBackup] | None = None
+    retention: StoredRetention | None = None
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:
@@ -98,15 +114,21 @@ def encode_manifest(manifest: Manifest) -> bytes:
     return f"flyq-backup {version} {hashlib.sha256(body).hexdigest()}\n".encode() + body
 
 
-def decode_manifest(data: bytes, path: str) -> Manifest:
-    """Decode and validate a manifest. Raises `CorruptState` or `UnsupportedVersion`, with `path` in the message."""
+def manifest_header(data: bytes, path: str) -> re.Match[bytes]:
+    """Check the first line of a manifest. Raises the same as `decode_manifest`."""
     header = _HEADER.match(data)
     if header is None:
         raise CorruptState(f"{path} is damaged or is not a backup manifest")
     version = int(header[1])
     if not 1 <= version <= VERSION:
         raise UnsupportedVersion(f"{path} has format {version}, but this version of FlyQ reads formats 1 to {VERSION}")
-    body = data[header.end() :]
+    return header
+
+
+def decode_manifest(data: bytes, path: str) -> Manifest:
+    """Decode and validate a manifest. Raises `CorruptState` or `UnsupportedVersion`, with `path` in the message."""
+    header = manifest_header(data, path)
+    version, body = int(header[1]), memoryview(data)[header.end() :]
     if hashlib.sha256(body).hexdigest().encode() != header[2]:
         raise CorruptState(f"{path} is damaged: checksum mismatch")
     try:

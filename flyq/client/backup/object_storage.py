@@ -4,30 +4,42 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import re
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, cast
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar, cast
 
 import obstore
 from obstore.exceptions import AlreadyExistsError, BaseError, PreconditionError
 from obstore.store import from_url
 
 from flyq.client.backup.storage import LOCK, NewFile
+from flyq.client.backup.store_errors import http_status, is_connect_failure, is_transient, summary
+from flyq.host.clock import boot_time
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import StorageFailed
 from flyq.model.limits import MIB
 
 if TYPE_CHECKING:
-    from obstore import PutMode
+    from obstore import ObjectMeta, PutMode
     from obstore.store import ObjectStore
 
-_WRONG_VERSION: PutMode = {"e_tag": '"0x1"', "version": "1"}
+T = TypeVar("T")
+
+RETRY_SECONDS = 120
+_FIRST_CONNECTION_SECONDS = 3
+"""A command that only reads reports a wrong endpoint quickly."""
+_MAX_PAUSE_SECONDS = 5.0
+_PROBE_ATTEMPTS = 3
+_WRONG_VERSION = {"e_tag": '"0x1"', "version": "1"}
 
 
 def connect(url: str) -> ObjectStore:
     """Return the store for a URL, configured by the provider's environment variables. Sends no request."""
     with _translated_errors(url):
-        return from_url(url)
+        # Longer failures are left to `_request`: obstore's own retries cannot be interrupted, include certificate
+        # errors, and exclude a conditional write that timed out.
+        return from_url(url, retry_config={"max_retries": 2})
 
 
 class ObjectStorage:
@@ -39,52 +51,89 @@ class ObjectStorage:
     file_bytes = 8 * MIB  # an object is in memory until it is uploaded
     has_lock = False
 
-    def __init__(self, url: str, store: ObjectStore) -> None:
+    def __init__(self, url: str, store: ObjectStore, on_retry: Callable[[str], None] | None = None) -> None:
         self.path = url
         self._store = store
+        self._on_retry = on_retry
+        self._stopped = threading.Event()
+        self._connect_seconds = _FIRST_CONNECTION_SECONDS
+        self._quotes_etags = True
 
     def path_of(self, name: str) -> str:
         return f"{self.path}/{name}"
 
     def create(self) -> None:
-        """Do nothing: a prefix needs no creation, and the bucket must exist."""
+        """A prefix needs no creation, and the bucket must exist. A backup waits for a store that is down."""
+        self._connect_seconds = RETRY_SECONDS
 
     @contextlib.contextmanager
     def access(self, *, write: bool) -> Iterator[None]:
         if write:
-            # The empty object marks the prefix as a backup. Once it exists, both conditional writes must fail.
-            self._put(LOCK, b"", "create")
-            if self._put(LOCK, b"", "create") or self._put(LOCK, b"", _WRONG_VERSION):
-                raise StorageFailed(
-                    f"{self.path}: the store ignores conditional writes (If-None-Match and If-Match), so concurrent "
-                    "backups could destroy each other; use a store that supports them, or a local directory"
-                )
+            self._check_conditional_writes()
         yield
 
+    def _check_conditional_writes(self) -> None:
+        """Test both outcomes of each condition, on the empty object that marks the prefix as a backup."""
+        self._put(LOCK, b"", "create")
+        if not self._accepts_current_version():
+            self._quotes_etags = False  # some S3 servers compare If-Match with the bare ETag
+            if not self._accepts_current_version():
+                raise self._unsuitable("refuses valid")
+        if self._put(LOCK, b"", "create") or self._put(LOCK, b"", self._condition(_WRONG_VERSION)):
+            raise self._unsuitable("ignores")
+
+    def _accepts_current_version(self) -> bool:
+        versions = []
+        for _ in range(_PROBE_ATTEMPTS):  # a concurrent run may be writing the object too
+            try:
+                versions.append(self.read_versioned(LOCK, 1)[1])
+            except FileNotFoundError:
+                return False
+            if versions[-1] and self._put(LOCK, b"", self._condition(versions[-1])):
+                return True
+        return versions[0] != versions[-1]  # then the store has accepted such a write from another run
+
+    def _condition(self, version: object) -> PutMode:
+        fields = dict(cast("dict[str, str]", version))
+        if not self._quotes_etags and "e_tag" in fields:
+            fields["e_tag"] = fields["e_tag"].strip('"')
+        return cast("PutMode", fields)
+
+    def _unsuitable(self, fault: str) -> StorageFailed:
+        return StorageFailed(
+            f"{self.path}: the store {fault} conditional writes (If-None-Match and If-Match), which keep concurrent "
+            "backups from destroying each other; use a store that supports them, or a local directory"
+        )
+
     def listing(self) -> dict[str, int]:
-        with _translated_errors(self.path):
-            result = obstore.list_with_delimiter(self._store)
+        result = self._request("", lambda: obstore.list_with_delimiter(self._store))
         sizes = {entry["path"]: entry["size"] for entry in result["objects"]}
         sizes.pop("", None)  # web consoles create an empty object for a "folder"
         return dict.fromkeys(result["common_prefixes"], -1) | sizes
 
     def size(self, name: str) -> int:
-        with _translated_errors(self.path_of(name)):
-            return obstore.head(self._store, name)["size"]
+        return self._request(name, lambda: obstore.head(self._store, name))["size"]
 
     def read(self, name: str, length: int, position: int = 0) -> Buffer:
         if not length:
             return b""
-        with _translated_errors(self.path_of(name)):
-            return memoryview(obstore.get_range(self._store, name, start=position, length=length))
+        return memoryview(
+            self._request(name, lambda: obstore.get_range(self._store, name, start=position, length=length))
+        )
 
     def read_versioned(self, name: str, limit: int) -> tuple[bytes, object]:
-        with _translated_errors(self.path_of(name)):
-            result = obstore.get(self._store, name)
+        def get() -> tuple[bytearray, ObjectMeta]:
+            result, data = obstore.get(self._store, name), bytearray()
             meta = result.meta
-            data = bytes(result.bytes() if meta["size"] <= limit else self.read(name, limit))
+            for piece in result.stream(MIB):
+                data += memoryview(piece)[: limit - len(data)]
+                if len(data) == limit:
+                    break
+            return data, meta
+
+        data, meta = self._request(name, get)
         version = {"e_tag": meta["e_tag"], "version": meta["version"]}
-        return data, {key: value for key, value in version.items() if value is not None}  # `put` refuses None
+        return bytes(data), {key: value for key, value in version.items() if value is not None}  # `put` refuses None
 
     def new_file(self, name: str) -> NewFile:
         return _NewObject(self, name)
@@ -93,23 +142,55 @@ class ObjectStorage:
         self._put(name, data, "overwrite")
 
     def replace_if_unchanged(self, name: str, data: bytes, version: object) -> None:
-        self._put(name, data, "create" if version is None else cast("PutMode", version))
+        self._put(name, data, "create" if version is None else self._condition(version))
 
     def remove_all(self, names: Iterable[str]) -> None:
         for name in names:  # not in bulk: some stores fail the whole request if one object is missing
-            with contextlib.suppress(FileNotFoundError), _translated_errors(self.path_of(name)):
-                obstore.delete(self._store, name)
+            with contextlib.suppress(FileNotFoundError):
+                self._request(name, partial(obstore.delete, self._store, name))
+
+    def stop_retrying(self) -> None:
+        self._stopped.set()
 
     def _put(self, name: str, data: bytes, mode: PutMode) -> bool:
         """Return False if the condition in `mode` failed."""
-        with _translated_errors(self.path_of(name)):
+
+        def put() -> bool:
             try:
                 obstore.put(self._store, name, data, mode=mode, use_multipart=False)
-            except (AlreadyExistsError, PreconditionError):
+            except (BaseError, NotImplementedError) as error:
                 if mode == "overwrite":
                     raise
-                return False
-        return True
+                if isinstance(error, AlreadyExistsError | PreconditionError):
+                    return False
+                if isinstance(error, NotImplementedError) or http_status(error) == 501:
+                    raise self._unsuitable("does not implement") from None
+                raise
+            return True
+
+        return self._request(name, put)
+
+    def _request(self, name: str, send: Callable[[], T]) -> T:
+        """Call `send` until it succeeds, fails permanently, or has failed for `RETRY_SECONDS`."""
+        path, failing_since = self.path_of(name) if name else self.path, None
+        with _translated_errors(path):
+            while True:
+                try:
+                    result = send()
+                except BaseError as error:
+                    if not is_transient(error) or self._stopped.is_set():
+                        raise
+                    limit = self._connect_seconds if is_connect_failure(error) else RETRY_SECONDS
+                    if failing_since is None:
+                        failing_since = boot_time()
+                        if self._on_retry is not None:
+                            self._on_retry(f"{path}: {summary(error)}; retrying for up to {limit} s")
+                    elapsed = boot_time() - failing_since
+                    if elapsed >= limit or self._stopped.wait(min(elapsed / 2, _MAX_PAUSE_SECONDS)):
+                        raise
+                else:
+                    self._connect_seconds = RETRY_SECONDS
+                    return result
 
 
 class _NewObject:
@@ -134,9 +215,11 @@ def _translated_errors(path: str) -> Iterator[None]:
     try:
         yield
     except FileNotFoundError as error:
-        raise FileNotFoundError(errno.ENOENT, _summary(error), path) from None
+        raise FileNotFoundError(errno.ENOENT, summary(error), path) from None
+    except StorageFailed:
+        raise
     except (BaseError, OSError, ValueError, RuntimeError) as error:
-        raise StorageFailed(f"{path}: {_summary(error)}") from None
+        raise StorageFailed(f"{path}: {summary(error)}") from None
     except BaseException as error:
         if type(error).__name__ != "PanicException":  # a Rust panic, whose class cannot be imported
             raise
@@ -144,15 +227,3 @@ def _translated_errors(path: str) -> Iterator[None]:
             f"{path}: cannot build a request ({error}); check that the endpoint starts with https:// or http://, "
             "and that no credential ends with a line break"
         ) from None
-
-
-def _summary(error: Exception) -> str:
-    """Return obstore's message without its debug dump, and without query strings, which can hold a signature."""
-    message, _, dump = str(error).partition("\n\nDebug source:")
-    message = " ".join(re.sub(r"(https?://[^\s?]*)\?\S*", r"\1", message).split())
-    if "BadScheme" in dump:
-        return f"{message} (for an http:// endpoint, set AWS_ALLOW_HTTP or AZURE_ALLOW_HTTP to true)"
-    if "TimedOut" in dump:
-        return f"{message} (timed out)"
-    causes = re.findall(r'message: "([^"]+)"', dump)  # such as "Connection refused"
-    return f"{message} ({causes[-1]})" if causes else message

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 
 from flyq.client.backup import catalog
 from flyq.client.backup.create import BackupRun
@@ -19,6 +20,7 @@ from flyq.client.backup.remote import Remote
 from flyq.client.backup.restore import RestoreRun, plan_restore
 from flyq.client.backup.retention import Retention
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import log
 from flyq.host.clock import SystemClock
 from flyq.model.config_input import normalize_config
 from flyq.model.errors import CorruptState, FlyqError
@@ -33,9 +35,10 @@ async def create(
     full: bool,
     raise_feature_level: bool,
     take_over: bool,
+    erase_deleted: bool,
 ) -> BackupInfo:
     remote, retention = Remote(cluster), Retention(keep, keep_for_ms)
-    async with _opened(location, write=True) as directory:
+    async with opened(location, write=True) as directory:
         job = await asyncio.to_thread(
             BackupRun,
             remote,
@@ -45,14 +48,16 @@ async def create(
             retention=retention,
             raise_feature_level=raise_feature_level,
             take_over=take_over,
+            erase_deleted=erase_deleted,
         )
         manifest = await job.run(SystemClock().wall_ms())
-    return catalog.describe(manifest, warnings=tuple(job.warnings))
+    removed = tuple(backup.backup_id for backup in job.removed)
+    return replace(catalog.describe(manifest), warnings=tuple(job.warnings), removed=removed)
 
 
 async def list_backups(location: str) -> list[BackupInfo]:
     errors: list[FlyqError] = []
-    async with _opened(location) as directory:
+    async with opened(location) as directory:
         backups = await asyncio.to_thread(lambda: list(catalog.list_backups(directory, errors.append)))
     if errors:
         raise errors[0]
@@ -60,13 +65,13 @@ async def list_backups(location: str) -> list[BackupInfo]:
 
 
 async def verify(location: str, backup_id: str | None) -> BackupInfo:
-    async with _opened(location) as directory:
+    async with opened(location) as directory:
         return catalog.describe(await asyncio.to_thread(_verified, directory, backup_id, None))
 
 
 async def restore(cluster: Cluster, location: str, backup_id: str | None, options: RestoreOptions) -> list[str]:
     remote, options = Remote(cluster), options._replace(configs=normalize_config(options.configs))
-    async with _opened(location) as directory:
+    async with opened(location) as directory:
         topics = None if options.topics is None else list(options.topics)
         manifest = await asyncio.to_thread(_verified, directory, backup_id, topics)
         plan = await plan_restore(remote, manifest, options, SystemClock().wall_ms())
@@ -87,9 +92,13 @@ def _verified(directory: BackupDirectory, backup_id: str | None, topics: list[st
 
 
 @contextlib.asynccontextmanager
-async def _opened(location: str, *, write: bool = False) -> AsyncIterator[BackupDirectory]:
-    directory = BackupDirectory(location)
+async def opened(
+    location: str, *, write: bool = False, on_retry: Callable[[str], None] = log.warning
+) -> AsyncIterator[BackupDirectory]:
+    """Open a location without blocking the event loop."""
+    directory = BackupDirectory(location, on_retry)
     with contextlib.ExitStack() as stack:
+        stack.callback(directory.storage.stop_retrying)
         if directory.storage.has_lock:  # a thread could take the lock after this task is cancelled
             stack.enter_context(directory.opened(write=write))
         else:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 
 from fastcrc.crc32 import iscsi as crc32c
 from msgspec.structs import replace
 
+from flyq.client.backup.checkpoint import PartialCopy
 from flyq.client.backup.directory import CHUNK_BYTES, BackupDirectory, leading_batches
-from flyq.client.backup.manifest import DataFile, PartitionBackup
+from flyq.client.backup.manifest import DataFile, PartitionBackup, data_file_name
 from flyq.client.backup.remote import Remote
 from flyq.client.backup.storage import NewFile
 from flyq.model.errors import CorruptBatch, LogTruncated, NotAvailable
@@ -31,7 +31,7 @@ class PartitionCopy:
     """Copies one partition into the backup. Worker threads write chunks and finish files while the copy goes on.
 
     `cut` is the Raft index of the backup's metadata. The copy includes the marker of every transaction that had ended
-    by that index (T12).
+    by that index (T12). A worker thread calls `on_file` after it has finished a file.
     """
 
     def __init__(
@@ -42,6 +42,7 @@ class PartitionCopy:
         topic: ExportedTopic,
         partition: int,
         cut: int,
+        on_file: Callable[[PartialCopy], None] | None = None,
     ) -> None:
         self._remote = remote
         self._directory = directory
@@ -49,6 +50,9 @@ class PartitionCopy:
         self._topic = topic
         self._partition = partition
         self._cut = cut
+        self._on_file = on_file
+        self._backup = PartitionBackup(0, [])
+        self._harmless_horizon = 0
         self._file: NewFile | None = None
         self._pending_write: Future[None] | None = None
         self._pending_finish: Future[None] | None = None
@@ -57,6 +61,11 @@ class PartitionCopy:
         self.lowest_cut = 0
         """The lowest cut for which the copy is valid. It exceeds `cut` if compaction may have replaced records with
         ones committed after `cut`."""
+
+    def resume(self, state: PartialCopy) -> PartitionBackup:
+        """Take the state of an interrupted copy, and return the backup to pass to `run`."""
+        self._harmless_horizon, self.lowest_cut = state.harmless_horizon, state.lowest_cut
+        return state.backup
 
     async def run(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         """Extend the earlier backup `previous` if possible, and otherwise copy the whole partition."""
@@ -70,6 +79,7 @@ class PartitionCopy:
     async def _copy(self, previous: PartitionBackup | None, on_progress: Callable[[int], None]) -> PartitionBackup:
         for _ in range(_MAX_ATTEMPTS):
             backup = replace(previous, files=list(previous.files)) if previous else PartitionBackup(0, [])
+            self._backup = backup
             try:
                 complete = await self._extend(backup, on_progress)
             except LogTruncated:
@@ -96,7 +106,7 @@ class PartitionCopy:
         The log's `tombstone_horizon` is the offset below which tombstones may have expired. `reused_bytes` is the size
         of the files that `backup` keeps from an earlier backup.
         """
-        target, harmless_horizon, reused_bytes = MAX_OFFSET, 0, backup.size
+        target, reused_bytes = MAX_OFFSET, backup.size
         leader_epoch = NO_EPOCH
         while backup.end_offset < target:
             log, data = await self._read_after(backup, CHUNK_BYTES)
@@ -107,15 +117,15 @@ class PartitionCopy:
                 reused_bytes -= backup.files.pop(0).size
             if not backup.files:
                 await self._close_file()
-                harmless_horizon, backup.transactional = log.tombstone_horizon, False
+                self._harmless_horizon, backup.transactional = log.tombstone_horizon, False
             # A tombstone that expired before it was copied would leave its key's older value in the backup. Tombstones
-            # that had expired when the copy began (below `harmless_horizon`) had no older values left to copy.
-            if log.tombstone_horizon > max(harmless_horizon, backup.end_offset):
+            # that had expired when the copy began (below `_harmless_horizon`) had no older values left to copy.
+            if log.tombstone_horizon > max(self._harmless_horizon, backup.end_offset):
                 return False
             # If compaction has removed most records of the reused files, start again to get a much smaller backup.
             if reused_bytes > 2 * (log.log_size + FILE_BYTES):
                 return False
-            harmless_horizon = min(harmless_horizon, log.tombstone_horizon)
+            self._harmless_horizon = min(self._harmless_horizon, log.tombstone_horizon)
             if log.leader_epoch != leader_epoch:  # a new leader may hold the needed markers at higher offsets
                 target, leader_epoch = MAX_OFFSET, log.leader_epoch
             # Compaction may have removed a record in favour of a newer one below `compactable_to`, so copy that far.
@@ -146,7 +156,7 @@ class PartitionCopy:
             raise CorruptBatch(f"{self._topic.name}-{self._partition}: invalid batch at offset {chunk.next_offset}")
         if self._file is None or backup.files[-1].size >= min(FILE_BYTES, self._directory.file_bytes):
             await self._close_file()
-            name = f"{self._topic.topic_id}-{self._partition}-{offset}-{secrets.token_hex(8)}.batches"
+            name = data_file_name(self._topic.topic_id, self._partition, offset)
             self._file = self._directory.open_new(name)
             backup.files.append(DataFile(name, offset, offset, first.max_timestamp))
         entry = backup.files[-1]
@@ -163,10 +173,16 @@ class PartitionCopy:
         if self._file is not None:
             await self._wait_for_write()
             await _wait_for(self._pending_finish)
-            file = self._file
-            self._pending_finish = self._workers.submit(file.finish)
+            file, backup = self._file, replace(self._backup, files=list(self._backup.files))
+            state = PartialCopy(backup, self._harmless_horizon, self.lowest_cut)
+            self._pending_finish = self._workers.submit(self._finish, file, state)
             self._pending_finish.add_done_callback(lambda _: file.close())  # in case it is cancelled before it starts
             self._file = None
+
+    def _finish(self, file: NewFile, state: PartialCopy) -> None:
+        file.finish()
+        if self._on_file is not None and state.backup.files:
+            self._on_file(state)
 
     def _abandon_file(self) -> None:
         """Close the file of a failed or cancelled copy without syncing it, as soon as no worker uses it."""

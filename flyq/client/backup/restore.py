@@ -107,6 +107,13 @@ class RestoreRun:
 
     async def run(self, on_progress: Callable[[int], None]) -> None:
         """Restore everything. `on_progress` receives the size of each restored chunk."""
+        try:
+            await self._run(on_progress)
+        except BaseException:
+            self._directory.storage.stop_retrying()
+            raise
+
+    async def _run(self, on_progress: Callable[[int], None]) -> None:
         remote, topics, additions = self._remote, self._plan.pending, self._plan.additions
         if additions.configs:
             # Freeze first, so that the new defaults cannot delete the records that are to be set aside.

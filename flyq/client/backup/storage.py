@@ -67,6 +67,9 @@ class Storage(Protocol):
     def remove_all(self, names: Iterable[str]) -> None:
         """Remove files durably. Missing ones are ignored."""
 
+    def stop_retrying(self) -> None:
+        """Let requests in all threads fail without further attempts, because the command is ending."""
+
 
 class LocalStorage(PrivateDirectory):
     """A local directory. The kernel releases its lock when the holder exits, and never earlier."""
@@ -98,6 +101,9 @@ class LocalStorage(PrivateDirectory):
         for name in names:
             self.remove(name)
         self.sync()
+
+    def stop_retrying(self) -> None:
+        """Do nothing: local operations are never repeated."""
 
 
 class _LocalFile:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -84,6 +85,22 @@ def test_incomplete_or_newer_manifest(manifest):
     manifest.partitions["orders"][0].start_offset = 0
     with pytest.raises(CorruptState, match="do not cover"):
         decode_manifest(encode_manifest(manifest), "manifest")
+
+
+@pytest.mark.parametrize(("size", "message"), [(2**30 + 1, "too large"), (2**30, "not a backup manifest")])
+def test_a_huge_file_is_refused_without_reading_it(tmp_path, size, message):
+    with (tmp_path / "manifest").open("wb") as file:
+        file.truncate(size)
+    tracemalloc.start()
+    try:
+        assert message in str(run("list", tmp_path).exception)
+        assert tracemalloc.get_traced_memory()[1] < 64 << 20
+    finally:
+        tracemalloc.stop()
+
+
+def test_erasing_needs_confirmation(tmp_path):
+    assert "--yes" in str(run("create", tmp_path, "--erase-deleted").exception)
 
 
 def test_unknown_topic():

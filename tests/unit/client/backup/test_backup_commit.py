@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import random
 import secrets
 
 import obstore
 import pytest
+from obstore.exceptions import GenericError, PreconditionError
 from obstore.store import MemoryStore
 
 from flyq.client.backup.directory import BackupDirectory, manifest_name
 from flyq.client.backup.history import History
 from flyq.client.backup.location import storage_url
-from flyq.client.backup.manifest import DataFile, KeptBackup, Manifest, PartitionBackup
+from flyq.client.backup.manifest import DataFile, KeptBackup, Manifest, PartitionBackup, encode_manifest
 from flyq.client.backup.object_storage import ObjectStorage
 from flyq.client.backup.retention import Retention
 from flyq.model.errors import CorruptState, DataFolderLocked, FlyqError, StorageFailed, UsageError
@@ -36,19 +38,22 @@ class Bucket:
     def open(self) -> BackupDirectory:
         return BackupDirectory(ObjectStorage("s3://bucket", self.store))
 
-    def back_up(self, keep: int, *, full: bool = False, directory: BackupDirectory | None = None) -> str:
-        """Take the steps of `BackupRun`, adding one file."""
+    def back_up(self, keep: int, *, full: bool = False, drop: int = 0, directory: BackupDirectory | None = None) -> str:
+        """Take the steps of `BackupRun`, adding one file and dropping the `drop` oldest."""
         directory = directory or self.open()
         with directory.opened(write=True):
             history = History(directory)
             try:
                 files = list(history.latest.files()) if history.latest and not full else []
-                files.append(DataFile(f"1-0-0-{secrets.token_hex(8)}.batches", len(files), len(files) + 1, 0, size=1))
+                end = files[-1].next_offset if files else 0
+                files = [*files[drop:], DataFile(f"1-0-0-{secrets.token_hex(8)}.batches", end, end + 1, 0, size=1)]
                 file = directory.open_new(files[-1].name)
                 file.append(b"x")
                 file.finish()
                 metadata = ClusterMetadata("cluster", topics=[ExportedTopic("t", 1, 0, 1, 1, {})])
-                manifest = Manifest(secrets.token_hex(8), 0, metadata, {"t": [PartitionBackup(0, files)]})
+                manifest = Manifest(
+                    secrets.token_hex(8), 0, metadata, {"t": [PartitionBackup(files[0].base_offset, files)]}
+                )
                 history.prune(manifest, history.commit(manifest, Retention(keep), hold_previous=False))
             except FlyqError:
                 history.remove_leftovers()
@@ -85,6 +90,13 @@ class Bucket:
         for backup_id in ids:
             assert not any(map(self.directory.size_problem, self.directory.read_backup(backup_id).files()))
         return ids
+
+    def forget_files(self) -> None:
+        """Write the history as FlyQ 0.3 does."""
+        latest = self.directory.read_manifest()
+        for backup in latest.history:
+            backup.files = None
+        self.storage.replace("manifest", encode_manifest(latest))
 
     def assert_next_run_cleans_up(self) -> None:
         self.back_up(1, full=True)
@@ -162,9 +174,47 @@ def test_a_listing_that_omits_a_name_loses_nothing():
         assert bucket.intact_backups() == completed[::-1]
 
 
-def test_an_unreadable_manifest_stops_pruning():
+@pytest.mark.parametrize("seed", range(10))
+def test_exactly_the_files_of_the_kept_backups_stay(seed):
+    bucket, rng = Bucket(), random.Random(seed)
+    for _ in range(40):
+        bucket.back_up(rng.choice([3, 9, 9, 9]), full=rng.random() < 0.1, drop=rng.randrange(3))
+        ids = bucket.intact_backups()
+        used = {file.name for backup_id in ids for file in bucket.directory.read_backup(backup_id).files()}
+        assert {name for name in bucket.storage.listing() if name.endswith(".batches")} == used
+        bucket.storage.remove_all(manifest_name(backup_id) for backup_id in ids[1:] if rng.random() < 0.15)
+        if rng.random() < 0.1:
+            bucket.forget_files()
+
+
+def test_a_run_reads_no_earlier_manifest():
+    bucket = Bucket()
+    for _ in range(9):
+        bucket.back_up(9, full=True)
+    directory, names = bucket.open(), set()
+    directory.storage.read_versioned = lambda name, limit: names.add(name) or bucket.storage.read_versioned(name, limit)
+    bucket.back_up(5, directory=directory)
+    assert names == {"backup.lock", "manifest"} and len(bucket.intact_backups()) == 5
+
+
+@pytest.mark.parametrize("fault", ["refuses valid", "does not implement"])
+def test_a_store_that_cannot_update_the_manifest_is_refused_at_the_first_backup(monkeypatch, fault):
+    def put(*arguments, mode, put=obstore.put, **options):
+        if isinstance(mode, dict):
+            raise PreconditionError if fault == "refuses valid" else GenericError("non-2xx status code: 501")
+        return put(*arguments, mode=mode, **options)
+
+    bucket = Bucket()
+    monkeypatch.setattr(obstore, "put", put)
+    with pytest.raises(StorageFailed, match=f"^s3://bucket: the store {fault} conditional writes"):
+        bucket.back_up(1)
+    assert list(bucket.storage.listing()) == ["backup.lock"]
+
+
+def test_an_unreadable_manifest_stops_pruning_if_its_files_are_unknown():
     bucket = Bucket()
     ids = [bucket.back_up(9, full=True) for _ in range(3)]
+    bucket.forget_files()
     bucket.storage.replace(manifest_name(ids[1]), b"damaged")
     before = set(bucket.storage.listing())
     with pytest.raises(CorruptState, match=ids[1]):
