@@ -33,6 +33,7 @@ def lock_data_directory(
             raise
         opened = _lock(fs, clock, settings)
     with contextlib.suppress(OSError):  # the periodic disk check reports the error
+        disk_reserve.remove_test_files()
         disk_reserve.refresh()
     return opened
 

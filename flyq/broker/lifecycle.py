@@ -257,6 +257,7 @@ class BrokerCore:
             on_failure=self.fail,
             make_room=self._disk_reserve.make_room,
             on_journal_sync=self._broker_metrics.journal_fsync.observe,
+            write_refused=self._disk_reserve.write_refused,
         )
         return StandaloneControlPlane(context) if self._cluster is None else ClusterControlPlane(context, self._cluster)
 
@@ -471,6 +472,7 @@ class BrokerCore:
             disk_free=free,
             disk_total=total,
             disk_full=self._partitions is not None and self._partitions.disk_full,
+            disk_refusal=self._disk_reserve.refusal,
             disk_stalled=self._control_plane is not None and self._control_plane.disk_stalled(),
             slow_reads=self._control_plane is not None and self._control_plane.slow_reads(),
             # `reachable`: clients on other machines can connect. `exposed`: they can do so without TLS.

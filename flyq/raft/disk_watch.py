@@ -37,7 +37,7 @@ class DiskWatch:
         self._last_warning_at = float("-inf")
         self.on_sync: Callable[[float], None] = lambda seconds: None
         self.on_full: Callable[[], object] = lambda: None
-        """Called when a Raft write starts to wait for free disk space. This happens only in a cluster."""
+        """Called when a Raft write finds the disk full."""
 
     def reserve_space(self, size: int, unwritten: int) -> None:
         """Reserve `size` bytes for a proposal, in addition to `unwritten` queued bytes, or raise `StorageFull`.

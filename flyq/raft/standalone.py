@@ -129,6 +129,7 @@ class StandaloneNode(ClusterNode):
         driver = self._require_driver()
         driver.turn()  # report the commands that were committed before the disk filled
         driver.disk_full()
+        self.disk.on_full()
         driver.stop()
         self._tickets.fail_uncommitted(
             StorageFull(f"the disk of {self._directory} is full: nothing was written; free some space and try again")

@@ -63,7 +63,11 @@ class ReplicaContext:
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Apply a metadata change to the disk, or do housekeeping, in a worker. Reads for clients must use `reads`."""
-        return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
+        try:
+            return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
+        except StorageFull as error:
+            self.write_refused(error)
+            raise
 
     @property
     def disk_full(self) -> str:
@@ -86,10 +90,10 @@ class ReplicaContext:
         """Whether `size` bytes of records may be appended (S7)."""
         return self.disk_reserve is None or self.disk_reserve.admit(size)
 
-    def mark_disk_full(self) -> None:
-        """Record that an append found the disk full, which blocks all appends until space is free (L2)."""
+    def write_refused(self, error: StorageFull) -> None:
+        """Record that a write found the disk full, which blocks all appends until space is free (L2)."""
         if self.disk_reserve is not None:
-            self.disk_reserve.full = True
+            self.disk_reserve.write_refused(error.message)
 
     async def run_freeing(self, job: Callable[[], T], run: Callable[[Callable[[], T]], Awaitable[T]]) -> T:
         """Execute a job that frees disk space, by passing it to the given `run` function.

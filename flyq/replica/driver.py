@@ -16,7 +16,7 @@ from typing import Any, ParamSpec, Protocol, cast
 from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.delta import Delta
 from flyq.metadata.image.image import MetadataImage, PartitionState
-from flyq.model.errors import FlyqError, FrameTooLarge, StorageFull
+from flyq.model.errors import FlyqError, FrameTooLarge
 from flyq.model.ids import PartitionId
 from flyq.model.topic_config import TopicConfig
 from flyq.net.eager_future import EagerFuture
@@ -115,6 +115,7 @@ class ReplicationDriver:
         self._on_log_changed = on_log_changed
         self.loop = asyncio.get_running_loop()
         self.shared = shared
+        shared.write_refused = context.write_refused
         self.engine = ReplicationEngine(shared, self.now())
         self.runner = StepRunner(context, self._log_of, lambda *done: self._run_or_stop_broker(self._step_done, *done))
         self.isr_changes = IsrChanges(shared.me)
@@ -175,9 +176,6 @@ class ReplicationDriver:
         if self._stopped or not self.engine.has_deferred_appends:
             return
         self.engine.append_deferred(self.now())
-        for outcome in self._out.outcomes:
-            if outcome.error is not None and isinstance(outcome.error, StorageFull):
-                self._context.mark_disk_full()
         self.execute_outputs()
 
     def received(self, frame: PeerFrame) -> None:

@@ -233,11 +233,7 @@ class Partition:
         driver.engine.produce(self.id, pending, data, batches, acks, driver.now(), defer)
         if not defer:
             driver.execute_outputs()
-        try:
-            return pending.result(driver.loop)
-        except StorageFull:
-            self._context.mark_disk_full()
-            raise
+        return pending.result(driver.loop)
 
     def _resign_for_full_disk(self) -> None:
         """Give up leadership because the disk is full (L2, M12).

@@ -178,6 +178,8 @@ class StepRunner:
             self._context.on_fatal(_unexpected_failure(partition, step, error))
             return
         result = None if task.cancelled() else task.result()
+        if isinstance(result, StorageFull):
+            self._context.write_refused(result)
         if isinstance(step, MoveStart | Roll) and isinstance(result, int):
             self._context.segments_deleted(result)
         if isinstance(step, MarkDamaged):

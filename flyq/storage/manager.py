@@ -286,6 +286,8 @@ class LogManager:
             except (EngineError, OSError):
                 for log in created:
                     log.close(clean=False)
+                    # Lets `remove` free the directory, which may have taken the disk's last inodes.
+                    self._directories[log.identity.partition_id] = log.directory
                 raise
             for log in created:
                 self._logs[log.identity.partition_id] = log

@@ -135,6 +135,19 @@ def _fill(filler: Path) -> int:
         os.close(fd)
 
 
+def use_all_inodes(directory: Path) -> None:
+    """Create the directory, and empty files in it until its file system refuses one."""
+    directory.mkdir()
+    for number in range(os.statvfs(directory).f_files):
+        try:
+            (directory / str(number)).touch(exist_ok=False)
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise
+            return
+    raise NoEffect("the disk still has free inodes")
+
+
 @contextlib.asynccontextmanager
 async def filled(disk: LoopDisk) -> AsyncIterator[Callable[[], int]]:
     """Take all free space. Yields a blocking function that also takes what has been freed since."""

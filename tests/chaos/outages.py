@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
+import shutil
 import time
 from functools import partial
 
@@ -34,7 +36,7 @@ async def dead(context, node):
 
 
 @contextlib.asynccontextmanager
-async def _impair_flushes(fault, context, node):
+async def _injected(fault, context, node):
     marker = node.disk_file.with_name(f"{node.disk_file.name}.seen")
     marker.unlink(missing_ok=True)
     node.inject_disk_fault(fault)
@@ -43,7 +45,7 @@ async def _impair_flushes(fault, context, node):
     finally:
         node.inject_disk_fault()
     if not marker.exists():
-        raise NoEffect(f"{node!r} did not flush")
+        raise NoEffect(f"{node!r} did not write")
 
 
 @contextlib.asynccontextmanager
@@ -86,7 +88,7 @@ async def flush_queue(context, node):
         await write(b"x")
         writer = asyncio.create_task(keep_writing())
         try:
-            async with _impair_flushes(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
+            async with _injected(f"slow {QUEUED_FLUSH_SECONDS}", context, node):
                 yield
         finally:
             writer.cancel()
@@ -110,6 +112,17 @@ async def full(context, node):
         finally:
             done.set()
             await task
+
+
+@contextlib.asynccontextmanager
+async def no_inodes(context, node):
+    """Another program takes all free inodes, while most of the disk's space stays free."""
+    directory = context.env.disks[node.node_id].directory / "chaos-inodes"
+    try:
+        await asyncio.to_thread(disks.use_all_inodes, directory)
+        yield
+    finally:
+        await asyncio.to_thread(shutil.rmtree, directory)
 
 
 @contextlib.asynccontextmanager
@@ -197,12 +210,13 @@ async def link_fault(impair, context, step, *, pair):
 
 _UNPRIVILEGED = {
     "dead": dead,
-    "slow": partial(_impair_flushes, f"slow {SLOW_FLUSH_SECONDS}"),
-    "hung": partial(_impair_flushes, "hang"),
+    "slow": partial(_injected, f"slow {SLOW_FLUSH_SECONDS}"),
+    "hung": partial(_injected, "hang"),
+    "disk-quota": partial(_injected, f"write {errno.EDQUOT}"),
     "slow-reads": slow_reads,
     "flush-queue": flush_queue,
 }
-_PRIVILEGED = {"full": full, "read-only": read_only, "frozen": frozen}
+_PRIVILEGED = {"full": full, "no-inodes": no_inodes, "read-only": read_only, "frozen": frozen}
 
 FAULTS = {f"held-{name}": partial(outage, impair) for name, impair in _UNPRIVILEGED.items()}
 PRIVILEGED = {f"held-{name}": partial(outage, impair) for name, impair in _PRIVILEGED.items()}

@@ -56,6 +56,8 @@ class ControlPlaneContext(NamedTuple):
     make_room: Callable[[], bool]
     on_journal_sync: Callable[[float], None] = lambda seconds: None
     """Called with the seconds that each write to the metadata journal took."""
+    write_refused: Callable[[str], None] = lambda reason: None
+    """Marks the disk as full, without releasing the reserved space."""
 
 
 class ConnectionCounts(NamedTuple):
@@ -185,6 +187,7 @@ class StandaloneControlPlane(ControlPlane):
             clock=context.clock,
         )
         node.disk.on_sync = self._journal_flushed
+        node.disk.on_full = lambda: context.write_refused("the metadata journal cannot be written")
         self._disk_monitor = DiskMonitor(node, context.clock, lambda: self.machine.image, None)
         self.raft = StandaloneRaftView(node)
         self._watch = MetadataWatch(node, self.machine, context.broker_id, context.on_failure)

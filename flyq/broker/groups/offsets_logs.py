@@ -179,7 +179,6 @@ class OffsetsLogs:
                 self._context.on_fatal(error)
                 return
             except StorageFull as error:
-                self._context.mark_disk_full()
                 _log.warning("an offsets log is waiting for disk space: %s", error.message)
                 while True:
                     await asyncio.sleep(RETRY_SECONDS)

@@ -57,6 +57,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     differing_brokers: Mapping[int, int] = {}
     """The brokers whose metadata differs from this broker's, each with the Raft index at which it differed."""
     disk_full: bool = False
+    disk_refusal: str = ""
+    """Why the disk is full although it reports free space."""
     disk_stalled: bool = False
     slow_reads: bool = False
 
@@ -128,7 +130,9 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     found += [Reason(reasons.PRODUCER_LIMIT, reason) for reason in facts.producer_limit_warnings[:_MAX_LISTED]]
     if facts.slow_reads:
         found.append(Reason(reasons.SLOW_READS, "reads of records that are not in the page cache hang or are slow"))
-    if facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK_FRACTION * facts.disk_total:
+    if facts.disk_refusal:
+        found.append(Reason(reasons.DISK_FULL, f"the disk is full: {facts.disk_refusal}"))
+    elif facts.disk_free is not None and facts.disk_total and facts.disk_free < LOW_DISK_FRACTION * facts.disk_total:
         free, total = format_size(facts.disk_free), format_size(facts.disk_total)
         state = "full, so the broker refuses records" if facts.disk_full else "nearly full"
         found.append(Reason(reasons.DISK_FULL, f"the disk is {state}: {free} of {total} are free"))

@@ -266,7 +266,8 @@ class Follower:
             try:
                 if not self._append(data, new_batches, now):
                     return False
-            except StorageFull:
+            except StorageFull as error:
+                self._shared.write_refused(error)
                 return self._drop_records(push)
         end = batches[-1][1].next_offset if batches else push.prev_offset + 1
         self._advance_matched(push, max(end, log_start), now)

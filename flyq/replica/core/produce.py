@@ -199,6 +199,7 @@ class ProduceQueue:
         try:
             result = self._store.log.append(data, batches, self._leader_epoch, now.wall_ms)
         except StorageFull as error:
+            self._shared.write_refused(error)
             self.markers_found_disk_full(error, now)
             return False
         except FlyqError as error:
@@ -249,6 +250,7 @@ class ProduceQueue:
             )
             return False
         except StorageFull as error:
+            self._shared.write_refused(error)
             self.disk_full_at = now.seconds
             self._reject(queued, error)
             return False

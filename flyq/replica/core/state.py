@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from flyq.metadata.image.image import MetadataImage
+from flyq.model.errors import StorageFull
 from flyq.model.feature_levels import EVICTION_LEVEL
 from flyq.model.token_bucket import Throttle
 from flyq.replica.core.copying import NewReplicaTracker
@@ -52,6 +53,8 @@ class ReplicationState:
         self.new_replica_tracker.update(image, me)
         self.admit: Callable[[int], bool] = lambda size: True
         """Returns whether the disk has room for this many bytes of records (S7)."""
+        self.write_refused: Callable[[StorageFull], None] = lambda error: None
+        """Called when the disk refuses an append that `admit` allowed (S7)."""
 
     def set_image(self, image: MetadataImage) -> None:
         """Apply newer metadata."""

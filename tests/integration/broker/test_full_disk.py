@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import os
+from unittest.mock import Mock
+
 import pytest
 from msgspec.structs import replace
 
 import flyq
 from flyq.app.config import StorageSection
-from flyq.model.errors import StorageFull, TopicExists
+from flyq.host.os_filesystem import OsFile, OsFileSystem
+from flyq.model.errors import FlyqError, StorageFull, TopicExists
 from flyq.model.limits import KIB, MIB
 from tests.integration.broker.conftest import Rig
+from tests.support.client_transactions import until
 from tests.support.sim_filesystem import SimFileSystem
 
 
@@ -53,3 +60,43 @@ async def test_creating_an_existing_topic_reports_that_it_exists() -> None:
             await rig.create("t")
     finally:
         await rig.stop(clean=False)
+
+
+@pytest.mark.parametrize("write", ["append", "journal", "roll", "partition"])
+async def test_a_refused_write_is_reported_although_space_is_free(rig, monkeypatch, caplog, write) -> None:
+    await rig.create("t", segment_bytes="4096")
+    await rig.produce("t", bytes(3000))
+    core, is_quota = rig.broker.core, write in ("append", "journal")
+    code = errno.EDQUOT if is_quota else errno.ENOSPC
+    with monkeypatch.context() as patch:
+        call = (OsFile, "append") if is_quota else (OsFileSystem, "open_append")
+        patch.setattr(*call, Mock(side_effect=OSError(code, os.strerror(code))))
+        if write in ("append", "roll"):
+            assert (await rig.produce("t", bytes(3000 if write == "roll" else 1))).error == StorageFull.code
+        else:
+            with contextlib.suppress(FlyqError):
+                await rig.create("refused")
+        await until(lambda: core.facts().disk_full)
+        assert await core._partitions.context.recheck_disk()
+        status, body = await rig.http("/healthz")
+        assert status == 503 and os.strerror(code) in str(body) and "inodes and quotas" in caplog.text
+    await core._control_plane.consensus.barrier()  # the journal may still be refusing the leader's resignation
+    await rig.create("later")
+    assert not (await rig.produce("later", b"a")).error and not core.facts().disk_full
+
+
+async def test_deleting_a_topic_that_did_not_fit_frees_its_directories(rig, monkeypatch, tmp_path) -> None:
+    open_append = OsFileSystem.open_append
+
+    def refuse_last_partition(fs, path, **options):
+        if "/big-2" in path:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return open_append(fs, path, **options)
+
+    monkeypatch.setattr(OsFileSystem, "open_append", refuse_last_partition)
+    with contextlib.suppress(FlyqError):
+        await rig.create("big", 3)
+    await until((tmp_path / "data/big-0").exists)
+    async with flyq.connect(f"127.0.0.1:{rig.port}") as client:
+        await client.admin.delete_topics(["big"])
+    await until(lambda: not list(tmp_path.glob("data/big-?")))

@@ -136,6 +136,19 @@ async def test_a_disk_failure_on_the_leader_does_not_fail_producers(cluster: Pro
         assert not traffic.errors, traffic.errors[0]
 
 
+async def test_a_follower_at_its_quota_reports_it_and_recovers(cluster: ProcessCluster) -> None:
+    async with Traffic(cluster, partitions=1) as traffic:
+        follower = cluster.others(await cluster.leader(traffic.topic))[0]
+        follower.inject_disk_fault(f"write {errno.EDQUOT}")
+        await cluster.until(lambda: "inodes and quotas" in follower.log.read_text(), "the refusal is logged")
+        await traffic.acknowledged(50)
+        assert "disk-full" in (await follower.get("/healthz", timeout=30))[1]
+        follower.inject_disk_fault()
+        await cluster.in_sync()
+        await traffic.verify()
+        await is_healthy(cluster, follower)
+
+
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[LoopDisk]:
     require_privileges("mkfs.ext4", "mount", "umount")

@@ -26,6 +26,8 @@ _stall = float(os.environ.get("SHIM_STALL_SECONDS", "1.0"))
 _time_ns, _sleep = time.time_ns, time.sleep
 _last_offset_text = ""
 _CACHED_BYTES = 8192
+_DATA_FILES = (".log", "/space-test.0.tmp")
+"""Logs, and the file with which a broker tests whether its disk accepts writes again."""
 
 
 def _mark_seen(path: str) -> None:
@@ -75,7 +77,7 @@ def _with_faults(call: Callable[..., Any], operation: str) -> Callable[..., Any]
         except OSError:
             return call(*arguments)
         if fault == operation and (
-            operation == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(".log")
+            operation == "sync" or os.readlink(f"/proc/self/fd/{arguments[0]}").endswith(_DATA_FILES)
         ):
             if operation != "read":
                 _mark_seen(_disk)

@@ -363,6 +363,9 @@ async def test_a_full_disk_stops_appends_until_there_is_space_and_retention_free
         def message(self) -> str:
             return "the disk is full"
 
+        def write_refused(self, reason: str) -> None:
+            self.full = True
+
         def make_room(self) -> bool:
             freed.append(True)
             return True

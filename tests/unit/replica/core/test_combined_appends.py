@@ -96,7 +96,7 @@ async def test_a_failed_write_acknowledges_no_request(bench, monkeypatch, code, 
     errors = await asyncio.gather(*results, return_exceptions=True)
     assert [type(found) for found in errors] == [error] * 3 and partition.log_end_offset == 1
     assert [found.details.get("outcome") for found in errors] == ["unknown" if error is StorageFailed else None] * 3
-    assert bench.context.disk_reserve.full == (error is StorageFull)
+    assert bench.context.disk_reserve.write_refused.called == (error is StorageFull)
 
 
 async def test_deferred_requests_fail_unwritten_when_the_leader_epoch_ends(bench):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 
 from flyq.model.limits import MIB
@@ -185,3 +187,22 @@ def test_a_request_larger_than_the_spare_space_is_refused_without_filling_the_di
     room.refresh()
     assert admitted_until_full(fs, room, 3 * MIB) == 2
     assert not room.full and room.admit(MIB)
+
+
+def test_the_reserve_file_does_not_take_back_the_last_inode(monkeypatch: pytest.MonkeyPatch) -> None:
+    fs = directory(50 * MIB)
+    room, open_append = DiskReserve(fs, "/d", 2 * MIB), fs.open_append
+    room.refresh()
+
+    def with_one_inode(path: str) -> object:
+        if fs.list_dir("/d"):
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return open_append(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(fs, "open_append", with_one_inode)
+        assert room.make_room()
+        room.refresh()
+        assert not room.admit(1) and room.low and "inodes" in room.message() and not fs.list_dir("/d")
+    room.refresh()
+    assert room.admit(1) and not room.low and fs.list_dir("/d") == [RESERVE_FILE]
