@@ -57,7 +57,7 @@ async def test_a_consumer_resumes_at_its_position(secure, revoked, options):
             await root.admin.alter_acls(add=revoked)
             assert not await once_authorized(lambda: consumer.getmany(timeout_ms=10)), "it needs no new record"
             await producer.send_and_wait("t", b"second")
-            assert (await consumer.getone()).value == b"second"
+            assert (await once_authorized(consumer.getone)).value == b"second"
 
 
 async def test_a_refused_offset_lookup_is_repeated(secure):
