@@ -12,10 +12,19 @@ from flyq.gateway.responses import error_response
 from flyq.gateway.upgrade import peer_of
 from flyq.model.errors import BrokerBusy
 from flyq.net.registry import ConnectionRegistry
+from flyq.security.quotas import BYTES_IN, BYTES_OUT, OTHER_RATES, READ_RATES, WRITE_RATES
 
 UNMETERED_PATHS = frozenset(("/livez", "/readyz", "/healthz", "/login", "/v1/binary"))
 """Paths exempt from quotas. Health checks and logins must always work. `/v1/binary` upgrades the connection to the
 native protocol, whose requests are charged individually."""
+_RECORD_ROUTES = frozenset(("/v1/topics/{name}/records", "/v1/topics/{name}/lookup"))
+
+
+def _rates_of(request: web.Request) -> tuple[str, ...]:
+    resource = request.match_info.route.resource
+    if resource is None or resource.canonical not in _RECORD_ROUTES:
+        return OTHER_RATES
+    return WRITE_RATES if request.method == "POST" else READ_RATES
 
 
 async def metered(
@@ -26,16 +35,15 @@ async def metered(
     if meter is None or request.path in UNMETERED_PATHS:
         return await handler(request)
     clock = asyncio.get_running_loop().time
-    client_quota = meter.client_quota(peer_of(request))
-    if (wait := client_quota.wait(clock())) > 0:
+    client_quota, rates = meter.client_quota(peer_of(request)), _rates_of(request)
+    if (wait := client_quota.wait(clock(), 0, rates)) > 0:
         seconds = math.ceil(wait)
         rejection = error_response(BrokerBusy(f"quota exceeded; retry in {seconds} s"), 429)
         rejection.headers["Retry-After"] = str(seconds)
         return rejection
-    client_quota.received(
-        len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers), clock()
-    )
+    head_size = len(request.path_qs) + sum(len(name) + len(value) for name, value in request.raw_headers)
+    client_quota.received(head_size if BYTES_IN in rates else 0, clock())
     response = await handler(request)
-    if isinstance(response, web.Response) and isinstance(response.body, bytes):
+    if BYTES_OUT in rates and isinstance(response, web.Response) and isinstance(response.body, bytes):
         client_quota.sent(len(response.body), clock())
     return response

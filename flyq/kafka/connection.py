@@ -23,6 +23,7 @@ from flyq.kafka.errors import Code
 from flyq.kafka.framing import KafkaAssembler
 from flyq.kafka.handlers import sasl
 from flyq.kafka.session import Call, KafkaBroker, Session
+from flyq.kafka.throttle import MutingThrottle
 from flyq.kafka.wire import INT16, INT32, Reader
 from flyq.model import limits
 from flyq.model.errors import (
@@ -41,21 +42,18 @@ from flyq.model.security import Session as Login
 from flyq.net.closing import Event
 from flyq.net.eager_future import EagerFuture, outcome
 from flyq.net.server import TURN_SECONDS, BaseServerConnection
-from flyq.net.throttle import ThrottlePolicy
 from flyq.protocol.assembler import RECEIVE_BUFFER, Frame
 from flyq.protocol.request import Stages
-from flyq.security.quotas import BYTES_IN, BYTES_OUT, REQUESTS
+from flyq.security.quotas import OTHER_RATES, READ_RATES, WRITE_RATES
 
 _log = logging.getLogger("flyq.kafka")
 
 _COPY_BELOW = 16 * limits.KIB
 """Smaller pieces of a response are joined, which is cheaper than writing them separately."""
 _PRODUCE, _FETCH = 0, 1
-_RATES: dict[int, tuple[str, ...]] = {key: (REQUESTS,) for key, api in APIS.items() if api.throttled}
-_RATES |= {_PRODUCE: (REQUESTS, BYTES_IN), _FETCH: (REQUESTS, BYTES_OUT)}
+_RATES: dict[int, tuple[str, ...]] = {key: OTHER_RATES for key, api in APIS.items() if api.throttled}
+_RATES |= {_PRODUCE: WRITE_RATES, _FETCH: READ_RATES}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
-# Requests that exceed a quota are delayed, never refused.
-_POLICY = ThrottlePolicy(_PRODUCE, _RATES, refuses_held_requests=False)
 _PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
 _FLEXIBLE = {
     (key, version): api.is_flexible(version)
@@ -99,7 +97,7 @@ class _Exchange(msgspec.Struct):
         self.connection._finish(self, pending.encode())
 
 
-class KafkaConnection(BaseServerConnection):
+class KafkaConnection(BaseServerConnection[MutingThrottle]):
     """A connection that speaks Kafka's protocol. `tasks` collects running handlers, which can outlive a connection."""
 
     __slots__ = (
@@ -110,7 +108,9 @@ class KafkaConnection(BaseServerConnection):
     def __init__(
         self, broker: KafkaBroker, counts: ConnectionCounts, tasks: set[asyncio.Future[Any]], listener: str = ""
     ) -> None:
-        super().__init__(broker.registry, Peer(forward=False, listener=listener), KafkaAssembler, _POLICY)
+        super().__init__(
+            broker.registry, Peer(forward=False, listener=listener), KafkaAssembler, MutingThrottle, _PRODUCE
+        )
         self._session = Session(broker, self.peer, disconnect=self.shut_down)
         self._counts = counts
         self._tasks = tasks
@@ -203,7 +203,10 @@ class KafkaConnection(BaseServerConnection):
             if expired and self._state.is_open and not (key in _HANDSHAKE_APIS or self._session.mechanism):
                 super()._session_expired()
                 break
-            if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
+            if self._registry.meter is not None and (
+                (key == _PRODUCE and self._drop_abandoned_writes())
+                or self._throttle.must_wait(waiting[0], _RATES.get(key, ()))
+            ):
                 break
             self._start(waiting.popleft())
             if waiting and self._loop.time() > turn_ends:
@@ -265,7 +268,7 @@ class KafkaConnection(BaseServerConnection):
         call = exchange.call = Call(session, session.broker, self.peer, version, flexible, stages)
         if registry.meter is not None:
             call.rate_quotas = _RATES.get(api.key, ())
-            self._throttle.charge_request(frame.header)
+            call.exceeds_read_quota = self._throttle.charge_request(frame.header.size, call.rate_quotas)
         return api.serve(call, reader)
 
     def _admit(self) -> None:
@@ -326,7 +329,7 @@ class KafkaConnection(BaseServerConnection):
             return
         size = len(header) + (len(body[0]) if len(body) == 1 else sum(map(len, body)))
         if self._registry.meter is not None:
-            self._throttle.charge_response(key, header, body)
+            self._throttle.charge_response(size, _RATES.get(key, ()))
         if size < _COPY_BELOW:
             self._outbox.add(b"".join([INT32.pack(size), header, *body]))
             return

@@ -16,6 +16,7 @@ from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.kafka.lost_brokers import LostBrokers
 from flyq.kafka.served_ids import ServedIds
+from flyq.kafka.throttle import max_throttle_time
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
@@ -24,7 +25,6 @@ from flyq.model.listeners import KAFKA, endpoint_name
 from flyq.model.messages.core import Message
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
-from flyq.net.throttle import bounded_throttle_time
 from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
 
@@ -171,6 +171,7 @@ class Call(msgspec.Struct):
         stages: Times the stages of the request, if it is sampled for latency metrics.
         rate_quotas: The rate quotas that determine the throttle time of this API. Empty if no quotas are configured.
         payload_released: If set, the request's buffer stays in use after the response, until this future completes.
+        exceeds_read_quota: The request is a fetch that must get an empty response.
     """
 
     session: Session
@@ -181,9 +182,12 @@ class Call(msgspec.Struct):
     stages: StageTimer | None = None
     rate_quotas: Sequence[str] = ()
     payload_released: asyncio.Future[object] | None = None
+    exceeds_read_quota: bool = False
 
     def execute(self, message: Message, payload: memoryview = _NO_PAYLOAD) -> ServiceResult[Any]:
         """Call the broker service that handles `message`, without checking its fields' sizes and ranges."""
+        if self.rate_quotas and (meter := self.broker.registry.meter) is not None:
+            meter.client_quota(self.peer).limit_read(message, asyncio.get_running_loop().time())
         # The last argument is `metered`: the Kafka listener charges the rate quotas itself, so the service must not.
         return self.broker.execute(ServiceRequest(self.peer, message, payload, self.stages, True))
 
@@ -210,7 +214,7 @@ class Call(msgspec.Struct):
         wait = meter.client_quota(self.peer).wait(
             asyncio.get_running_loop().time(), sum(map(len, payload)), self.rate_quotas
         )
-        return min(math.ceil(bounded_throttle_time(wait, self.rate_quotas) * 1000), 2**31 - 1)
+        return min(math.ceil(min(wait, max_throttle_time(self.rate_quotas)) * 1000), 2**31 - 1)
 
     def nodes(self, also: Container[int] = ()) -> dict[int, Node]:
         """Return this broker, the other live brokers and those in `also`, if they have the client's listener."""

@@ -20,20 +20,20 @@ class TokenBucket:
 
     def take(self, amount: float, now: float) -> None:
         """Charge for work that is already done. The balance may become negative."""
-        self._balance = self._balance_at(now) - amount
+        self._balance = self.balance(now) - amount
         self._updated_at = now
 
     def wait(self, now: float, amount: float = 0) -> float:
         """Return the seconds until the balance is no longer negative, if `amount` were taken now."""
         if self.rate <= 0:
             return MAX_WAIT_SECONDS
-        balance = self._balance_at(now) - amount
+        balance = self.balance(now) - amount
         return 0.0 if balance >= 0 else min(MAX_WAIT_SECONDS, -balance / self.rate)
 
     def has(self, amount: float, now: float) -> bool:
-        return self._balance_at(now) >= amount
+        return self.balance(now) >= amount
 
-    def _balance_at(self, now: float) -> float:
+    def balance(self, now: float) -> float:
         return min(self.burst, self._balance + max(0.0, now - self._updated_at) * self.rate)
 
 

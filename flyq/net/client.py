@@ -26,12 +26,14 @@ from flyq.model.errors import (
 from flyq.model.limits import GIB, KIB, MAX_FETCH_BYTES, MAX_PAYLOAD, MAX_RESPONSE_METADATA
 from flyq.model.messages.core import ApiVersionsRequest, ApiVersionsResponse, ErrorResponse, Message
 from flyq.model.names import terminal_text
+from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.dial import open_socket, try_addresses
 from flyq.protocol import apis
 from flyq.protocol.assembler import ByteBudget, Frame, FrameAssembler
 from flyq.protocol.codec import decode_error, decode_response, encode_message, error_of
 from flyq.protocol.frame import Kind
+from flyq.protocol.throttling import NO_THROTTLING, Throttling
 from flyq.version import __version__
 
 UPGRADE_PATH = "/v1/binary"
@@ -79,7 +81,9 @@ class ClientConnection(FrameConnection):
         self._sent_acks0_write = False
         self._heartbeat_echoes: dict[int, asyncio.Future[None]] = {}
         self.throttled_until = 0.0
-        """The event loop time until which the broker wants no requests, because a quota is exceeded."""
+        """The event loop time until which a broker up to 0.3.0 wants no requests. Later ones throttle single APIs."""
+        self.throttle = ClientThrottle()
+        self._probe_timer: asyncio.TimerHandle | None = None
         self.on_refusal: Callable[[FlyqError], None] | None = None
         """Called with the errors of requests that expect no response (acks=0)."""
 
@@ -170,6 +174,8 @@ class ClientConnection(FrameConnection):
             self._calls[correlation_id] = (api, future, on_done)
         else:
             self._sent_acks0_write = True
+            if self.throttle.write_rate:
+                self.throttle.on_acks0_write(sum(map(len, payload)))
             future.set_result((message, memoryview(b"")))
         self.send_frame(Kind.REQUEST, api.key, api.max_version, correlation_id, encode_message(message), payload)
         return future
@@ -188,7 +194,9 @@ class ClientConnection(FrameConnection):
         return result
 
     async def drain(self) -> None:
-        """Wait until the write buffer has room. Raises `ConnectionLost`."""
+        """Wait until the write buffer has room, and the broker for acks=0 writes. Raises `ConnectionLost`."""
+        if self.throttle.write_rate and self.throttle.needs_confirmation:
+            await self.wait_until_read()
         if self._writing_paused and not self.is_closed:
             if self._drain_waiter is None:
                 self._drain_waiter = self._loop.create_future()
@@ -207,10 +215,12 @@ class ClientConnection(FrameConnection):
             self._sent_acks0_write = False
             correlation_id = next(self._ids) & 0xFFFFFFFF
             self._heartbeat_echoes[correlation_id] = self._loop.create_future()
-            self.send_frame(Kind.HEARTBEAT, 0, 0, correlation_id, b"")
+            # Under a write quota it is a probe too, because acks=0 writes get no response that reports a change.
+            self.send_frame(Kind.HEARTBEAT, apis.PRODUCE.key if self.throttle.write_rate else 0, 0, correlation_id, b"")
         if self._heartbeat_echoes:
-            newest = next(reversed(self._heartbeat_echoes.values()))
+            newest, sent = next(reversed(self._heartbeat_echoes.values())), self.throttle.sent
             await asyncio.wait((newest, self.closed), return_when=asyncio.FIRST_COMPLETED)
+            self.throttle.confirmed = sent
 
     @property
     def is_closing(self) -> bool:
@@ -259,6 +269,9 @@ class ClientConnection(FrameConnection):
     def _handle_frame(self, frame: Frame) -> None:
         header = frame.header
         if header.kind == Kind.HEARTBEAT:
+            if header.api_key:
+                throttling = decode_response(Message, frame.metadata)[1] if frame.metadata else NO_THROTTLING
+                self.throttle.on_probe_response(header.api_key, throttling, self._loop.time())
             if (echo := self._heartbeat_echoes.pop(header.correlation_id, None)) is not None:
                 echo.set_result(None)
             return
@@ -274,15 +287,15 @@ class ClientConnection(FrameConnection):
             return
         try:
             if header.kind == Kind.ERROR:
-                error, throttle_ms = decode_response(ErrorResponse, frame.metadata)
+                error, throttling = decode_response(ErrorResponse, frame.metadata)
                 future.set_exception(error_of(error))
             elif header.kind == Kind.RESPONSE:
-                message, throttle_ms = decode_response(api.response, frame.metadata)
+                message, throttling = decode_response(api.response, frame.metadata)
                 future.set_result((message, frame.payload))
             else:
                 raise MalformedFrame(f"{self.address} sent an unexpected frame of kind {header.kind}")
-            if throttle_ms:
-                self.throttled_until = max(self.throttled_until, self._loop.time() + throttle_ms / 1000)
+            if throttling is not NO_THROTTLING or self.throttle.until or self.throttle.write_rate:
+                self._on_throttling(api.key, throttling)
         except FlyqError as failure:  # the response is unreadable, so the request may have succeeded
             future.set_exception(type(failure)(failure.message, failure.details | {"outcome": "unknown"}))
         if on_done is not None:
@@ -290,6 +303,22 @@ class ClientConnection(FrameConnection):
                 on_done(future)
             except Exception as bug:  # the other responses of this read must still be delivered
                 self._loop.call_exception_handler({"message": "a response callback failed", "exception": bug})
+
+    def _on_throttling(self, key: int, throttling: Throttling) -> None:
+        now = self._loop.time()
+        self.throttle.on_response(key, throttling, now)
+        if throttling.throttle_ms and not throttling.api_throttle_ms:
+            self.throttled_until = max(self.throttled_until, now + throttling.throttle_ms / 1000)
+        if throttling.api_throttle_ms > PROBE_SECONDS * 1000 and self._probe_timer is None:
+            self._probe_timer = self._loop.call_later(PROBE_SECONDS, self._probe)
+
+    def _probe(self) -> None:
+        """Ask for the remaining throttle times, which a raised quota shortens."""
+        if self.is_closing:
+            return
+        for key in self.throttle.start_probes(self._loop.time()):
+            self.send_frame(Kind.HEARTBEAT, key, 0, 0, b"")
+        self._probe_timer = self._loop.call_later(PROBE_SECONDS, self._probe) if self.throttle.until else None
 
     def _fail(self, error: FlyqError) -> None:
         self._close_error = self._close_error or ConnectionLost(
@@ -377,8 +406,9 @@ class ClientConnection(FrameConnection):
             reason = f": {exc}" if exc else " by the broker"
             self._close_error = ConnectionLost(f"the connection to {self.address} was closed{reason}")
         super().connection_lost(exc)
-        if self._heartbeat_timer is not None:
-            self._heartbeat_timer.cancel()
+        for timer in (self._heartbeat_timer, self._probe_timer):
+            if timer is not None:
+                timer.cancel()
         if not self._upgraded.done():
             self._upgraded.set_exception(self._close_error)
             self._upgraded.exception()  # mark the exception as retrieved: `open` may no longer be waiting

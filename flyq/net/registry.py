@@ -12,10 +12,11 @@ from flyq.model.errors import AuthenticationFailed, BrokerShuttingDown, FlyqErro
 from flyq.model.messages.core import Message
 from flyq.model.security import Session
 from flyq.net.scheduler import Scheduler
-from flyq.net.throttle import ClientQuota, Meter
+from flyq.net.throttle import Meter
 from flyq.protocol.assembler import FrameAssembler
 from flyq.protocol.budget import ByteBudget
 from flyq.protocol.request import Handler, Peer, Stages
+from flyq.security.quotas import ClientQuota
 
 SAMPLE_INTERVAL = 17
 """The time spent in each processing stage is measured for one in this many requests of each API, starting with the

@@ -14,7 +14,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any, Generic, TypeAlias, TypeVar
 
 from flyq.host.clock import stopwatch
 from flyq.host.filesystem import Buffer
@@ -34,35 +34,33 @@ from flyq.net.congestion import LARGE_RESPONSE_BYTES, avoid_bbr_on_loopback
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
+from flyq.net.holding import HoldingThrottle
 from flyq.net.registry import ConnectionRegistry
 from flyq.net.scheduler import Outbox
-from flyq.net.throttle import ConnectionThrottle, ThrottlePolicy
-from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, GROUP_HEARTBEAT, PRODUCE, Api, find_api
+from flyq.net.throttle import ConnectionThrottle
+from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, PRODUCE, Api, find_api
 from flyq.protocol.assembler import Frame, FrameAssembler
 from flyq.protocol.budget import RECEIVE_BUFFER
 from flyq.protocol.codec import decode_message, encode_error, encode_message, error_message
-from flyq.protocol.frame import FrameHeader, Kind, pack_frame
+from flyq.protocol.frame import FRAME_SIZE, FrameHeader, Kind, pack_frame
 from flyq.protocol.request import Peer, Reply, Request, Stages
-from flyq.security.quotas import RATES
 
 _log = logging.getLogger("flyq.net")
 
 TURN_SECONDS = 0.005
 """How long one connection's backlog of requests is served before yielding to other connections."""
 
-_UNTHROTTLED = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
-# The last argument is `refuses_held_requests`: a request that a quota delays for too long is refused.
-_POLICY = ThrottlePolicy(PRODUCE.key, {api.key: RATES for api in APIS.values() if api.key not in _UNTHROTTLED}, True)
 _KEEPALIVE_SECONDS = 20.0
 """How often a client with a backlog of unread requests is sent a heartbeat. Clients may close after 22.5 s without
 receiving data, and their heartbeats are not echoed while they are queued behind the backlog."""
 _NO_DATA = memoryview(b"")
 _POLLRDHUP = getattr(select, "POLLRDHUP", 0)
 
+T = TypeVar("T", bound=ConnectionThrottle)
 _HandlerResult: TypeAlias = "Reply | Exception | None"
 
 
-class BaseServerConnection(FrameConnection):
+class BaseServerConnection(FrameConnection, Generic[T]):
     """Flow control, memory accounting and timeouts for any protocol."""
 
     __slots__ = (
@@ -73,7 +71,12 @@ class BaseServerConnection(FrameConnection):
     )  # fmt: skip
 
     def __init__(
-        self, registry: ConnectionRegistry, peer: Peer, assembler: type[FrameAssembler], policy: ThrottlePolicy
+        self,
+        registry: ConnectionRegistry,
+        peer: Peer,
+        assembler: type[FrameAssembler],
+        throttle: type[T],
+        produce_key: int,
     ) -> None:
         loop = asyncio.get_running_loop()
         super().__init__(assembler(shared_receive_buffer(loop), registry.budget))
@@ -94,13 +97,13 @@ class BaseServerConnection(FrameConnection):
         self._state = State.OPEN
         self._failure: FlyqError | None = None  # the error to report to the client
         self._linger_timer: asyncio.TimerHandle | None = None
-        self._produce_key = policy.produce
+        self._produce_key = produce_key
         self._writes_in_flight = 0
         self._has_written = False  # a produce request has finished on this connection
         self._has_acks0_writes = False
         self._scheduler = registry.scheduler
         self._outbox = Outbox(registry.scheduler, self._write)
-        self._throttle = ConnectionThrottle(registry.client_quota, peer, registry.budget, self._serve, policy)
+        self._throttle = throttle(registry.client_quota, peer, registry.budget, self._serve)
 
     # -- receiving ----------------------------------------------------------------------------------------
 
@@ -155,10 +158,11 @@ class BaseServerConnection(FrameConnection):
 
     def eof_received(self) -> bool:
         """Handle a half-close: the client sends no more, but may still read its responses."""
-        # Finish what the scheduler has deferred: the transport may close now, and quotas do not apply while closing.
+        # Finish what the scheduler has deferred: the transport may close now.
         self._serve()
         self._outbox.send()
         self._handle(Event.EOF)
+        self._drop_abandoned_writes()
         if not self._in_flight and not self._waiting:
             return False
         # TLS transports cannot stay half-open.
@@ -186,7 +190,9 @@ class BaseServerConnection(FrameConnection):
             should_read = True  # finish the frame that has reserved memory, so that the memory is released soon
         else:
             should_read = not (
-                self._waiting or self._writing_paused or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
+                len(self._waiting) > self._throttle.held
+                or self._writing_paused
+                or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
             )
             if self._throttle.reads_paused and not self._state.is_draining:
                 # Although throttled, finish a frame that has reserved memory if other connections need that memory.
@@ -235,22 +241,23 @@ class BaseServerConnection(FrameConnection):
     def _report(self, error: FlyqError) -> None:
         """Send the client the reason for closing, if the protocol supports that."""
 
-    def _is_held_by_quota(self, frame: Frame) -> bool:
-        """Return whether a quota keeps the next frame from starting. Call it only if quotas are configured."""
-        if not self._state.is_open:
+    def _drop_abandoned_writes(self) -> bool:
+        """Fail and return True if the client has left while a quota delayed a write that it may resend."""
+        if self._throttle.is_closed or not self._throttle.is_backlogged(self._loop.time()):
             return False
-        if (
-            frame.header.api_key == self._produce_key
-            and self._throttle.is_backlogged(self._loop.time())
-            and self._client_has_closed()
-            and not self._is_acks0_write(frame)
-        ):
-            self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), drain=True)
-            return True
-        return self._throttle.must_wait(frame, self._is_acks0_write)
+        if not (self._client_has_closed() and any(map(self._is_acknowledged_write, self._waiting))):
+            return False
+        self._fail(ConnectionLost("the client abandoned a throttled write, which it may resend"), drain=True)
+        return True
+
+    def _is_acknowledged_write(self, frame: Frame) -> bool:
+        header = frame.header
+        return header.kind == Kind.REQUEST and header.api_key == self._produce_key and not self._is_acks0_write(frame)
 
     def _client_has_closed(self) -> bool:
-        """Return whether the client has closed its side, even if unread data remains. Always False except on Linux."""
+        """Return whether the client has closed its side. Only Linux reports that while unread data remains."""
+        if self._state is State.STOPPING_AT_EOF:
+            return True
         sock = None if self._transport is None else self._transport.get_extra_info("socket")
         if not _POLLRDHUP or sock is None or sock.fileno() < 0:
             return False
@@ -425,7 +432,6 @@ class BaseServerConnection(FrameConnection):
         if self._registry.is_closing:  # the logs may already be closed
             self._handle(Event.REFUSE)
         self._handle(Event.LOST)
-        self._throttle.close()
         self._registry.remove(self)
 
     def _cancel_memory_wait(self) -> None:
@@ -443,13 +449,13 @@ class BaseServerConnection(FrameConnection):
                 self._registry.budget.release(frame.cost)
 
 
-class ServerConnection(BaseServerConnection):
+class ServerConnection(BaseServerConnection[HoldingThrottle]):
     """A connection that speaks the native protocol."""
 
     __slots__ = ("_last_sent",)
 
     def __init__(self, registry: ConnectionRegistry, peer: Peer) -> None:
-        super().__init__(registry, peer, FrameAssembler, _POLICY)
+        super().__init__(registry, peer, FrameAssembler, HoldingThrottle, PRODUCE.key)
         self._last_sent = self._loop.time()
 
     def check_deadlines(self, now: float) -> None:
@@ -476,21 +482,25 @@ class ServerConnection(BaseServerConnection):
 
     def _serve(self) -> None:
         """Start waiting frames in order, as flow control and quotas allow."""
-        waiting = self._waiting
+        waiting, throttle = self._waiting, self._throttle
         self._serving = True
+        if waiting and (self._registry.meter is not None or throttle.is_active):
+            self._drop_abandoned_writes()
         slice_ends_at = self._loop.time() + TURN_SECONDS
         while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
             # `meter` is None if there are no quotas.
-            if self._registry.meter is not None and self._is_held_by_quota(waiting[0]):
+            if self._registry.meter is None and not throttle.is_active:
+                frame = waiting.popleft()
+            elif (taken := throttle.take_next(waiting, self._is_acks0_write)) is not None:
+                frame = taken
+            else:
                 break
-            frame = waiting.popleft()
             kind = frame.header.kind
             if kind == Kind.REQUEST:
                 self._start(frame)
             elif kind == Kind.HEARTBEAT:
                 self._registry.budget.release(frame.cost)
-                if not (self._has_acks0_writes and self._client_has_closed()):
-                    self._outbox.add(pack_frame(Kind.HEARTBEAT, 0, 0, frame.header.correlation_id, b""))
+                self._echo(frame.header)
             else:
                 self._registry.budget.release(frame.cost)
                 self._fail(MalformedFrame(f"expected a request or heartbeat, not a frame of kind {kind}"))
@@ -499,6 +509,16 @@ class ServerConnection(BaseServerConnection):
                 self._loop.call_soon(self._serve)  # yield to other connections
                 break
         self._end_serving()
+
+    def _echo(self, header: FrameHeader) -> None:
+        """Respond to a heartbeat. One with an API key asks how that API is throttled now."""
+        key, metadata = header.api_key, b""
+        if key and (self._registry.meter is not None or self._throttle.is_active):
+            metadata = encode_message(Message(), self._throttle.report(key))
+        if not (self._has_acks0_writes and self._client_has_closed()):
+            self._outbox.add(pack_frame(Kind.HEARTBEAT, key, 0, header.correlation_id, metadata))
+        if not self._state.is_open:
+            self._close_when_done()
 
     def _start(self, frame: Frame) -> None:
         header, arrived = frame.header, self._arrived_at
@@ -513,8 +533,9 @@ class ServerConnection(BaseServerConnection):
             self._has_acks0_writes |= is_acks0_write
             if self._registry.is_closing and not is_acks0_write:
                 raise BrokerShuttingDown
-            if self._registry.meter is not None:
+            if self._registry.meter is not None or self._throttle.is_active:
                 self._throttle.charge_request(header)
+                self._throttle.quota.limit_read(message, self._loop.time())
             stages = self._registry.stage_timer_if_sampled(api, arrived)
             request = Request(api, header.api_version, header.correlation_id, message, frame.payload, self.peer, stages)
             result = self._registry.handler(request)
@@ -564,9 +585,12 @@ class ServerConnection(BaseServerConnection):
             return
         if self.peer.listener:
             self._registry.readdress(self.peer.listener, message)
-        metadata, key = encode_message(message), header.api_key if kind == Kind.RESPONSE else None
-        if self._registry.meter is not None and (wait_ms := self._throttle.charge_response(key, metadata, payload)):
-            metadata = encode_message(message, wait_ms)
+        metadata = encode_message(message)
+        if self._registry.meter is not None or self._throttle.is_active:
+            if kind == Kind.RESPONSE:
+                self._throttle.charge_response(header.api_key, FRAME_SIZE + len(metadata) + sum(map(len, payload)))
+            if any(throttling := self._throttle.report(header.api_key)):
+                metadata = encode_message(message, throttling)
         if payload:
             self._outbox.send()
             self.send_frame(kind, header.api_key, header.api_version, header.correlation_id, metadata, payload)

@@ -12,20 +12,17 @@ import msgspec
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import FlyqError, InvalidRequest, MalformedCbor, error_from_code
 from flyq.model.messages.core import ErrorResponse, Message
+from flyq.protocol.throttling import Throttling, read_throttling
 from flyq.records import plain_cbor
 
 M = TypeVar("M", bound=Message)
 
-THROTTLE = "throttle_ms"
-"""An optional extra field of any response: how long the client should pause its requests on this connection."""
-_MAX_THROTTLE_MS = 3_600_000
 
-
-def encode_message(message: Message, throttle_ms: int = 0) -> bytes:
-    """Encode a message as a CBOR map. A nonzero `throttle_ms` is added to the map as the `THROTTLE` field."""
+def encode_message(message: Message, throttling: Throttling | None = None) -> bytes:
+    """Encode a message as a CBOR map, with the nonzero fields of `throttling`."""
     fields = msgspec.to_builtins(message, builtin_types=(bytes,))
-    if throttle_ms:
-        fields[THROTTLE] = throttle_ms
+    if throttling is not None:
+        fields.update(item for item in throttling._asdict().items() if item[1])
     return plain_cbor.encode(fields)
 
 
@@ -34,13 +31,12 @@ def decode_message(kind: type[M], data: Buffer) -> M:
     return decode_response(kind, data)[0]
 
 
-def decode_response(kind: type[M], data: Buffer) -> tuple[M, int]:
-    """Like `decode_message`, but also return the response's `THROTTLE` value, or 0 if it has no valid one."""
+def decode_response(kind: type[M], data: Buffer) -> tuple[M, Throttling]:
+    """Like `decode_message`, but also return the response's throttling fields."""
     try:
         fields = plain_cbor.decode(data)
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
-        throttle_ms = fields.get(THROTTLE, 0)
-        return message, throttle_ms if type(throttle_ms) is int and 0 < throttle_ms <= _MAX_THROTTLE_MS else 0
+        return message, read_throttling(fields)
     except MalformedCbor as error:
         raise InvalidRequest(f"the message is not valid CBOR: {error.message}") from None
     except msgspec.ValidationError as error:

@@ -15,6 +15,9 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from flyq.model.errors import QuotaExceeded
+from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
+from flyq.model.messages.core import FetchRequest, Message, ProduceRequest
+from flyq.model.messages.lookup import LookupRequest
 from flyq.model.quota_subjects import ADDRESS, DEFAULT, EVERY_CLIENT, escape_client_id, join_subject
 from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
@@ -30,6 +33,17 @@ GROUP_IDLE_SECONDS = 60.0
 REQUESTS, BYTES_IN, BYTES_OUT = "requests_per_second", "bytes_in_per_second", "bytes_out_per_second"
 RATES = (REQUESTS, BYTES_IN, BYTES_OUT)
 HOURLY_LIMIT_DESCRIPTIONS = {"partitions": "new partitions per hour", "producer_ids": "producer ids per hour"}
+
+WRITE_RATES, READ_RATES, OTHER_RATES = (REQUESTS, BYTES_IN), (REQUESTS, BYTES_OUT), (REQUESTS,)
+_MIN_READ_SECONDS = 0.25
+"""A read may always return this many seconds' worth of its quota."""
+
+
+def rates_of(request: type[Message]) -> tuple[str, ...]:
+    """Return the rates that measure and delay a request. As in Kafka, byte rates cover only transfers of records."""
+    if issubclass(request, ProduceRequest | RestoreRecordsRequest):
+        return WRITE_RATES
+    return READ_RATES if issubclass(request, FetchRequest | LookupRequest | ExportRecordsRequest) else OTHER_RATES
 
 
 class _AccountSpec(NamedTuple):
@@ -80,7 +94,20 @@ class ClientQuota:
         found = (rate for account in self._current_accounts(now) for rate in account.rates.items() if rate[0] in rates)
         return max((bucket.wait(now, pending_bytes if name == BYTES_OUT else 0) for name, bucket in found), default=0.0)
 
+    def rate(self, name: str, now: float) -> int:
+        """Return the client's lowest limit for a rate, or 0 if it has none."""
+        return min((each.limits[name] for each in self._current_accounts(now) if name in each.rates), default=0)
+
+    def limit_read(self, request: Message, now: float) -> None:
+        """Lower a read's `max_bytes` to what the quota allows now, so that records arrive steadily."""
+        if isinstance(request, FetchRequest | ExportRecordsRequest):
+            for account in self._current_accounts(now):
+                if (bucket := account.rates.get(BYTES_OUT)) is not None:
+                    allowed = max(bucket.balance(now), bucket.rate * _MIN_READ_SECONDS)
+                    request.max_bytes = min(request.max_bytes, int(allowed))
+
     def received(self, size: int, now: float, requests: int = 1) -> None:
+        """Charge `size` written bytes. Pass `requests=0` if the request itself has already been counted."""
         self._take(REQUESTS, requests, now)
         self._take(BYTES_IN, size, now)
 

@@ -19,6 +19,7 @@ from flyq.client.cluster.hedging import AllFailed, RequestFailed, broker_errors,
 from flyq.client.cluster.leader_watch import LeaderWatch
 from flyq.client.cluster.metadata import MetadataCache, TopicView
 from flyq.client.cluster.refresher import Refresher
+from flyq.client.cluster.throttling import wait_for_quota
 from flyq.client.event_loop import check_loop
 from flyq.client.events import Notifier
 from flyq.client.retry import Backoff
@@ -355,8 +356,7 @@ class Cluster:
     ) -> tuple[M, memoryview]:
         """Send one request on a connection. Raises `RequestTimedOut`, `ConnectionLost` or the broker's error."""
         seconds = self.settings.request_timeout_ms / 1000 if timeout is None else timeout
-        if (wait := connection.throttled_until - self._loop.time()) > 0:
-            await asyncio.sleep(min(wait, seconds))
+        await wait_for_quota(connection, api, seconds)
         try:
             async with asyncio.timeout(seconds):
                 result, payload = await connection.start_call(api, message)

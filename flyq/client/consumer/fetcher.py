@@ -17,6 +17,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.leader_watch import NewLeaderBackoff, is_leadership_error
 from flyq.client.cluster.metadata import PartitionView
+from flyq.client.cluster.throttling import retry_time
 from flyq.client.consumer.fetch_state import RESET_POLICIES, FetchEntry, FetchPlan, FetchState, PartitionState
 from flyq.client.consumer.position_resolver import PositionResolver
 from flyq.client.consumer.response_size import ResponseSize
@@ -203,9 +204,9 @@ class Fetcher:
             connection = self._cluster.ready_connection(broker)
             if connection is None:
                 self._connect(broker, plan.entries)
-            elif connection.throttled_until > now:
+            elif throttled_until := retry_time(connection, apis.FETCH, now):
                 for entry in plan.entries:
-                    entry.state.retry_at = connection.throttled_until
+                    entry.state.retry_at = throttled_until
             else:
                 self.state.started(broker, plan)
                 self._start(broker, connection, plan, now)
@@ -220,8 +221,8 @@ class Fetcher:
             if connection is None:
                 self.state.end_session(session)  # the full fetch that replaces it connects again
                 retry_at = now
-            elif connection.throttled_until > now:
-                retry_at = min(retry_at, connection.throttled_until)
+            elif throttled_until := retry_time(connection, apis.FETCH, now):
+                retry_at = min(retry_at, throttled_until)
             else:
                 plan = self.state.start_incremental(session, len(self._cluster.cache.brokers) > 1)
                 self._start(session.broker, connection, plan, now)

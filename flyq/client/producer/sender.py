@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
 from flyq.client.cluster.metadata import PartitionView
+from flyq.client.cluster.throttling import retry_time, write_rate
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.compressor import Compressor, defer_compression
@@ -45,10 +46,10 @@ _MAX_UNSENT_BYTES = 2 * MIB
 class InFlightRequests:
     """Counts the requests in flight to one broker. Queues in `waiting` cannot become ready until `resume`."""
 
-    __slots__ = ("in_flight", "waiting")
+    __slots__ = ("bytes_in_flight", "in_flight", "waiting")
 
     def __init__(self) -> None:
-        self.in_flight = 0
+        self.in_flight = self.bytes_in_flight = 0
         self.waiting: list[PartitionQueue] = []
 
     def wait(self, queues: Sequence[PartitionQueue]) -> None:
@@ -277,18 +278,23 @@ class Sender:
         if connection is None:
             self._connect(broker_id, queues)
             return
-        if connection.throttled_until > now:
+        if throttled_until := retry_time(connection, apis.PRODUCE, now):
             for queue in queues:
-                queue.retry_at = connection.throttled_until
+                queue.retry_at = throttled_until
             return
         broker_requests = self._requests_by_broker.setdefault(broker_id, InFlightRequests())
         if self._accumulator.queue_for_compression is not None and broker_requests.in_flight < self._max_in_flight:
             queues = defer_compression(queues, self._accumulator.queue_for_compression)
+        if (rate := write_rate(connection)) or self._request_size.is_reduced:
+            # Few batches are sent at a time, so one partition's backlog could make the others' batches expire.
+            queues = sorted(queues, key=lambda queue: queue.batches[0].deadline if queue.batches else now)
         index = 0
         while index < len(queues):
             # Limit unsent data: the transport copies it into a buffer that does not count towards `buffer_memory`.
             backed_up = broker_requests.in_flight > 1 and connection.unsent > _MAX_UNSENT_BYTES
             backed_up = backed_up or (broker_requests.in_flight > 0 and self._request_size.is_reduced)
+            # The broker would hold or refuse whatever exceeds one second of a write quota.
+            backed_up = backed_up or 0 < rate <= broker_requests.bytes_in_flight
             if backed_up or broker_requests.in_flight >= self._max_in_flight:
                 broker_requests.wait(queues[index:])
                 self._failover.on_in_flight_limit(queues[index:], broker_id)
@@ -305,6 +311,8 @@ class Sender:
     ) -> int:
         """Send one request with as many of `queues[index:]` as fit. Returns the index of the first remaining queue."""
         room = min(self._request_size.limit, connection.hello.max_payload)
+        if rate := write_rate(connection):
+            room = min(room, rate)
         partitions: list[ProducePartition] = []
         payload: list[Buffer] = []
         included: list[PartitionQueue] = []
@@ -362,10 +370,11 @@ class Sender:
         on_done = functools.partial(self._on_response, broker_requests, request, size) if self._acks else None
         connection.start_call(apis.PRODUCE, message, payload, expect_reply=self._acks != 0, on_done=on_done)
         broker_requests.in_flight += 1
+        broker_requests.bytes_in_flight += size
         if self._acks == 0:
             self._acks0_connections[request.broker] = connection
             drained = self._cluster.spawn(connection.drain(), "flyq-drain")
-            drained.add_done_callback(functools.partial(self._on_sent, broker_requests, request))
+            drained.add_done_callback(functools.partial(self._on_sent, broker_requests, request, size))
             return
         self._requests[request] = None
 
@@ -392,7 +401,9 @@ class Sender:
 
     # -- responses ----------------------------------------------------------------------------------------
 
-    def _on_sent(self, broker_requests: InFlightRequests, request: InFlightProduce, task: asyncio.Task[None]) -> None:
+    def _on_sent(
+        self, broker_requests: InFlightRequests, request: InFlightProduce, size: int, task: asyncio.Task[None]
+    ) -> None:
         """Complete a request with acks=0, once it is written to the socket or the connection is lost."""
         error = ClientClosed() if task.cancelled() else task.exception()
         for _, queue, _ in request.waiting():
@@ -402,7 +413,7 @@ class Sender:
                 failure = ConnectionLost(f"a request sent with acks=0 failed: {error}", {"outcome": "unknown"})
                 now = self._loop.time()
                 self.report_failed(self._accumulator.failed(queue, failure, unknown=True, now=now, retry=False))
-        self._complete_request(broker_requests)
+        self._complete_request(broker_requests, size)
 
     def _on_response(
         self,
@@ -423,7 +434,7 @@ class Sender:
                 error = ConnectionLost("the produce response does not match the request")
         if error is not None:
             self._apply_failure(request, error if isinstance(error, FlyqError) else ConnectionLost(repr(error)))
-        self._complete_request(broker_requests)
+        self._complete_request(broker_requests, size)
 
     def _apply_response(self, request: InFlightProduce, response: ProduceResponse) -> None:
         now = self._loop.time()
@@ -451,8 +462,9 @@ class Sender:
             self.report_failed(self._accumulator.failed(queue, error, unknown=may_be_written(error), now=now))
             self._failover.retry_on_new_leader(queue, request.broker, epoch, error)
 
-    def _complete_request(self, broker_requests: InFlightRequests) -> None:
+    def _complete_request(self, broker_requests: InFlightRequests, size: int) -> None:
         broker_requests.in_flight -= 1
+        broker_requests.bytes_in_flight -= size
         broker_requests.resume()
         if not self._stopped:
             self._on_done()

@@ -53,6 +53,8 @@ def fetch(call: Call, reader: Reader) -> Result:
         options = (*reader.unpack(_OPTIONS), 0, m.NO_SESSION)
     max_wait_ms, min_bytes, max_bytes, isolation_level, session_id, epoch = options
     incremental, by_name = epoch not in (m.NO_SESSION, m.NEW_SESSION), version < _FIRST_UUID_VERSION
+    if call.exceeds_read_quota:
+        return _skip(call, session_id, incremental)
     wanted: list[Any] = []
     forget: list[Any] = []
     for _ in range(reader.count()):
@@ -79,6 +81,16 @@ def fetch(call: Call, reader: Reader) -> Result:
     committed = not request.read_uncommitted
     respond = partial(_respond_to_incremental, committed) if incremental else partial(_respond, wanted, committed)
     return when_replied(call, result, respond, _refuse)
+
+
+def _skip(call: Call, session_id: int, incremental: bool) -> Result:
+    """Respond with only a throttle time, as Kafka does. A session ends, because it misses this request's changes."""
+    code = Code.FETCH_SESSION_ID_NOT_FOUND if incremental else Code.NONE
+    body: Body = [encode(t.FetchResponse(max(1, call.throttle_ms()), code), call.version, call.flexible)]
+    if not session_id:
+        return body
+    closing = m.KafkaFetchRequest([], 0, formats=_FORMATS, session_id=session_id)
+    return when_replied(call, call.execute(closing), lambda _call, _reply: body)
 
 
 def _read_topic(call: Call, reader: Reader, wanted: list[m.KafkaFetchPartition]) -> str | bytes:

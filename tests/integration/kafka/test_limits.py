@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 import flyq
+from flyq.kafka.errors import Code
 from flyq.kafka.tables.groups import HeartbeatRequest
 from flyq.kafka.tables.handshake import SaslAuthenticateRequest, SaslHandshakeRequest
 from flyq.kafka.tables.metadata import MetadataRequest
@@ -18,7 +19,7 @@ from flyq.model.errors import DeliveryTimeout
 from flyq.model.limits import KIB, MIB
 from flyq.net.closing import State
 from tests.support.kafka import kafka_broker, raw_client
-from tests.support.kafka_requests import batch, produce_request, produced
+from tests.support.kafka_requests import batch, fetch_request, produce_request, produced
 from tests.unit.net.test_server_connection import until
 
 PASSWORD = "right-password"
@@ -79,7 +80,7 @@ def write(value: bytes, acks: int = -1):
 
 @pytest.mark.parametrize("acks", [0, -1])
 async def test_writes_under_a_quota_are_complete_and_in_order(rig, monkeypatch, acks) -> None:
-    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 0.0)
     await rig.client.admin.alter_quota("User:app", {"bytes_in_per_second": MIB})
     values = [bytes(MIB + 100 * KIB), *(b"%-20000d" % number for number in range(10))]
     async with raw_client(rig.broker.kafka_address) as raw:
@@ -209,7 +210,7 @@ async def test_a_stop_appends_the_unacknowledged_writes_that_a_quota_delayed(rig
         await log_in(throttled_client)
         await throttled_client.call(write(bytes(MIB)))
         await log_in(raw)
-        monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 600.0)
+        monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 600.0)
         for number in range(60):
             raw.send(MetadataRequest() if number == metadata_at else write(bytes(20 * KIB), 0))
         await until(lambda: any(connection._waiting for connection in rig.registry.connections))
@@ -234,8 +235,8 @@ async def test_a_closing_connection_is_read_while_writes_arrive_and_the_password
 
 
 async def test_a_request_quota_does_not_keep_heartbeats_waiting_behind_other_requests(rig, monkeypatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.MAX_REQUEST_THROTTLE_SECONDS", 0.05, raising=False)
-    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 600.0)
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_REQUEST_THROTTLE_SECONDS", 0.05)
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_HOLD_SECONDS", 600.0)
     await rig.client.admin.alter_quota("User:app", {"requests_per_second": 1})
     async with raw_client(rig.broker.kafka_address) as raw, asyncio.timeout(20):
         await log_in(raw)
@@ -243,3 +244,25 @@ async def test_a_request_quota_does_not_keep_heartbeats_waiting_behind_other_req
             await raw.call(HeartbeatRequest("g", 1, "m"))
         assert 0 < (await raw.call(MetadataRequest())).throttle_time_ms <= 1000
         await raw.call(HeartbeatRequest("g", 1, "m"))
+
+
+async def test_a_read_quota_bounds_a_fetch_and_skips_the_next_until_it_is_removed(rig, monkeypatch) -> None:
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_FETCH_THROTTLE_SECONDS", 0.02)
+    await rig.client.admin.alter_quota("User:app", {"bytes_out_per_second": KIB})
+    fetch = replace(fetch_request(partition_max_bytes=MIB), session_epoch=0)
+    async with raw_client(rig.broker.kafka_address) as raw, raw_client(rig.broker.kafka_address) as other:
+        await log_in(raw)
+        for _ in range(3):
+            await raw.call(write(bytes(300 * KIB)))
+        first = await raw.call(fetch, 12)
+        assert len(first.responses[0].partitions[0].records) // (300 * KIB) == 1 and first.throttle_time_ms == 20
+        incremental = replace(fetch, session_id=first.session_id, session_epoch=1)
+        assert first.session_id and (await raw.call(incremental, 12)).error_code == Code.FETCH_SESSION_ID_NOT_FOUND
+        await log_in(other)
+        for client, version in ((raw, 12), (other, 4)):
+            skipped = await client.call(fetch_request(), version)
+            assert (skipped.error_code, list(skipped.responses), skipped.throttle_time_ms) == (0, [], 20)
+        assert (await raw.call(write(b"a"))).throttle_time_ms == 0
+        await rig.client.admin.alter_quota("User:app", {}, ["bytes_out_per_second"])
+        assert (await raw.call(incremental, 12)).error_code == Code.FETCH_SESSION_ID_NOT_FOUND
+        assert len((await raw.call(fetch, 12)).responses[0].partitions[0].records) > 900 * KIB

@@ -22,8 +22,8 @@ ALL = (Operation.WRITE, Operation.READ, Operation.CREATE)
 class NoIdleCredit(TokenBucket):
     """Time repays debt but earns no credit, so a client exceeds its rate by the same amount however slowly it runs."""
 
-    def _balance_at(self, now: float) -> float:
-        return min(super()._balance_at(now), max(self._balance, 0.0))
+    def balance(self, now: float) -> float:
+        return min(super().balance(now), max(self._balance, 0.0))
 
 
 @pytest.fixture

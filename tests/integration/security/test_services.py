@@ -74,9 +74,10 @@ async def test_acls_creation_quotas_and_audit(secure: Any, topics: list[int]) ->
 async def test_rate_quotas(secure: Any, topics: list[int], limit: str) -> None:
     await call(secure, ADMIN, s.AlterQuotaRequest(ANN, {limit: 1024}))
     await call(secure, ANN, *produce(topics[0]))
-    if limit == "bytes_out_per_second":
-        await call(secure, ANN, m.FetchRequest([m.FetchPartition(topics[0], 0)]))
+    read, write = [m.FetchRequest([m.FetchPartition(topics[0], 0)])], produce(topics[0])
+    await call(secure, ANN, *read)
     with pytest.raises(BrokerBusy) as refused:
-        await call(secure, ANN, *produce(topics[0]))
+        await call(secure, ANN, *(read if limit == "bytes_out_per_second" else write))
     assert refused.value.details["throttle_ms"] > 0
+    await call(secure, ANN, m.MetadataRequest())
     assert (await call(secure, ADMIN, *produce(topics[0]))).partitions[0].base_offset == 1

@@ -13,6 +13,8 @@ from flyq.model.errors import BrokerBusy, ConnectionLost, FlyqError, QuotaExceed
 from flyq.model.limits import KIB, MIB
 from flyq.model.messages.core import (
     ApiVersionsResponse,
+    FetchRequest,
+    FetchResponse,
     MetadataRequest,
     MetadataResponse,
     ProducePartition,
@@ -23,7 +25,6 @@ from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatRespo
 from flyq.model.security import Quota
 from flyq.net.client import ClientConnection
 from flyq.net.registry import ConnectionRegistry
-from flyq.net.throttle import ConnectionThrottle
 from flyq.protocol import apis
 from flyq.protocol.request import Reply, Request
 from flyq.security.quotas import Quotas
@@ -52,12 +53,18 @@ class Broker:
         self.quotas.use({"address:*": Quota("address:*", limits)} if limits else {})
         self.registry.meter = self.quotas if limits else None
 
+    @property
+    def held(self) -> int:
+        return sum(len(connection._waiting) for connection in self.registry.connections)
+
     def handle(self, request: Request) -> Reply | None:
         self.served.append(request.api.name)
         if request.api is apis.PRODUCE:
             self.written.append(len(request.payload))
             if not request.message.acks:
                 return None
+        if request.api is apis.FETCH:
+            return Reply(FetchResponse([]), [bytes(MIB)])
         return Reply(RESPONSES[request.api])
 
 
@@ -67,6 +74,9 @@ async def connected(broker: Broker, clients: int = 1) -> AsyncIterator[list[Clie
         found = [await ClientConnection.open("127.0.0.1", port) for _ in range(clients)]
         try:
             yield found
+        except BaseException:
+            broker.set()  # or closing would wait for the held writes
+            raise
         finally:
             for client in found:
                 await client.aclose()
@@ -87,7 +97,7 @@ async def test_the_response_gives_the_throttle_time_and_earlier_requests_are_hel
     async with connected(broker) as (client,):
         began = asyncio.get_running_loop().time()
         await produce(client, 120 * KIB)
-        assert client.throttled_until > began
+        assert client.throttle.until[apis.PRODUCE.key] > began
         await produce(client, KIB)
         assert asyncio.get_running_loop().time() - began >= 0.15  # 20 KiB too much are a fifth of a second
 
@@ -96,14 +106,14 @@ async def test_no_throttling_without_a_quota() -> None:
     broker = Broker()
     async with connected(broker) as (client,):
         await produce(client, MIB)
-        assert client.throttled_until == 0
+        assert client.throttled_until == 0 and not client.throttle.until
 
 
 async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> None:
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker, 2) as (one, other):
         await produce(one, 100 * KIB)
-        held = other.start_call(apis.METADATA, MetadataRequest())
+        held = produce(other, 1)
         heartbeat = GroupHeartbeatRequest(b"g", b"m", 0, 1)
         async with asyncio.timeout(8):
             await one.start_call(apis.GROUP_HEARTBEAT, heartbeat)
@@ -114,7 +124,7 @@ async def test_connections_of_one_sender_wait_together_and_heartbeats_pass() -> 
 
 
 async def test_requests_that_cannot_be_held_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.2)
+    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.2)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         began = asyncio.get_running_loop().time()
@@ -123,7 +133,7 @@ async def test_requests_that_cannot_be_held_are_refused(monkeypatch: pytest.Monk
         for call in calls:
             with pytest.raises(BrokerBusy, match="retry in"):
                 await call
-        assert client.throttled_until > began + 60
+        assert client.throttle.until[apis.PRODUCE.key] > began + 60
         assert broker.served.count("produce") == 1
 
 
@@ -151,21 +161,12 @@ async def test_connections_beyond_the_quota_are_closed() -> None:
             await client.aclose()
 
 
-async def test_a_stop_does_not_wait_for_held_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    is_held = asyncio.Event()
-    real = ConnectionThrottle.must_wait
-
-    def must_wait(throttle: ConnectionThrottle, *arguments: object) -> bool:
-        if found := real(throttle, *arguments):
-            is_held.set()
-        return found
-
-    monkeypatch.setattr(ConnectionThrottle, "must_wait", must_wait)
+async def test_a_stop_does_not_wait_for_held_requests() -> None:
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, 100 * KIB)
         held = produce(client, 10)
-        await is_held.wait()
+        await until(lambda: broker.held == 1)
         await broker.registry.close(30)
         with pytest.raises(FlyqError):
             await held
@@ -173,7 +174,7 @@ async def test_a_stop_does_not_wait_for_held_requests(monkeypatch: pytest.Monkey
 
 @pytest.mark.parametrize("memory", [MIB, 64 * MIB])
 async def test_unacknowledged_writes_are_never_refused(monkeypatch: pytest.MonkeyPatch, memory: int) -> None:
-    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
     broker, sizes = Broker(bytes_in_per_second=4 * MIB), [300 * KIB + n for n in range(18)]
     broker.registry.budget.limit = memory
     async with connected(broker) as (client,):
@@ -197,8 +198,8 @@ async def test_a_muted_connection_does_not_keep_scarce_memory() -> None:
 
 
 async def test_a_write_does_not_overtake_a_refused_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("flyq.net.throttle.MAX_HOLD_SECONDS", 0.0)
-    monkeypatch.setattr("flyq.net.throttle.BACKLOG_SECONDS", 60.0)
+    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.holding.BACKLOG_SECONDS", 60.0)
     broker = Broker(bytes_in_per_second=KIB)
     async with connected(broker) as (client,):
         await produce(client, 100 * KIB)
@@ -233,7 +234,7 @@ async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(
         (connection,) = broker.registry.connections
         for size in sizes:
             send(client, size)
-        await until(lambda: len(connection._waiting) == 2 and not connection._reading)
+        await until(lambda: connection._throttle.held == 2)
         client.last_received = 0.0
         connection.check_deadlines(asyncio.get_running_loop().time() + 600)
         await until(lambda: client.last_received > 0)  # a heartbeat
@@ -246,3 +247,74 @@ async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(
             connection.abort()
         await connection.closed
         assert broker.written == sizes and broker.registry.budget.used == 0
+
+
+def fetch(client: ClientConnection) -> asyncio.Future[object]:
+    return client.start_call(apis.FETCH, FetchRequest([]))  # type: ignore[return-value]
+
+
+@pytest.mark.parametrize("limit", ["bytes_in_per_second", "bytes_out_per_second"])
+async def test_requests_that_a_quota_does_not_measure_overtake_held_ones(limit: str) -> None:
+    broker = Broker(**{limit: KIB})
+    async with connected(broker) as (client,):
+        calls = [lambda: produce(client, MIB), lambda: fetch(client)]
+        measured, other = calls if limit == "bytes_in_per_second" else reversed(calls)
+        await measured()
+        held = [measured(), measured()]
+        for _ in range(2):
+            await other()
+            await client.start_call(apis.METADATA, MetadataRequest())
+        assert broker.held == 2 and len(client.throttle.until) == 1
+        broker.set(**{limit: 1000 * MIB})
+        await asyncio.gather(client.start_call(apis.METADATA, MetadataRequest()), *held)
+
+
+async def test_only_a_heartbeat_overtakes_a_request_quota_and_a_login_overtakes_nothing() -> None:
+    broker, heartbeat = Broker(requests_per_second=1), GroupHeartbeatRequest(b"g", b"m", 0, 1)
+    async with connected(broker) as (client,):
+        await asyncio.gather(*(client.start_call(apis.GROUP_HEARTBEAT, heartbeat) for _ in range(100)))
+        held = [fetch(client), produce(client, 1), client.start_call(apis.METADATA, MetadataRequest())]
+        await client.start_call(apis.GROUP_HEARTBEAT, heartbeat)
+        held.append(client.start_call(apis.API_VERSIONS, apis.API_VERSIONS.request()))
+        await until(lambda: broker.held == 4)
+        broker.set()
+        await asyncio.gather(*held)
+        assert broker.served[-4:] == ["fetch", "produce", "metadata", "api_versions"]
+
+
+async def test_a_released_client_is_paused_only_if_it_only_writes() -> None:
+    broker, reports = Broker(bytes_in_per_second=KIB, bytes_out_per_second=KIB), []
+    async with connected(broker) as (client,):
+        (connection,) = broker.registry.connections
+        client._on_throttling = lambda _, throttling: reports.append(throttling)
+        await produce(client, MIB)
+        await client.start_call(apis.METADATA, MetadataRequest())
+        await fetch(client)
+        assert [report.throttle_ms > 0 for report in reports] == [True, False, False]
+        assert connection._throttle.report(apis.PRODUCE.key).throttle_ms == 0
+
+
+async def test_removing_the_last_quota_does_not_let_a_write_overtake_a_refused_one(monkeypatch) -> None:
+    monkeypatch.setattr("flyq.net.holding.MAX_HOLD_SECONDS", 0.0)
+    monkeypatch.setattr("flyq.net.holding.BACKLOG_SECONDS", 60.0)
+    broker = Broker(bytes_in_per_second=KIB)
+    async with connected(broker) as (client,):
+        await produce(client, MIB)
+        for _ in range(2):
+            with pytest.raises(BrokerBusy):
+                await produce(client, 1)
+            broker.set()
+
+
+@pytest.mark.parametrize(("size", "count"), [(1000, 2000), (MIB, 20)])
+async def test_reading_ahead_of_held_writes_is_bounded(size: int, count: int) -> None:
+    broker = Broker(bytes_in_per_second=KIB)
+    async with connected(broker) as (client,):
+        (connection,) = broker.registry.connections
+        await produce(client, MIB)
+        for _ in range(count):
+            send(client, size)
+        await until(lambda: not connection._reading)
+        assert broker.held < count / 2 and broker.written == [MIB]
+        broker.set()
+    assert len(broker.written) == 1 + count

@@ -14,7 +14,7 @@ from flyq.model.messages.core import AlterTopicsRequest, CreateTopicsRequest
 from flyq.model.messages.producer import NO_ID, InitProducerIdRequest
 from flyq.model.messages.transaction import InitTransactionsRequest
 from flyq.model.request import Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
-from flyq.security.quotas import Quotas
+from flyq.security.quotas import BYTES_OUT, Quotas, rates_of
 
 ItemCharges = Callable[[ServiceRequest[Any], MetadataImage], list[int]]
 """A function that returns how many partitions or producer ids each item (such as a topic) of a request creates."""
@@ -52,7 +52,7 @@ def _transactional_ids_needed(request: ServiceRequest[InitTransactionsRequest], 
 
 
 class QuotaPolicy(NamedTuple):
-    """The quotas of an operation. Every request counts against the rate quotas.
+    """The quotas of an operation. Every request counts against the request rate.
 
     Attributes:
         hourly: The name of the hourly limit that the operation is charged to, and the function that computes the
@@ -80,10 +80,13 @@ def charge_rates(
 
     Raises `BrokerBusy` if the client is over quota, unless `policy.membership` is set.
     """
-    client_quota = quotas.client_quota(request.peer)
-    if not policy.membership and (wait := client_quota.wait(now())) > 0:
+    client_quota, rates = quotas.client_quota(request.peer), rates_of(type(request.message))
+    if not policy.membership and (wait := client_quota.wait(now(), 0, rates)) > 0:
         raise BrokerBusy(f"rate quota exceeded; retry in {wait:.1f} s", {"throttle_ms": math.ceil(wait * 1000)})
     client_quota.received(len(request.payload), now())
+    if BYTES_OUT not in rates:
+        return handler(request)
+    client_quota.limit_read(request.message, now())
 
     def sent(reply: Reply) -> Reply:
         client_quota.sent(sum(map(len, reply.payload)), now())

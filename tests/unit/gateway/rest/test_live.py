@@ -121,7 +121,7 @@ async def test_one_user_cannot_take_all_streams(server: Any, monkeypatch: pytest
 async def test_streams_count_towards_quotas(server: Any) -> None:
     """A stream was one request, whatever came through it."""
     quotas = server.registry.meter = Quotas()
-    quotas.use({"address:*": Quota("address:*", {"bytes_out_per_second": 1024})})
+    quotas.use({"address:*": Quota("address:*", {"requests_per_second": 1})})
     server.respond = lambda _: topics(1, 20_000)
     reader = await Reader.open(server, "path=/v1/topics")
     assert "topics" in (await reader.event())[1]

@@ -1,0 +1,43 @@
+"""When a quota lets the client send its next request.
+
+`throttle` is optional on a `Connection`, because a program may have its own implementation of that interface.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from flyq.client.cluster.connection import Connection
+from flyq.net.client_throttle import PROBE_SECONDS, ClientThrottle
+from flyq.protocol.apis import Api
+from flyq.protocol.throttling import EXEMPT_APIS
+
+_UNTHROTTLED = ClientThrottle()
+_RECHECK_SECONDS = PROBE_SECONDS / 2
+
+
+def write_rate(connection: Connection) -> int:
+    """Return the client's write quota in bytes per second, or 0 if none is known."""
+    return getattr(connection, "throttle", _UNTHROTTLED).write_rate
+
+
+def retry_time(connection: Connection, api: Api, now: float) -> float:
+    """Return 0 if a request may be sent now, or else when to ask again. A raised quota can end the wait early."""
+    until = _throttled_until(connection, api)
+    return min(until, now + _RECHECK_SECONDS) if until > now else 0.0
+
+
+async def wait_for_quota(connection: Connection, api: Api, max_seconds: float) -> None:
+    """Wait out the API's current throttle time. Responses to other requests do not extend the wait."""
+    clock = asyncio.get_running_loop().time
+    end = min(_throttled_until(connection, api), clock() + max_seconds)
+    while (now := clock()) < end and not connection.is_closed:
+        if not (retry_at := retry_time(connection, api, now)):
+            return
+        await asyncio.sleep(min(retry_at, end) - now)
+
+
+def _throttled_until(connection: Connection, api: Api) -> float:
+    if api.key in EXEMPT_APIS:
+        return 0.0
+    return getattr(connection, "throttle", _UNTHROTTLED).until.get(api.key, connection.throttled_until)
