@@ -16,7 +16,7 @@ from flyq.model.ids import TopicPartition
 from tests.chaos import shaping
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext, NoEffect
 from tests.chaos.scaling import retried
-from tests.chaos.slowed_client import KINDS, RECORD_BYTES, numbered
+from tests.chaos.slowed_client import BACKLOG, KINDS, READERS, RECORD_BYTES, WRITERS, numbered
 from tests.chaos.throughput import WINDOW_SECONDS, Sample, slowest_window
 from tests.chaos.transactions.reading import read_to_end
 from tests.chaos.tuning import Tuning
@@ -29,8 +29,9 @@ SECONDS = WINDOW_SECONDS + 15
 BYTES_PER_SECOND = 100_000
 """So low that even an overloaded machine is not the bottleneck."""
 _RATE = BYTES_PER_SECOND / RECORD_BYTES
-_BACKLOG = int(2 * _RATE * SECONDS)
 _FIRST_HOST = 100
+_CATCH_UP_SECONDS = 20
+"""To finish the backlog after the quota is removed. Under the quota, that would take `SECONDS`."""
 
 
 class _Slowed:
@@ -44,18 +45,18 @@ class _Slowed:
         spec = {"num_partitions": 1, "replication_factor": self._tuning.replicas}
         await client.admin.create_topics({self._input.topic: spec, self._output.topic: spec})
         if self._kind != "producer":
-            size = RECORD_BYTES if self._kind == "group" else 0
+            size = RECORD_BYTES if self._kind in READERS else 0
             async with client.producer(batch_size=2 * BYTES_PER_SECOND) as producer:
-                await producer.send_many(self._input.topic, [numbered(number, size) for number in range(_BACKLOG)])
+                await producer.send_many(self._input.topic, [numbered(number, size) for number in range(BACKLOG)])
 
     async def check(self) -> None:
         """Run the workload and record its violations. Raises `NoEffect` if the bottleneck did not limit it."""
         context, name = self._context, self._name
         async with self._bottleneck() as namespace:
             samples = await self._measure(namespace)
-        if self._kind != "group":
+        if self._kind in WRITERS:
             await self._check_output()
-        if (window := slowest_window(samples, _RATE, _BACKLOG)) is None:
+        if (window := slowest_window(samples, _RATE, BACKLOG)) is None:
             raise NoEffect(f"{name} was not slowed, or did not run for a minute")
         context.log(f"{name}: at least {window}")
         if window.is_too_slow:
@@ -66,7 +67,7 @@ class _Slowed:
     @contextlib.asynccontextmanager
     async def _bottleneck(self) -> AsyncIterator[str]:
         """Yield the path of the client's network namespace, or "" for the campaign's."""
-        reads = self._kind == "group"
+        reads = self._kind in READERS
         if self._limit == "quota":
             quota = {"bytes_out_per_second" if reads else "bytes_in_per_second": BYTES_PER_SECOND}
             await retried(self._context, lambda admin: admin.alter_quota(f"client:{self._name}", quota))
@@ -81,23 +82,37 @@ class _Slowed:
     async def _measure(self, namespace: str) -> list[Sample]:
         cluster, name = self._context.cluster, self._name
         timeout_ms = 10_000 if "short-timeouts" in self._tuning else 60_000
-        command = ["tests.chaos.slowed_client", self._kind, cluster.bootstrap, name, str(timeout_ms)]
+        bootstrap = cluster.kafka_bootstrap if self._kind == "kafka" else cluster.bootstrap
+        command = ["tests.chaos.slowed_client", self._kind, bootstrap, name, str(timeout_ms)]
         log = cluster.directory / f"{name}.log"
         process = WarmProcess(command, environment(), log, network=namespace)
         begin, samples = time.monotonic(), [Sample(0.0, 0)]
         try:
-            while samples[-1].seconds < SECONDS and samples[-1].committed < _BACKLOG:
+            while samples[-1].seconds < SECONDS and samples[-1].committed < BACKLOG:
                 await asyncio.sleep(1)
                 committed = await retried(self._context, self._committed)
                 samples.append(Sample(time.monotonic() - begin, committed))
                 if process.returncode is not None:
                     self._context.violation(f"{name} exited with {process.returncode}: {log}")
-                    break
+                    return samples
+            if self._limit == "quota":
+                await self._check_catch_up()
         finally:
             with contextlib.suppress(ProcessLookupError):
                 process.send_signal(signal.SIGKILL)
             await process.wait()
         return samples
+
+    async def _check_catch_up(self) -> None:
+        context, name, rates = self._context, self._name, ["bytes_in_per_second", "bytes_out_per_second"]
+        await retried(context, lambda admin: admin.alter_quota(f"client:{name}", remove=rates))
+        begin = time.monotonic()
+        while (committed := await retried(context, self._committed)) < BACKLOG:
+            if time.monotonic() > begin + _CATCH_UP_SECONDS:
+                context.violation(f"throughput: {name} stayed slow without its quota: {committed} of {BACKLOG}")
+                return
+            await asyncio.sleep(0.2)
+        context.log(f"{name}: finished {time.monotonic() - begin:.1f} s after its quota was removed")
 
     async def _committed(self, admin) -> int:
         if self._kind == "producer":
