@@ -365,7 +365,7 @@ class ClientConnection(FrameConnection):
                 self._fail_upgrade(f"it responded with {status[:100]!r}")
         elif len(received) > end + 4:
             self._fail_upgrade("it sent unsolicited frames")
-        else:
+        elif not self._upgraded.done():  # the attempt may have been cancelled, or have failed on earlier bytes
             self._handshake = None
             self._upgraded.set_result(None)
 

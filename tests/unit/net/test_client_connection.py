@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -218,3 +219,17 @@ async def test_only_an_unanswered_heartbeat_closes_the_connection() -> None:
         connection._heartbeat()
         with pytest.raises(ConnectionLost, match="nothing was received"):
             await pending
+
+
+@pytest.mark.parametrize("response", [OPEN, b"HTTP/1.1 503 Busy\r\n\r\n"])
+async def test_a_response_just_after_the_attempt_is_cancelled_is_ignored(response: bytes) -> None:
+    connection = ClientConnection("127.0.0.1", CLOSED_PORT)
+    connection.connection_made(Mock(**{"get_extra_info.return_value": None}))
+    attempt = asyncio.ensure_future(connection._upgrade(""))
+    await asyncio.sleep(0)
+    attempt.cancel()
+    connection.get_buffer(-1)[: len(response)] = response
+    connection.buffer_updated(len(response))
+    connection.connection_lost(None)
+    with pytest.raises(asyncio.CancelledError):
+        await attempt
