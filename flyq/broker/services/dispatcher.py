@@ -27,8 +27,8 @@ from flyq.model.errors import NotAuthorized, UnknownApi
 from flyq.model.messages.broker import DescribeBrokerRequest, DescribeBrokerResponse
 from flyq.model.messages.core import FetchRequest, KafkaFetchRequest, Message
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse
-from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
-from flyq.security.quotas import Quotas
+from flyq.model.request import Peer, ServiceHandler, ServiceRequest, ServiceResult
+from flyq.security.quotas import BYTES_OUT, Quotas
 
 
 class BrokerServices:
@@ -50,7 +50,7 @@ class BrokerServices:
         self._quotas = quotas
         self._now = asyncio.get_running_loop().time
         authorizer = self._authorizer = RequestAuthorizer(cluster.image, cluster.metrics, auditor.denied)
-        self._fetch = FetchHandler(logs, authorizer.require)
+        self._fetch = FetchHandler(logs, authorizer.require, self._has_read_quota)
         self.sharing_reads = self._fetch.converter.sharing_reads
         directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
         producer_ids = ProducerIds(cluster)
@@ -94,6 +94,9 @@ class BrokerServices:
             return self._authorizer.authorize(operation, request, forward or handler, remote)
         authorized = partial(self._authorizer.authorize, operation, handle=forward or handler, remote=remote)
         return charge_rates(operation.quota, authorized, self._quotas, request, self._now)
+
+    def _has_read_quota(self, peer: Peer) -> bool:
+        return self._quotas.any_configured and self._quotas.client_quota(peer).rate(BYTES_OUT, self._now()) > 0
 
     def stop(self) -> None:
         """Complete all waiting fetches, and the requests that wait for a transaction."""

@@ -266,3 +266,20 @@ async def test_a_read_quota_bounds_a_fetch_and_skips_the_next_until_it_is_remove
         await rig.client.admin.alter_quota("User:app", {}, ["bytes_out_per_second"])
         assert (await raw.call(incremental, 12)).error_code == Code.FETCH_SESSION_ID_NOT_FOUND
         assert len((await raw.call(fetch, 12)).responses[0].partitions[0].records) > 900 * KIB
+
+
+async def test_a_read_quota_starves_no_partition_of_a_client_with_a_fixed_order(rig) -> None:
+    await rig.client.admin.create_topics({"quiet": {"num_partitions": 1}})
+    await rig.client.admin.alter_quota("User:app", {"bytes_out_per_second": 100 * KIB})
+    async with raw_client(rig.broker.kafka_address) as raw:
+        await log_in(raw)
+        for topic in ("t", "t", "t", "quiet"):
+            await raw.call(produce_request(batch(bytes(60 * KIB)), topic))
+        received = {"t": 0, "quiet": 0}
+        for _ in range(2):
+            topics = [
+                fetch_request(name, fetch_offset=n, partition_max_bytes=MIB).topics[0] for name, n in received.items()
+            ]
+            for result in (await raw.call(replace(fetch_request(), topics=topics), 12)).responses:
+                received[result.topic] += len(result.partitions[0].records) // (60 * KIB)
+        assert received == {"t": 1, "quiet": 1}

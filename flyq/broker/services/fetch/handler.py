@@ -38,7 +38,7 @@ from flyq.model.messages.core import (
     KafkaFetchPartition,
     KafkaFetchRequest,
 )
-from flyq.model.request import Reply, ServiceRequest
+from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import Operation, ResourceKind
 from flyq.security.authz.permissions import Need
 
@@ -56,7 +56,13 @@ class FetchHandler:
     `require` is `RequestAuthorizer.require`.
     """
 
-    def __init__(self, context: LogContext, require: Callable[[str, ServiceRequest, Iterable[Need]], None]) -> None:
+    def __init__(
+        self,
+        context: LogContext,
+        require: Callable[[str, ServiceRequest, Iterable[Need]], None],
+        has_read_quota: Callable[[Peer], bool] = lambda peer: False,
+    ) -> None:
+        self._has_read_quota = has_read_quota
         self._context = context
         self._require = require
         self._source = FetchSource(context)
@@ -87,11 +93,14 @@ class FetchHandler:
             if message.session_epoch > NEW_SESSION:
                 raise InvalidRequest("a backwards fetch cannot be incremental")
             return asyncio.ensure_future(_fetch_backwards(self._source, message, reader, max_bytes))
-        return self._start(message, SlotSet(reader, message.partitions), max_bytes)
+        return self._start(request, SlotSet(reader, message.partitions), max_bytes)
 
-    def _start(self, message: FetchRequest, slots: SlotSet, max_bytes: int) -> _Outcome:
+    def _start(self, request: ServiceRequest[FetchRequest], slots: SlotSet, max_bytes: int) -> _Outcome:
+        message = request.message
         source, wait_ms = self._source, _at_most(message.max_wait_ms, MAX_WAIT_MS)
         min_bytes, reduced = _at_most(message.min_bytes, MAX_MIN_BYTES), max_bytes < message.max_bytes
+        if len(message.partitions) > 1 and self._has_read_quota(request.peer):
+            reduced = True  # the listener lowers `message.max_bytes` for the quota
         limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
         source.find_partitions(slots)
         lacks_memory = max_bytes <= EXHAUSTED_THRESHOLD_BYTES and source.response_memory_exhausted()
@@ -110,7 +119,7 @@ class FetchHandler:
         for slot in slots.changed:
             if not slot.checked:
                 self._check(request, slot, denials)
-        return self._start(message, slots, max_bytes)
+        return self._start(request, slots, max_bytes)
 
     def _check(self, request: ServiceRequest[FetchRequest], slot: Slot, denials: dict[int, FlyqError | None]) -> None:
         """Resolve and authorize a slot's topic. `denials` has the request's decisions so far, by topic id."""
