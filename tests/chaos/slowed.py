@@ -16,7 +16,7 @@ from flyq.model.ids import TopicPartition
 from tests.chaos import shaping
 from tests.chaos.context import RECOVERY_SECONDS, FaultContext, NoEffect
 from tests.chaos.scaling import retried
-from tests.chaos.slowed_client import BACKLOG, KINDS, READERS, RECORD_BYTES, WRITERS, numbered
+from tests.chaos.slowed_client import BACKLOG, KINDS, READERS, RECORD_BYTES, STARTED, WRITERS, numbered
 from tests.chaos.throughput import WINDOW_SECONDS, Sample, slowest_window
 from tests.chaos.transactions.reading import read_to_end
 from tests.chaos.tuning import Tuning
@@ -86,8 +86,14 @@ class _Slowed:
         command = ["tests.chaos.slowed_client", self._kind, bootstrap, name, str(timeout_ms)]
         log = cluster.directory / f"{name}.log"
         process = WarmProcess(command, environment(), log, network=namespace)
-        begin, samples = time.monotonic(), [Sample(0.0, 0)]
+
+        async def has_started() -> bool:
+            return process.returncode is not None or (log.exists() and STARTED in log.read_text())
+
         try:
+            # On a busy machine the imports can take a large part of the first minute.
+            await cluster.until(has_started, f"{name} has started", RECOVERY_SECONDS)
+            begin, samples = time.monotonic(), [Sample(0.0, 0)]
             while samples[-1].seconds < SECONDS and samples[-1].committed < BACKLOG:
                 await asyncio.sleep(1)
                 committed = await retried(self._context, self._committed)

@@ -16,6 +16,7 @@ import confluent_kafka
 import flyq
 from flyq.model.limits import MIB
 
+STARTED = "client started"
 RECORD_BYTES = 2_000
 BACKLOG = 7_500
 """Twice the records that a bottleneck allows while it is measured."""
@@ -89,6 +90,7 @@ async def main(kind: str, bootstrap: str, name: str, timeout_ms: str) -> None:
 
 
 if __name__ == "__main__":
+    print(STARTED, flush=True)
     if sys.argv[1] == "kafka":
         _kafka(*sys.argv[2:4])
     else:
