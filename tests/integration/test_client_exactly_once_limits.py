@@ -48,7 +48,8 @@ async def work(
 
         async def copy(record: ConsumerRecord) -> None:
             send = {"topic": "out", "value": record.value, "key": b"k"} | route(int(record.value or 0))
-            await producer.send(**send)
+            for _ in range(send.pop("copies", 1)):
+                await producer.send(**send)
 
         run = asyncio.create_task(consumer.run(copy, exactly_once=producer, handle_sigterm=False, **options))
         async with asyncio.timeout(HANG_SECONDS):
@@ -108,7 +109,8 @@ async def test_output_that_never_fits_into_the_timeout(
 ) -> None:
     monkeypatch.setattr(rejections, "_TIMEOUTS_OF_LARGE_OUTPUT", 2)
     await client.admin.alter_quota("client:w", {"bytes_in_per_second": 200_000})
-    run = work(client, lambda n: padded(600_000 if n == 100 else 3)(n), timeout_ms=1_000, **options)
+    large = padded(600_000)(100) | {"copies": 2}  # the second batch waits for the throttle time of the first
+    run = work(client, lambda n: large if n == 100 else {}, timeout_ms=1_000, **options)
     if options:
         await run
         assert await output(flyq_broker, 1, "dead") == [b"100"]

@@ -23,21 +23,22 @@ def write_rate(connection: Connection) -> int:
 
 def retry_time(connection: Connection, api: Api, now: float) -> float:
     """Return 0 if a request may be sent now, or else when to ask again. A raised quota can end the wait early."""
-    until = _throttled_until(connection, api)
+    until = throttled_until(connection, api)
     return min(until, now + _RECHECK_SECONDS) if until > now else 0.0
 
 
 async def wait_for_quota(connection: Connection, api: Api, max_seconds: float) -> None:
     """Wait out the API's current throttle time. Responses to other requests do not extend the wait."""
     clock = asyncio.get_running_loop().time
-    end = min(_throttled_until(connection, api), clock() + max_seconds)
+    end = min(throttled_until(connection, api), clock() + max_seconds)
     while (now := clock()) < end and not connection.is_closed:
         if not (retry_at := retry_time(connection, api, now)):
             return
         await asyncio.sleep(min(retry_at, end) - now)
 
 
-def _throttled_until(connection: Connection, api: Api) -> float:
+def throttled_until(connection: Connection, api: Api) -> float:
+    """Return the event loop time at which the API's throttle time ends. It may be in the past."""
     if api.key in EXEMPT_APIS:
         return 0.0
     return getattr(connection, "throttle", _UNTHROTTLED).until.get(api.key, connection.throttled_until)

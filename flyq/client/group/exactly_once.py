@@ -19,6 +19,8 @@ from types import CoroutineType
 from typing import Any, ParamSpec, TypeVar
 
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.cluster.connection import Connection
+from flyq.client.cluster.throttling import throttled_until, wait_for_quota
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
 from flyq.client.group.outputs import Limits, Output, Outputs, OutputTracker, RecordOutput
 from flyq.client.group.pacing import Pacing
@@ -34,6 +36,7 @@ from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
 from flyq.model import errors
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionAborted, UsageError
 from flyq.model.limits import MAX_PARTITIONS_PER_TRANSACTION, MIB
+from flyq.protocol.apis import PRODUCE
 from flyq.records.message import HeadersLike
 
 P = ParamSpec("P")
@@ -235,6 +238,10 @@ class ExactlyOnceRunner(Runner):
         await self._session.committer.wait_until_idle()
         aborts = 0
         while True:
+            if self._outputs.size > self._outputs.held_size:
+                # Otherwise the throttle time of earlier output would count towards this transaction's timeout.
+                for connection in self._connections():
+                    await wait_for_quota(connection, PRODUCE, inf)
             due = self._loop.time() + COMMIT_INTERVAL
             transaction = self._transaction = await self._begin()
             self._commit_due.clear()
@@ -244,7 +251,7 @@ class ExactlyOnceRunner(Runner):
             self._is_writing = False
             now = self._loop.time()
             if has_more:
-                next_end = now + (now - started)
+                next_end = self._writable_at() + (now - started)
                 waiters = sum(deadline <= next_end for _, deadline in self._commit_waiters)
             self._wake_waiters(waiters)
             await asyncio.sleep(0)  # a waiter must release its partition before more of that output is taken
@@ -256,6 +263,13 @@ class ExactlyOnceRunner(Runner):
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(due):
                     await self._commit_due.wait()
+
+    def _connections(self) -> list[Connection]:
+        return list(filter(None, map(self._producer._cluster.ready_connection, self._producer._cluster.cache.brokers)))
+
+    def _writable_at(self) -> float:
+        """Return when the quota allows the next write. A commit does not wait for its output's throttle time."""
+        return max([self._loop.time(), *(throttled_until(each, PRODUCE) for each in self._connections())])
 
     async def _begin(self) -> Transaction:
         """Begin a transaction, waiting for as long as the brokers are unavailable."""
@@ -288,7 +302,7 @@ class ExactlyOnceRunner(Runner):
                     entry.report()
         self._outputs.committed(output)
         self._rejections.committed(output)
-        self._pacing.committed(output.size, self._loop.time() - started, is_full=output.is_full)
+        self._pacing.committed(output.size, self._writable_at() - started, is_full=output.is_full)
         self._capacity_freed.set()
         return output.is_full
 
