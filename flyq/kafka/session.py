@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import math
+import random
 from collections.abc import Callable, Container, Iterable, Sequence, Sized
 from typing import Any, NamedTuple, TypeVar
 
@@ -104,6 +105,18 @@ class KafkaBroker:
     @property
     def image(self) -> MetadataImage:
         return self._core.image
+
+    def controller_id(self, listed: Iterable[int]) -> int:
+        """Return the broker, among `listed`, to which clients should send admin requests.
+
+        Every broker accepts them, so it is this one, unless it may be unable to reach the real controller.
+        """
+        fenced = self.image.fenced
+        if self._core.leader is not None and self.broker_id not in fenced:
+            return self.broker_id
+        others = [broker_id for broker_id in listed if broker_id != self.broker_id and broker_id not in fenced]
+        # The metadata may be stale, so a fixed choice could always name a broker that is down.
+        return random.choice(others) if others else self.broker_id
 
     def topic_id(self, name: str) -> int | None:
         topic = topic_named(self._core.image, name)

@@ -38,7 +38,9 @@ async def describe_cluster(call: Call, request: t.DescribeClusterRequest) -> t.D
     for key, state in broker.image.brokers.items():
         if request.include_fenced_brokers and key not in live and (endpoint := state.endpoints.get(name)):
             brokers.append(t.ClusterBroker(key, endpoint.host, endpoint.port, state.rack, True))
-    response = t.DescribeClusterResponse(cluster_id=broker.cluster_id, controller_id=broker.broker_id, brokers=brokers)
+    response = t.DescribeClusterResponse(
+        cluster_id=broker.cluster_id, controller_id=broker.controller_id(live), brokers=brokers
+    )
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = call.authorized_operations(ResourceKind.CLUSTER, CLUSTER)
     return response

@@ -35,10 +35,8 @@ async def metadata(call: Call, request: t.MetadataRequest) -> t.MetadataResponse
             topics = await _create_missing(call, topics)
         topics += await _describe_ids(call, by_id)
     nodes = call.nodes(_recently_lost(call) if request.topics else ())
-    # Every broker accepts admin requests, so any live one can be named as the controller.
-    response = t.MetadataResponse(
-        0, [t.MetadataBroker(key, *node) for key, node in nodes.items()], broker.cluster_id, broker.broker_id, topics
-    )
+    brokers = [t.MetadataBroker(key, *node) for key, node in nodes.items()]
+    response = t.MetadataResponse(0, brokers, broker.cluster_id, broker.controller_id(nodes), topics)
     if request.include_cluster_authorized_operations:
         response.cluster_authorized_operations = call.authorized_operations(ResourceKind.CLUSTER, CLUSTER)
     if request.include_topic_authorized_operations:

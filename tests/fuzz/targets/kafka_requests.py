@@ -129,6 +129,7 @@ _CORE: Any = SimpleNamespace(
     cluster_id="c",
     execute=_succeed,
     log_start_offset=max,
+    leader=1,
     logins=None,
     registry=_BROKER.registry,
     image=MetadataImage("c"),
