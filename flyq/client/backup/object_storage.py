@@ -158,12 +158,12 @@ class ObjectStorage:
         def put() -> bool:
             try:
                 obstore.put(self._store, name, data, mode=mode, use_multipart=False)
-            except (BaseError, NotImplementedError) as error:
+            except BaseError as error:
                 if mode == "overwrite":
                     raise
                 if isinstance(error, AlreadyExistsError | PreconditionError):
                     return False
-                if isinstance(error, NotImplementedError) or http_status(error) == 501:
+                if http_status(error) == 501:
                     raise self._unsuitable("does not implement") from None
                 raise
             return True
