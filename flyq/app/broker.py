@@ -184,6 +184,7 @@ class Broker:
             rack=config.broker.rack or None,
             advertised=advertised,
             topic_defaults=config.topic_defaults(),
+            explicit_topic_defaults=config.explicit_log_keys,
             open_segment_files=config.storage.open_segment_files,
             flush_threads=config.storage.flush_threads,
             reserve_bytes=config.storage.reserve_bytes,
@@ -233,7 +234,7 @@ class Broker:
                 "limits.max_connections",
                 connection_limit,
             )
-        topic_defaults = self._config.topic_defaults()
+        topic_defaults = dict(core.topic_defaults)
         return Gateway(
             core.registry,
             core.facts,

@@ -167,6 +167,8 @@ class BrokerConfig(msgspec.Struct, frozen=True):
     peer: PeerSection = PeerSection()
     kafka: KafkaSection = KafkaSection()
     listeners: dict[str, ListenerSection] = {}
+    explicit_log_keys: frozenset[str] = frozenset()
+    """The topic settings that a file, variable or flag has set in `log`. This is not a section."""
 
     def additional_listeners(self) -> list[Listener]:
         """Return the `listeners.NAME` sections with their defaults applied. Raises `ConfigError`."""
@@ -426,7 +428,8 @@ def load_config(
     """Return the validated broker configuration and the origin of every key. Raises `ConfigError`."""
     settings = load_settings(file, env, flags)
     sections = {name: settings.section(name) for name in _SECTIONS if name != "client"}
-    config = BrokerConfig(**sections, listeners=listener_sections(settings.values))
+    explicit = frozenset(key for key in TOPIC_CONFIG_KEYS if settings.origins[f"log.{field_name(key)}"] != "default")
+    config = BrokerConfig(**sections, listeners=listener_sections(settings.values), explicit_log_keys=explicit)
     config.check()
     return config, settings.origins
 

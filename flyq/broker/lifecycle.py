@@ -33,6 +33,7 @@ from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
+from flyq.broker.retention_defaults import with_remembered_retention
 from flyq.broker.security import SecurityServices
 from flyq.broker.services.addresses import readdress
 from flyq.broker.services.admin.serving_wait import ServingWait
@@ -138,6 +139,11 @@ class BrokerCore:
             raise self._unavailable()
         return self._services.execute(request)
 
+    @property
+    def topic_defaults(self) -> Mapping[str, str]:
+        """This broker's topic defaults. After `lock`, they include those that its data directory remembers."""
+        return self._settings.topic_defaults
+
     def _unavailable(self) -> FlyqError:
         if self._services is not None and self.failure is not None:
             return BrokerShuttingDown(f"the broker is stopping: {self.failure.message}")
@@ -166,6 +172,7 @@ class BrokerCore:
         self.cluster_id, self._logs = await asyncio.to_thread(
             lock_data_directory, self._fs, self._clock, self._settings, self._disk_reserve
         )
+        self._settings = await asyncio.to_thread(with_remembered_retention, self._fs, self._settings)
 
     async def start(self, host: str, port: int, extra_endpoints: Mapping[str, BrokerEndpoint] | None = None) -> None:
         """Start the broker, and return once it serves requests (B1). If this raises, call `stop(clean=False)`.

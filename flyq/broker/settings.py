@@ -22,6 +22,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     Attributes:
         cluster_id: If this is an empty string, the id stored in the data directory is used, or a new one is generated.
         advertised: The host and port given to clients. If None, each client is given the address that it connected to.
+        explicit_topic_defaults: The topic settings that are configured, even if with their built-in values.
         housekeeping_seconds: The interval of periodic log maintenance, such as retention.
         reserve_bytes: The disk space that is set aside, so that the broker can still work when its disk is full.
         shutdown_seconds: How long a shutdown waits for requests in flight.
@@ -42,6 +43,7 @@ class BrokerSettings(msgspec.Struct, frozen=True):
     rack: str | None = None
     advertised: tuple[str, int] | None = None
     topic_defaults: Mapping[str, str] = {}
+    explicit_topic_defaults: frozenset[str] = frozenset()
     open_segment_files: int = MAX_OPEN_SEGMENT_FILES
     flush_threads: int = 4
     housekeeping_seconds: float = 5.0

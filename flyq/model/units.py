@@ -151,3 +151,17 @@ def format_size(size: float) -> str:
             return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
         size /= 1024
     return f"{size:.1f} TiB"
+
+
+def short_seconds(seconds: float) -> str:
+    """Format a duration with at most two units: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
+    if seconds < 10:
+        return f"{seconds:.1f} s" if seconds else "0 s"
+    rounded = round(seconds)
+    if rounded < 60:
+        return f"{rounded} s"
+    if rounded < 3600:
+        return f"{rounded // 60} m {rounded % 60} s"
+    if rounded < 86_400:
+        return f"{rounded // 3600} h {rounded % 3600 // 60} m"
+    return f"{rounded // 86_400} d {rounded % 86_400 // 3600} h"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from flyq.cli.admin.previews import show_retention_cutoff
+from flyq.cli.admin.previews import preview_resets, show_retention_cutoff
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
     change_options,
@@ -121,6 +121,7 @@ def alter_configs(
         results = Results()
         errors: dict[str, FlyqError | None] = {}
         if cluster_wide:
+            await preview_resets(client, None, removed)
             if not dry_run:
                 confirm("Change these values for every topic that does not override them?", yes=yes)
             errors[CLUSTER] = await catch_error(
@@ -129,6 +130,7 @@ def alter_configs(
         else:
             spec: TopicChange = {"set": typed_values, "remove": list(removed)}
             changes = dict.fromkeys(await select_topics(client, names, regex=regex, for_update=True), spec)
+            await preview_resets(client, list(changes), removed)
             outcomes = await client.admin.alter_topics(
                 changes, timeout_ms=timeout_ms, validate_only=dry_run, raise_errors=False
             )

@@ -10,6 +10,7 @@ from flyq.cli.common.output import note, short_seconds
 from flyq.host.clock import SystemClock
 from flyq.model.errors import FlyqError
 from flyq.model.ids import TopicPartition
+from flyq.model.retention_changes import RETENTION_KEYS, losses
 from flyq.model.times import format_time_ms
 
 if TYPE_CHECKING:
@@ -67,6 +68,24 @@ def show_deletion(
             else:
                 count += max(0, before[tp] - offsets.start)
     note(f"{topic}: {count:,} of {total:,} offsets to delete in {len(ranges)} partition(s)")
+
+
+async def preview_resets(client: Client, topics: Sequence[str] | None, keys: Iterable[str]) -> None:
+    """Warn if resetting `keys` can delete records. `topics` is None for the cluster-wide defaults."""
+    if not (reset := set(keys).intersection(RETENTION_KEYS)):
+        return
+    try:
+        defaults = await client.admin.describe_cluster_configs()
+        described = await client.admin.describe_topics(topics, raise_errors=False) if topics else {}
+    except FlyqError as error:
+        note(f"flyq: warning: cannot check whether the default values delete records: {error.message}")
+        return
+    inherited = {} if topics is None else {key: defaults[key].value for key in reset}
+    current = {"cluster": defaults} if topics is None else {n: t.configs for n, t in described.items() if not t.error}
+    for name, configs in current.items():
+        before = {key: config.value for key, config in configs.items() if key in RETENTION_KEYS}
+        for loss in losses(before, {key: value for key, value in before.items() if key not in reset} | inherited):
+            note(f"flyq: warning: {name}: {loss}")
 
 
 def show_retention_cutoff(configs: Mapping[str, str]) -> None:

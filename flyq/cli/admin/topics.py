@@ -7,7 +7,13 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from flyq.cli.admin.previews import offset_ranges, preview_topic_deletions, show_deletion, show_retention_cutoff
+from flyq.cli.admin.previews import (
+    offset_ranges,
+    preview_resets,
+    preview_topic_deletions,
+    show_deletion,
+    show_retention_cutoff,
+)
 from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
@@ -234,8 +240,10 @@ def alter(
         confirm("Adding partitions changes key routing. Add partitions?", yes=yes)
 
     async def work(client: Client) -> dict[str, TopicOutcome]:
+        wanted = await select_topics(client, names, regex=regex, for_update=True)
+        await preview_resets(client, wanted, removed)
         return await client.admin.alter_topics(
-            dict.fromkeys(await select_topics(client, names, regex=regex, for_update=True), spec),
+            dict.fromkeys(wanted, spec),
             timeout_ms=client.settings.request_timeout_ms,
             validate_only=dry_run,
             raise_errors=False,

@@ -14,6 +14,7 @@ import msgspec
 
 from flyq.cli.common.terminal import escape_json
 from flyq.model.names import terminal_text
+from flyq.model.units import short_seconds as short_seconds
 
 if TYPE_CHECKING:
     from rich.console import JustifyMethod, OverflowMethod
@@ -110,17 +111,3 @@ def yes_no(value: object) -> str:
 def note(text: str) -> None:
     """Print a human-readable line on standard error."""
     print(terminal_text(text), file=sys.stderr)
-
-
-def short_seconds(seconds: float) -> str:
-    """Format a duration with at most two units: `0.3 s`, `12 s`, `4 m 10 s`, `2 h 5 m`, `3 d 4 h`."""
-    if seconds < 10:
-        return f"{seconds:.1f} s" if seconds else "0 s"
-    rounded = round(seconds)
-    if rounded < 60:
-        return f"{rounded} s"
-    if rounded < 3600:
-        return f"{rounded // 60} m {rounded % 60} s"
-    if rounded < 86_400:
-        return f"{rounded // 3600} h {rounded % 3600 // 60} m"
-    return f"{rounded // 86_400} d {rounded % 86_400 // 3600} h"

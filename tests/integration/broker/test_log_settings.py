@@ -9,10 +9,11 @@ import pytest
 
 import flyq
 from flyq.app.broker import Broker
-from flyq.app.config import BrokerConfig, BrokerSection, ListenSection
+from flyq.app.config import BrokerConfig, BrokerSection, ListenSection, load_config
 from flyq.cli.root import run
 from flyq.client.backup.directory import BackupDirectory
 from flyq.kafka.tables import topics as t
+from flyq.model.errors import CorruptState
 from flyq.model.messages.core import ConfigValue
 from flyq.model.topic_config import TopicConfig
 from tests.support.backups import back_up
@@ -63,3 +64,21 @@ async def test_kafka_clients_cannot_delete_records_under_a_default_of_compact(tm
         topics = [t.DeleteRecordsTopic(name, [t.DeleteRecordsPartition(0, 0)]) for name in ("inherits", "deletes")]
         response = await raw.call(t.DeleteRecordsRequest(topics))
     assert [topic.partitions[0].error_code for topic in response.topics] == [44, 0]  # POLICY_VIOLATION
+
+
+async def test_an_omitted_setting_does_not_shorten_retention(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def start(**log: str) -> list[str]:
+        flags = {"broker.data_dir": str(tmp_path), "listen.port": 0} | {f"log.{key}": log[key] for key in log}
+        async with Broker(load_config(None, {}, flags)[0]) as broker, flyq.connect(broker.address) as client:
+            configs = await client.admin.describe_cluster_configs()
+        return [configs[key].value for key in ("retention.ms", "cleanup.policy", "retention.bytes")]
+
+    assert await start(retention_ms="-1", cleanup_policy="compact", retention_bytes="9") == ["-1", "compact", "9"]
+    assert await start() == ["-1", "compact", "-1"]
+    assert "log.retention_ms is no longer configured, but stays -1" in caplog.text
+    assert await start(retention_ms="7d") == await start() == ["604800000", "compact", "-1"]
+    (tmp_path / "retention-defaults").write_bytes(b"x")
+    with pytest.raises(CorruptState, match="retention-defaults is damaged"):
+        await start()
+    (tmp_path / "retention-defaults").unlink()
+    assert await start() == ["604800000", "delete", "-1"]

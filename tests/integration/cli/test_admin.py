@@ -196,3 +196,10 @@ def test_perf(flyq: Flyq, topic: str) -> None:
     read = document(flyq, "perf", "consume", topic)
     assert read["records"] == 5001  # one before the measurement began
     assert read["records_per_second"] > 0
+
+
+def test_resetting_retention_warns(flyq: Flyq) -> None:
+    assert flyq("admin", "topics", "create", "kept-forever", "-c", "retention.ms=-1").code == 0
+    for command in "topics", "configs":
+        done = flyq("admin", command, "alter", "kept-forever", "--remove", "retention.ms", "--dry-run")
+        assert "kept-forever: shorter retention can delete records older than 7 d" in done.err

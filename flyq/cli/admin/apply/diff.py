@@ -14,11 +14,11 @@ from msgspec.structs import astuple
 
 from flyq.cli.admin.apply.file import DesiredState, Mistakes, TopicEntry, entry_name, managed_configs
 from flyq.cli.admin.apply.managed import Entry
-from flyq.cli.admin.apply.retention import RETENTION_KEYS, losses, protective_settings
 from flyq.client.backup.set_aside import is_kept_copy
 from flyq.model.messages.backup import ClusterMetadata, ExportedTopic
 from flyq.model.messages.security import UserChange
 from flyq.model.quota_subjects import split_subject
+from flyq.model.retention_changes import RETENTION_KEYS, losses, protective_settings
 from flyq.model.security import (
     CLUSTER,
     EVERY_USER,
@@ -185,11 +185,12 @@ class _Planner:
         plan.changes += [Change(DELETE, "topic", name, ("with all its records",)) for name in plan.deleted_topics]
 
     def _kept_settings(self, topic: ExportedTopic, entry: TopicEntry, defaults: Mapping[str, str]) -> dict[str, str]:
-        """Return the omitted settings that keep records and come from elsewhere, such as a restore or an operator."""
+        """Return the omitted settings that keep records. Resetting one counts as pruning, and it must be managed."""
+        prunable = self._managed if "topics" in self._prune else ()
         omitted = {
             key: topic.configs[key]
             for key in RETENTION_KEYS
-            if key in topic.configs and key not in entry.configs and ("configs", (topic.name, key)) not in self._managed
+            if key in topic.configs and key not in entry.configs and ("configs", (topic.name, key)) not in prunable
         }
         kept = protective_settings(omitted, {**defaults, **entry.configs})
         self.plan.warnings += [

@@ -13,7 +13,6 @@ from msgspec.structs import astuple
 
 from flyq.app.config import parse_toml_document
 from flyq.cli.admin.acls import OPERATIONS, Resource, build_acls, parse_resource
-from flyq.cli.admin.apply.retention import RETENTION_KEYS
 from flyq.cli.common.documents import integer, parse_json, table, wrong_type
 from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
@@ -25,6 +24,7 @@ from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.names import check_changeable, check_topic_name
 from flyq.model.nearest import did_you_mean
 from flyq.model.quota_subjects import canonical_subject
+from flyq.model.retention_changes import RETENTION_KEYS
 from flyq.model.security import (
     CLUSTER,
     QUOTA_LIMITS,

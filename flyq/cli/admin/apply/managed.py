@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping, Set
 from msgspec.structs import astuple
 
 from flyq.cli.admin.apply.file import DesiredState
-from flyq.cli.admin.apply.retention import RETENTION_KEYS
 from flyq.model.messages.backup import ClusterMetadata
 from flyq.model.messages.managed import KEY_BYTES
+from flyq.model.retention_changes import RETENTION_KEYS
 from flyq.model.security import Acl
 
 Entry = tuple[str, object]

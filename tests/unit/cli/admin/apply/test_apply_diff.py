@@ -144,12 +144,14 @@ def test_an_entry_that_was_replaced_is_not_managed() -> None:
 @pytest.mark.parametrize(
     "setting", [{"retention.ms": "31536000000"}, {"cleanup.policy": "compact"}, {"retention.strategy": "none"}]
 )
-def test_an_omitted_setting_that_keeps_records_is_reset_only_if_managed(setting: dict[str, str]) -> None:
+def test_an_omitted_setting_that_keeps_records_is_reset_only_by_pruning(setting: dict[str, str]) -> None:
     cluster = ClusterMetadata("c", topics=[ExportedTopic("t", 1, 0, 1, 1, setting | {"retention.bytes": "9"})])
     result = managed_plan("[topics.t]", cluster, set())
     assert result.altered_topics["t"].configs == ({}, ["retention.bytes"])
     assert [warning.partition("=")[0] for warning in result.warnings] == [f"topic t keeps {min(setting)}"]
     assert min(setting) in managed_plan("[topics.t]", cluster, keys_of(cluster)).altered_topics["t"].configs.remove
+    desired, managed = parse_state(b"[topics.t]", "f"), Managed(cluster, {}, keys_of(cluster))
+    assert make_plan(desired, cluster, {}, "User:admin", (), managed, Mistakes()) == result
 
 
 @pytest.mark.parametrize(

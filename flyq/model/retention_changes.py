@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from flyq.cli.common.output import short_seconds
 from flyq.model.topic_config import FOREVER, TopicConfig, parse_topic_config
-from flyq.model.units import format_size
+from flyq.model.units import format_size, short_seconds
 
 RETENTION_KEYS = (
     "cleanup.policy",
