@@ -24,7 +24,7 @@ from flyq.broker.native.forwarding.split import (
     select_partitions,
     split_by_sizes,
 )
-from flyq.broker.services.fetch.handler import MAX_MIN_BYTES, MAX_WAIT_MS
+from flyq.broker.services.fetch.handler import MAX_MIN_BYTES, MAX_WAIT_MS, SKIP_SLOW_WAIT_MS
 from flyq.broker.services.fetch.limits import partition_limit
 from flyq.broker.services.fetch.source import EXHAUSTED_THRESHOLD_BYTES
 from flyq.host.filesystem import Buffer
@@ -120,8 +120,9 @@ class ForwardedFetch:
 
     async def _read_from_broker(self, broker: int, positions: list[int], bytes_per_broker: int) -> PartialResponse:
         shared, request = self._shared, self._request
-        # With any wait at all, a leader whose disk is slow responds without records instead of delaying the others.
-        read = replace(self._with_limits(min(self._message.max_wait_ms, 1), bytes_per_broker), min_bytes=1)
+        # If the client polls, a leader whose disk is slow responds without records instead of delaying the others.
+        wait_ms = SKIP_SLOW_WAIT_MS if self._message.max_wait_ms else 0
+        read = replace(self._message, max_wait_ms=wait_ms, min_bytes=0, max_bytes=bytes_per_broker)
         if broker == shared.broker_id:
             return await shared.run_local(replace(request, message=read), positions)
         if shared.response_size_limit() <= EXHAUSTED_THRESHOLD_BYTES:
@@ -132,9 +133,6 @@ class ForwardedFetch:
         async with shared.read_semaphore(broker):
             return await shared.run_remote(request, broker, positions, body, (), READ_TIMEOUT_SECONDS)
 
-    def _with_limits(self, max_wait_ms: int, max_bytes: int) -> m.FetchRequest:
-        return replace(self._message, max_wait_ms=max_wait_ms, max_bytes=max_bytes)
-
     # -- waiting ------------------------------------------------------------------------------------------
 
     async def _wait(self, deadline: float) -> bool:
@@ -142,7 +140,7 @@ class ForwardedFetch:
         remaining_seconds = deadline - self._loop.time()
         if remaining_seconds <= 0:
             return True
-        message = self._with_limits(max(1, int(remaining_seconds * 1000)), self._message.max_bytes)
+        message = replace(self._message, max_wait_ms=max(1, int(remaining_seconds * 1000)))
         tasks = [
             self._start_long_poll(broker, positions, message, remaining_seconds)
             for broker, positions in self._positions_by_broker.items()

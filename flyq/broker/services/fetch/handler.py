@@ -46,6 +46,8 @@ MAX_WAIT_MS = 60_000
 """The cap on `max_wait_ms`, so an idle consumer fetches at least once a minute."""
 MAX_MIN_BYTES = MIB
 """The cap on `min_bytes`. A sleeping fetch drops its data, so up to this much is read twice."""
+SKIP_SLOW_WAIT_MS = 1
+"""With this `max_wait_ms` and a `min_bytes` of 0, a fetch waits neither for new records nor for a slow disk."""
 
 _Outcome = Reply[FetchResponse] | asyncio.Future[Reply[FetchResponse]]
 
@@ -102,6 +104,8 @@ class FetchHandler:
         if len(message.partitions) > 1 and self._has_read_quota(request.peer):
             reduced = True  # the listener lowers `message.max_bytes` for the quota
         limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
+        if wait_ms == SKIP_SLOW_WAIT_MS and not min_bytes:
+            wait_ms = 0
         source.find_partitions(slots)
         lacks_memory = max_bytes <= EXHAUSTED_THRESHOLD_BYTES and source.response_memory_exhausted()
         return WaitingFetch(source, self._scheduler, slots, limits).start(wait_ms, lacks_memory)

@@ -19,7 +19,7 @@ from flyq.model.messages.core import NO_EPOCH
 from flyq.records.isolation.visibility import ABORTED_ENTRY_BYTES
 
 MAX_SLOW_READS = 2
-"""A pass that has found this many slow disk reads starts no more, and takes only records in the page cache."""
+"""A pass starts no disk read after it has waited in vain for this many, or in a topic that has this many slow ones."""
 _MAX_DISCARDED_BYTES = 4 * MIB
 """A pass ends once it has read and discarded this many bytes of batches that exceed their partition's limit."""
 _LARGE_RESPONSE_BYTES = 2 * MIB
@@ -35,13 +35,12 @@ class ReadPass:
 
     Attributes:
         total: The bytes in all slots, including those that earlier passes counted.
-        slow_reads: The number of slots that were skipped because their records are still on disk.
         overdue: Set by the caller at the deadline. A pass that has records then starts no disk read.
     """
 
     __slots__ = (
-        "_converted", "_discarded", "_first", "_limits", "_pending", "_set", "_source", "_unread", "_urgent", "overdue",
-        "slow_reads", "total",
+        "_converted", "_discarded", "_first", "_limits", "_pending", "_set", "_slow_topics", "_slow_waits", "_source",
+        "_unread", "_urgent", "overdue", "total",
     )  # fmt: skip
 
     def __init__(self, source: FetchSource, slots: SlotSet, limits: FetchLimits, counted: int, rotate: bool) -> None:
@@ -50,7 +49,8 @@ class ReadPass:
         self._set = slots
         self._limits = limits
         self.total = counted
-        self.slow_reads = self._converted = self._discarded = 0
+        self._slow_waits = self._converted = self._discarded = 0
+        self._slow_topics: tuple[int, ...] = ()  # the topic id of each slow read
         self.overdue = False
         self._urgent = False  # waiting would not improve the response
         self._pending: tuple[asyncio.Future[Any], bool] | None = None  # the current slot's work, and if it is a scan
@@ -116,8 +116,11 @@ class ReadPass:
             if not isinstance(result, DiskRead):
                 slot.watch()
                 return self._take(slot, partition, result)
-            may_start = self.slow_reads < MAX_SLOW_READS and not (self.overdue and self.total)
+            slow = max(self._slow_waits, self._slow_topics.count(wanted.topic_id))
+            may_start = slow < MAX_SLOW_READS and not (self.overdue and self.total)
             slot.set_disk_read(self._source.disk_reads.share(result, may_start))
+        elif not slot.disk_read.future.done():
+            self._slow_waits += 1
         return self._take_disk_read(slot, partition)
 
     def _room(self, slot: Slot) -> int:
@@ -147,7 +150,8 @@ class ReadPass:
             return read.done_or_slow
         slot.watch()
         if read is None or not read.future.done():
-            self.slow_reads += 1
+            if read is not None:
+                self._slow_topics += (slot.wanted.topic_id,)
             self._leave_out(slot)
             return None
         slot.set_disk_read(None)

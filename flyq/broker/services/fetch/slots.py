@@ -173,6 +173,10 @@ class SlotSet:
         """Return whether a slot has changed since it was read."""
         return not all(map(_IDLE, self.changed))
 
+    def is_reading(self) -> bool:
+        """Return whether a slot waits for the disk, or must be read again."""
+        return any(slot.disk_read is not None or not slot.idle for slot in self.changed)
+
     def drop_data(self) -> None:
         """See `Slot.drop_data`."""
         for slot in self.changed:
@@ -181,6 +185,8 @@ class SlotSet:
     def rewind(self) -> None:
         """Discard what was read."""
         for slot in self.changed:
+            if slot.size:
+                slot.error = None  # it is about a later offset, and the client might skip the records before that
             slot.rewind()
 
     def to_report(self) -> list[Slot]:

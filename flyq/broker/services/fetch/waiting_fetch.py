@@ -22,7 +22,7 @@ from flyq.net.eager_future import EagerFuture
 _MEMORY_WAIT_MS = 200
 """How long a fetch waits for response memory before it responds without records."""
 _READ_DEADLINE_MS = 500
-"""The deadline for the disk reads of a fetch that does not wait for new records."""
+"""The deadline for the disk reads of a fetch that does not wait for new records, or whose wait is over."""
 
 
 class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
@@ -89,6 +89,10 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
             self.wake()
         else:
             self._respond()
+            return
+        if self._deadlines is not None:
+            self._deadlines.pop(self, None)
+        self._deadlines = self._scheduler.set_timeout(self, _READ_DEADLINE_MS)  # for the passes that follow
 
     def _read(self, rotate: bool = False) -> int:
         """Start or continue a pass, and return the number of bytes read."""
@@ -112,8 +116,9 @@ class WaitingFetch(EagerFuture[Reply[FetchResponse]]):
 
     def _after_pass(self, read: ReadPass) -> int:
         """Respond or sleep. Return the number of bytes that were read again."""
-        awaits_disk = self._limits.awaits_disk and read.slow_reads and not read.total
-        if not read.is_ready() and (awaits_disk or not self._expired):
+        if not read.is_ready() and (
+            not self._expired or (self._limits.awaits_disk and not read.total and self._slots.is_reading())
+        ):
             if read.total:
                 self._counted = read.total
                 self._slots.drop_data()

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from flyq.broker.services.fetch import waiting_fetch
 from flyq.broker.services.fetch.handler import FetchHandler
 from flyq.broker.services.fetch.read_pass import MAX_SLOW_READS
 from flyq.broker.services.reads import disk_reads
@@ -14,7 +15,7 @@ from flyq.model.messages import core as m
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.records.builder import encode_batch
 from tests.support.timeouts import HANG_SECONDS
-from tests.unit.broker.conftest import FakePartition
+from tests.unit.broker.conftest import FakePartition, Found
 
 LONG_MS = 60_000
 BATCHES = [bytes(encode_batch([1], None, [b"value"], base_offset=offset)) for offset in range(3)]
@@ -24,8 +25,8 @@ SIZE = sum(map(len, BATCHES))
 class ColdPartition(FakePartition):
     """Every read waits for `finish`, because nothing stays in the page cache."""
 
-    def __init__(self, number):
-        super().__init__(1, number)
+    def __init__(self, number, topic_id=1):
+        super().__init__(topic_id, number)
         self.append(*BATCHES)
         self._reads = []
 
@@ -147,3 +148,57 @@ async def test_running_and_kept_reads_are_limited(world, handler, monkeypatch):
         await partition.finish()
     monkeypatch.setattr(disk_reads, "MAX_READS", 1)
     assert await results(start(handler, 2)) == [-BrokerBusy.code, SIZE]
+
+
+@pytest.mark.parametrize("cause", ["deadline", "other partition"])
+async def test_a_fetch_that_does_not_poll_still_waits_for_the_disk_after_a_wakeup(world, handler, cold, cause):
+    other = world.add(FakePartition(1, 1))
+    await results(start(handler))
+    once = start(handler, 2, wait_ms=0)
+    once.time_out() if cause == "deadline" else other.watchers.changed()
+    await results(start(handler))
+    await cold.finish()
+    assert await results(once) == [SIZE, 0]
+
+
+async def test_hung_reads_do_not_keep_a_session_from_reading_another_topic(world, handler):
+    partitions = [world.add(ColdPartition(number)) for number in range(4)] + [world.add(ColdPartition(0, topic_id=2))]
+    request = m.FetchRequest([m.FetchPartition(*each.id, 0) for each in partitions], 1, session_epoch=m.NEW_SESSION)
+    session_id = (await handler.fetch(ServiceRequest(Peer(), request))).message.session_id
+    await results(start(handler, 0, session_id=session_id, session_epoch=1))
+    assert [len(each.running) for each in partitions] == [1, 1, 0, 0, 1]
+    await partitions[-1].finish()
+    assert await results(start(handler, 0, session_id=session_id, session_epoch=2)) == [SIZE]
+
+
+async def test_records_before_a_corrupt_batch_are_returned_before_its_error(world, handler):
+    partition = world.add(FakePartition())
+    partition.append(b"good")
+    fetch = start(handler, wait_ms=LONG_MS, min_bytes=100)
+    partition.cold = asyncio.Future()
+    partition.cold.set_exception(CorruptLog("bad", {"offset": 1, "next": 2}))
+    partition.watchers.changed()
+    assert await results(fetch) == [4]
+
+
+async def test_the_reads_for_a_response_below_min_bytes_have_a_deadline(world, handler, monkeypatch):
+    monkeypatch.setattr(disk_reads, "SLOW_SECONDS", 3600)
+    monkeypatch.setattr(waiting_fetch, "_READ_DEADLINE_MS", 1)
+    first, second = world.add(FakePartition(1, 0)), world.add(FakePartition(1, 1))
+    first.append(b"a")
+    second.append(b"b")
+    fetch = start(handler, 2, min_bytes=100)
+    reads = first.cold, second.cold = asyncio.Future(), asyncio.Future()
+    world.add(FakePartition(2, 0))
+    for _ in range(3):  # these fetches expire after both deadlines
+        await handler.fetch(ServiceRequest(Peer(), m.FetchRequest([m.FetchPartition(2, 0, 0)], 1)))
+    reads[0].set_result(Found(b"a", 1))
+    reads[1].set_result(Found(b"b", 1))
+    assert await results(fetch) == [1, 0]
+
+
+async def test_a_forwarded_read_waits_neither_for_records_nor_for_a_slow_disk(world, handler):
+    world.add(FakePartition())
+    assert isinstance(start(handler, wait_ms=1, min_bytes=0), Reply)
+    world.add(ColdPartition(1))
+    assert await results(start(handler, 2, wait_ms=1, min_bytes=0)) == [0, 0]
