@@ -175,9 +175,7 @@ def _respond(
         wanted = message.requested
     results, payload = iter(message.partitions), iter(reply.payload)
     topics: list[tuple[Any, Sequence[m.KafkaFetchPartition]]] = []
-    if len(message.partitions) == 1:
-        topics.append((wanted[0].topic, wanted))
-    elif message.partitions:
+    if message.partitions:
         topics = [(topic, list(partitions)) for topic, partitions in groupby(wanted, _TOPIC)]
     none_aborted, replica, no_records, tags = _fixed_fields(version, flexible, committed)
     body: list[Buffer] = []

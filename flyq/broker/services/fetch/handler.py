@@ -85,7 +85,7 @@ class FetchHandler:
         Raises `FetchSessionNotFound` or `InvalidFetchSessionEpoch`.
         """
         message = request.message
-        max_bytes = _at_most(_at_most(message.max_bytes, MAX_FETCH_BYTES), self._context.response_size_limit())
+        max_bytes = min(message.max_bytes, MAX_FETCH_BYTES, self._context.response_size_limit())
         reader = Reader(message.formats, not message.read_uncommitted, type(message) is KafkaFetchRequest)
         if message.session_id and message.session_epoch in (NO_SESSION, NEW_SESSION):
             self._sessions.close(request.peer, message.session_id)
@@ -99,8 +99,8 @@ class FetchHandler:
 
     def _start(self, request: ServiceRequest[FetchRequest], slots: SlotSet, max_bytes: int) -> _Outcome:
         message = request.message
-        source, wait_ms = self._source, _at_most(message.max_wait_ms, MAX_WAIT_MS)
-        min_bytes, reduced = _at_most(message.min_bytes, MAX_MIN_BYTES), max_bytes < message.max_bytes
+        source, wait_ms = self._source, min(message.max_wait_ms, MAX_WAIT_MS)
+        min_bytes, reduced = min(message.min_bytes, MAX_MIN_BYTES), max_bytes < message.max_bytes
         if len(message.partitions) > 1 and self._has_read_quota(request.peer):
             reduced = True  # the listener lowers `message.max_bytes` for the quota
         limits = FetchLimits(min_bytes, max_bytes, reduced, not wait_ms and not message.uses_session)
@@ -138,11 +138,6 @@ class FetchHandler:
             except FlyqError as error:
                 denials[topic_id] = error.with_traceback(None)
         slot.error, slot.checked = denials[topic_id], True
-
-
-def _at_most(value: int, limit: int) -> int:
-    """Like `min`, which takes three times as long before Python 3.13."""
-    return value if value < limit else limit
 
 
 async def _fetch_backwards(

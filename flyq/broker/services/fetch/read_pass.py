@@ -124,8 +124,7 @@ class ReadPass:
         return self._take_disk_read(slot, partition)
 
     def _room(self, slot: Slot) -> int:
-        own, shared = slot.wanted.max_bytes - slot.size, self._limits.max_bytes - self.total
-        return own if 0 <= own <= shared else max(min(own, shared), 0)
+        return max(min(slot.wanted.max_bytes - slot.size, self._limits.max_bytes - self.total), 0)
 
     def _has_room(self, slot: Slot) -> bool:
         """Return whether to read a slot although the response already has records."""

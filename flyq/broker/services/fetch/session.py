@@ -80,18 +80,16 @@ class FetchSession(SlotSet):
         return len(self.slots)
 
     def to_read(self) -> list[Slot]:
-        return sorted(self.changed, key=_ORDER) if len(self.changed) > 1 else list(self.changed)
+        return sorted(self.changed, key=_ORDER)
 
     def to_report(self) -> list[Slot]:
         # No event reports that the broker's leader lease has expired, and that affects every partition (L9).
         if not self._lease_held():
             self.changed.update(dict.fromkeys(self.slots.values()))
-        return self.to_read() if self.changed else []
+        return self.to_read()
 
     def response(self, slots: list[Slot], results: list[FetchResult]) -> FetchResponse:
         """Select the results that the client needs, and remove the slots that are up to date from `changed`."""
-        if not slots:
-            return FetchResponse(results, self.id)
         included, requested = [], []
         for slot, result in zip(slots, results, strict=True):
             offsets = None

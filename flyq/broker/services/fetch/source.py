@@ -97,9 +97,7 @@ class FetchSource:
 
     def partition(self, fetch_partition: FetchPartition) -> ServedPartition:
         """Return the partition to read. Raises the errors of `PartitionManager.get` and `check_position`."""
-        partition = self._partitions.get(
-            tuple.__new__(PartitionId, (fetch_partition.topic_id, fetch_partition.partition))
-        )
+        partition = self._partitions.get(PartitionId(fetch_partition.topic_id, fetch_partition.partition))
         # Detect truncation from `last_epoch`, the leader epoch of the last record that the client read. A client that
         # has read no record sends `position_epoch` instead: a leader epoch in which its offset was valid.
         epoch = fetch_partition.last_epoch if fetch_partition.last_epoch >= 0 else fetch_partition.position_epoch
