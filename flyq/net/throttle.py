@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from typing import Protocol
@@ -43,7 +44,7 @@ class Meter(Protocol):
         ...
 
 
-class ConnectionThrottle:
+class ConnectionThrottle(ABC):
     """One connection's quota state. Its first use must be while quotas are set.
 
     Attributes:
@@ -113,9 +114,9 @@ class ConnectionThrottle:
         budget = self._budget
         return budget.is_contended or (frame.cost > RECEIVE_BUFFER and budget.used > budget.limit // 4)
 
+    @abstractmethod
     def _read_pause(self, now: float) -> float:
         """Return the seconds for which the socket must not be read."""
-        raise NotImplementedError
 
     def _update_read_pause(self, now: float) -> None:
         seconds = 0.0 if self.is_closed else self._read_pause(now)

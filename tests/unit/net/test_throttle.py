@@ -39,6 +39,11 @@ RESPONSES = {
 }
 
 
+@pytest.fixture(autouse=True)
+def frequent_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.net.throttle.POLL_SECONDS", 0.05)
+
+
 class Broker:
     """All clients connect from this machine, so they share one quota."""
 
