@@ -195,7 +195,9 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         waiting, exchanges = self._waiting, self._exchanges
         self._serving = True
         turn_ends = self._loop.time() + TURN_SECONDS
-        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+        while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            if self._writing_paused and not self._state.is_draining:  # drained writes need no response
+                break
             key = waiting[0].header.api_key
             if exchanges and (key != exchanges[0].key or key not in _PIPELINED_APIS or self._session.mechanism):
                 break

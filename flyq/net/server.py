@@ -191,7 +191,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         else:
             should_read = not (
                 len(self._waiting) > self._throttle.held
-                or self._writing_paused
+                or (self._writing_paused and not self._state.is_draining)
                 or self._in_flight >= limits.MAX_PIPELINED_REQUESTS
             )
             if self._throttle.reads_paused and not self._state.is_draining:
@@ -311,10 +311,10 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._close_when_done()
 
     def shut_down(self) -> None:
-        """Close after responding to the requests received. Drop unstarted ones if the client reads no responses."""
+        """Close after serving the requests received. If the client reads no responses, start only acks=0 writes."""
         self._handle(Event.STOP_AND_DRAIN if self._registry.is_closing and self._uses_acks0() else Event.STOP)
         if self._writing_paused:
-            self._drop_waiting()
+            self._drop_waiting(keep_acks0_writes=self._state.is_draining)
         self._close_when_done()
 
     def _uses_acks0(self) -> bool:
@@ -487,7 +487,9 @@ class ServerConnection(BaseServerConnection[HoldingThrottle]):
         if waiting and (self._registry.meter is not None or throttle.is_active):
             self._drop_abandoned_writes()
         slice_ends_at = self._loop.time() + TURN_SECONDS
-        while waiting and not self._writing_paused and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+        while waiting and self._in_flight < limits.MAX_PIPELINED_REQUESTS:
+            if self._writing_paused and not self._state.is_draining:  # drained writes need no response
+                break
             # `meter` is None if there are no quotas.
             if self._registry.meter is None and not throttle.is_active:
                 frame = waiting.popleft()

@@ -232,7 +232,7 @@ async def test_a_held_write_is_dropped_only_if_its_client_left_and_would_resend_
         assert broker.written == [100 * KIB, 2]
 
 
-@pytest.mark.parametrize("end", ["stop", "reset"])
+@pytest.mark.parametrize("end", ["stop", "stop with unread responses", "reset"])
 async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(end: str) -> None:
     broker, sizes = Broker(bytes_in_per_second=KIB), [100 * KIB, 1, 2]
     async with connected(broker) as (client,):
@@ -243,7 +243,9 @@ async def test_held_unacknowledged_writes_outlast_timeouts_and_their_connection(
         client.last_received = 0.0
         connection.check_deadlines(asyncio.get_running_loop().time() + 600)
         await until(lambda: client.last_received > 0)  # a heartbeat
-        if end == "stop":
+        if end == "stop with unread responses":
+            connection.pause_writing()
+        if end != "reset":
             sizes += [MIB, 3]
             send(client, MIB)
             send(client, 3)
