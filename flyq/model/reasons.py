@@ -55,6 +55,7 @@ COMPACTION = "compaction"
 INDEX_STALE = "index-stale"
 EXPIRED_ON_ARRIVAL = "expired-on-arrival"  # batches were already older than `retention.ms` when they were produced
 RISKY_CONFIG = "risky-config"
+RACK_PLACEMENT = "rack-placement"
 DIAGNOSTICS_UNAVAILABLE = "not-told"  # a request got no response, or an older broker reported too little detail
 
 CODES = frozenset(value for name, value in list(globals().items()) if name.isupper() and isinstance(value, str))

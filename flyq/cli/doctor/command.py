@@ -11,7 +11,7 @@ from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY, UNREACHABLE
 from flyq.cli.common.options import format_option, target_options
 from flyq.cli.common.output import Column, emit, note
 from flyq.cli.common.runtime import Target, run_async
-from flyq.cli.doctor import brokers, cluster, expiry, transactions
+from flyq.cli.doctor import brokers, cluster, expiry, racks, transactions
 from flyq.cli.doctor.bundle import files, pack
 from flyq.cli.doctor.facts import Facts, collect
 from flyq.cli.doctor.finding import Finding, by_severity
@@ -32,6 +32,7 @@ CHECKS = (
     brokers.brokers,
     cluster.raft,
     cluster.partitions,
+    racks.placement,
     cluster.groups,
     cluster.group_lag,
     transactions.unfinished,
@@ -52,7 +53,7 @@ CHECKS = (
 def doctor(target: Target, bundle: str | None, ignore: str | None, form: str) -> int:
     """Diagnose cluster problems and suggest fixes.
 
-    Checks addresses, versions, certificates, clocks, disks, the metadata quorum, partitions, groups, lag,
+    Checks addresses, versions, certificates, clocks, disks, the metadata quorum, partitions, racks, groups, lag,
     transactions, compaction, indexes and settings. Each finding names its entry in docs/runbook.md. Exits with 10 if
     there is a problem, or 5 if no broker is reachable.
     """
