@@ -24,6 +24,7 @@ class MemoryApi:
     def __init__(self, replicas: int = 3) -> None:
         self.secrets: dict[str, Secret] = {}
         self.rollout: Rollout | None = Rollout(replicas, "r1")
+        self.node_labels: dict[str, dict[str, str]] = {}
         self.generation = 1
         """The StatefulSet's generation. Its status always describes the first."""
         self.status = 200
@@ -53,6 +54,9 @@ class MemoryApi:
     async def read_rollout(self) -> Rollout | None:
         return self.rollout
 
+    async def read_node_labels(self, name: str) -> Mapping[str, str]:
+        return self.node_labels[name]
+
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         assert request.headers["Authorization"] == f"Bearer {TOKEN}"
         kind, name = request.path.split("/")[-2:]
@@ -71,6 +75,8 @@ class MemoryApi:
             status = {"updateRevision": revision, "observedGeneration": 1}
             metadata = {"generation": self.generation}
             return web.json_response({"metadata": metadata, "spec": {"replicas": replicas}, "status": status})
+        if kind == "nodes" and name in self.node_labels:
+            return web.json_response({"metadata": {"labels": self.node_labels[name]}})
         if kind == "secrets" and (secret := self.secrets.get(name)) is not None:
             encoded = {key: base64.b64encode(value).decode() for key, value in secret.data.items()}
             return web.json_response({"metadata": {"resourceVersion": secret.version}, "data": encoded})

@@ -1,4 +1,4 @@
-"""The four Kubernetes API requests that a pod makes, with its service account.
+"""The Kubernetes API requests that a pod makes, with its service account.
 
 Each request names its object, so the chart's Role can be limited to this release's objects.
 """
@@ -55,10 +55,17 @@ class Api(Protocol):
     async def read_rollout(self) -> Rollout | None:
         """Return None if the StatefulSet does not exist."""
 
+    async def read_node_labels(self, name: str) -> Mapping[str, str]: ...
+
 
 class _Metadata(msgspec.Struct, rename="camel"):
     resource_version: str = ""
     generation: int = 0
+    labels: dict[str, str] = {}
+
+
+class _Node(msgspec.Struct):
+    metadata: _Metadata
 
 
 class _Secret(msgspec.Struct):
@@ -123,6 +130,12 @@ class HttpApi:
         # The controller deletes an update's first pod before it writes the new revision to the status.
         is_current = found.status.observed_generation >= found.metadata.generation
         return Rollout(found.spec.replicas, found.status.update_revision if is_current else PENDING_REVISION)
+
+    async def read_node_labels(self, name: str) -> Mapping[str, str]:
+        found = await self._get(f"/api/v1/nodes/{name}", _Node)
+        if found is None:
+            raise NotAvailable(f"the Kubernetes API does not know the node {name}")
+        return found.metadata.labels
 
     async def _get(self, path: str, kind: type[T]) -> T | None:
         content = await self._request("GET", path, _NOT_FOUND)

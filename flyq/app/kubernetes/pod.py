@@ -47,6 +47,8 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
         host: A pod's DNS name.
         names: Further host names for the certificates.
         tls_directory: The mounted Secret with the certificate for clients; empty to use the cluster's own CA.
+        dns_cache_seconds: How long a replaced pod's name may still resolve to its old address.
+        rack_label: The node label that gives a broker's rack; empty to use the pod's own zone label.
         config: Broker settings by section, as in `flyq.toml`.
         bind: The address to listen on; empty for all addresses.
     """
@@ -67,6 +69,8 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
     volume: str = "/var/lib/flyq"
     run_directory: str = "/run/flyq"
     account_directory: str = "/var/run/secrets/kubernetes.io/serviceaccount"
+    dns_cache_seconds: int = 0
+    rack_label: str = ""
 
     def secret(self, kind: Literal["cluster", "admin", "authority", "metrics"]) -> str:
         return f"{self.name}-{kind}"
@@ -89,6 +93,8 @@ class Pod(msgspec.Struct, frozen=True):
     ordinal: int
     address: str = ""
     revision: str = ""
+    node: str = ""
+    zone: str = ""
 
     @property
     def name(self) -> str:
@@ -140,4 +146,5 @@ def read_pod(env: Mapping[str, str]) -> Pod:
             "a cluster that was installed with one broker cannot grow; scale it back to 1, or install another release "
             "with replicas=3 and restore a backup into it"
         )
-    return Pod(release, int(ordinal), env.get("POD_IP", ""), env.get("POD_REVISION", ""))
+    fields = (env.get(variable, "") for variable in ("POD_IP", "POD_REVISION", "POD_NODE", "POD_ZONE"))
+    return Pod(release, int(ordinal), *fields)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release, ordinal_of
@@ -17,6 +17,35 @@ def replicas_behind(image: MetadataImage, broker_id: int) -> int:
     without it.
     """
     return sum(p.leader is not None and broker_id not in p.isr for p in _partitions(image, broker_id))
+
+
+def all_behind(image: MetadataImage) -> bool:
+    """Return whether every live broker has a replica that is catching up, as can happen under overload."""
+    return all(replicas_behind(image, broker_id) for broker_id in image.brokers.keys() - image.fenced)
+
+
+class DnsCache:
+    """Tracks the brokers that clients may be unable to reach, because a replaced pod has a new address."""
+
+    def __init__(self, release: Release, started_at: float) -> None:
+        self._seconds = release.dns_cache_seconds if release.voters > 1 else 0
+        self._started_at = started_at
+        self._first_seen: dict[int, tuple[int, float]] = {}
+
+    def stale_brokers(self, image: MetadataImage, now: float) -> list[int]:
+        """Return the brokers that have restarted recently. Call this regularly once the broker has registered.
+
+        The incarnations seen in the first call count from this pod's start.
+        """
+        since = now if self._first_seen else self._started_at
+        for broker_id, broker in image.brokers.items():
+            if self._first_seen.get(broker_id, (0, 0))[0] != broker.incarnation:
+                self._first_seen[broker_id] = broker.incarnation, since
+        return [
+            broker_id
+            for broker_id, (incarnation, seen_at) in sorted(self._first_seen.items())
+            if incarnation > 1 and now < seen_at + self._seconds
+        ]
 
 
 def surplus_brokers(image: MetadataImage, release: Release, rollout: Rollout | None) -> list[int]:
@@ -36,19 +65,41 @@ def surplus_brokers(image: MetadataImage, release: Release, rollout: Rollout | N
     ]
 
 
-def reason_to_stay(image: MetadataImage, pod: Pod, broker_id: int, rollout: Rollout | None) -> str:
+def reason_to_stay(
+    image: MetadataImage, pod: Pod, broker_id: int, rollout: Rollout | None, stale: Collection[int] = ()
+) -> str:
     """Return why a broker that was told to stop should keep serving, or "" if it may stop.
 
-    A stop is delayed only in a scale-down or a rolling update. Otherwise, pods that are all deleted at once would wait
-    for each other.
+    `stale` has the brokers whose old addresses may still be cached. Pods that are deleted together do not block each
+    other: a waiting broker keeps serving, and the StatefulSet replaces each pod that has stopped.
     """
     if rollout is None or rollout.replicas < pod.release.voters:
         return ""
     if broker_id in surplus_brokers(image, pod.release, rollout):
         count = sum(1 for _ in _partitions(image, broker_id))
         return f"the cluster was scaled down, and this broker has not been removed yet; it has {count} replica(s)"
-    if not pod.revision or rollout.revision in ("", pod.revision):
-        return ""
+    updating = pod.revision and rollout.revision not in ("", pod.revision)
+    if reason := _update_blocker(image, pod, broker_id) if updating else _eviction_blocker(image, pod, broker_id):
+        return reason
+    if others := [other for other in stale if other != broker_id]:
+        return f"clients may still have the old address of broker {others[0]}"
+    return ""
+
+
+def _eviction_blocker(image: MetadataImage, pod: Pod, broker_id: int) -> str:
+    """Return what a stop would interrupt. The disruption budget learns of a failure only after several probes."""
+    down = [voter for voter in pod.release.voter_ids if voter != broker_id and voter in image.fenced]
+    if pod.is_voter and down and len(down) >= pod.release.voters // 2:
+        return f"the metadata quorum needs this broker while broker {down[0]} is down"
+    count = sum(
+        broker_id in p.isr and p.under_replicated and len(p.isr) <= image.min_insync(p)
+        for topic in image.topics_by_id.values()
+        for p in topic.partitions
+    )
+    return f"{count} partition(s) need this broker until another replica is in sync" if count else ""
+
+
+def _update_blocker(image: MetadataImage, pod: Pod, broker_id: int) -> str:
     # A StatefulSet with parallel pod management starts an update even if a pod with a lower ordinal is not ready.
     if down := [voter for voter in pod.release.voter_ids if voter != broker_id and voter in image.fenced]:
         return f"the update waits for broker {down[0]}, which is down"

@@ -78,7 +78,7 @@ def _key_pair(section: str, directory: str) -> dict[str, str]:
 
 
 def write_broker_files(
-    fs: FileSystem, pod: Pod, volume: Volume, env: Mapping[str, str], now: datetime.datetime
+    fs: FileSystem, pod: Pod, volume: Volume, env: Mapping[str, str], now: datetime.datetime, rack: str = ""
 ) -> BrokerConfig:
     """Issue a certificate for the pod's current names, write its files and load them. Raises `FlyqError`."""
     release, cluster, directory = pod.release, volume.cluster, pod.release.run_directory
@@ -86,7 +86,7 @@ def write_broker_files(
     if release.external is not None:
         hosts.append(with_ordinal(release.external.host, pod.ordinal))
     pair = issue_node(cluster.authority, Identity(cluster.cluster_id, volume.broker_id), now, dict.fromkeys(hosts))
-    file = ConfigFile(f"{directory}/flyq.toml", broker_settings(pod, volume))
+    file = ConfigFile(f"{directory}/flyq.toml", broker_settings(pod, volume) | {"broker.rack": rack})
     files = {
         "authority.pem": cluster.authority.certificate,
         "node.pem": pair.certificate,

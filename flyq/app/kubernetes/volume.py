@@ -3,6 +3,7 @@
 VOLUME/new/disk-id            a random id, written before the disk is recorded in the cluster Secret
 VOLUME/data                   `new`, renamed once it is complete; a broker only ever runs here
 VOLUME/data/kubernetes.json   the `Volume` (0600)
+VOLUME/rack                   the rack last read from a node, for a start without the Kubernetes API
 VOLUME/removed-ID             the data directory of a broker that a scale-down removed
 """
 
@@ -78,3 +79,15 @@ def set_aside(fs: FileSystem, pod: Pod, volume: Volume) -> str:
         fs.rename(pod.data_dir, target)
         fs.sync_dir(pod.release.volume)
     return target
+
+
+def read_rack(fs: FileSystem, pod: Pod) -> str | None:
+    path = f"{pod.release.volume}/rack"
+    with translate_os_errors(f"reading {path}", pod.release.volume):
+        return fs.read_bytes(path).decode(errors="replace") if fs.exists(path) else None
+
+
+def write_rack(fs: FileSystem, pod: Pod, rack: str) -> None:
+    path = f"{pod.release.volume}/rack"
+    with translate_os_errors(f"writing {path}", pod.release.volume):
+        write_durably(fs, path, rack.encode())

@@ -10,7 +10,7 @@ from functools import partial
 
 from flyq.app.broker import Broker
 from flyq.app.config import ClientSection
-from flyq.app.kubernetes import founding, probes, rollout, run_files, state
+from flyq.app.kubernetes import founding, probes, racks, rollout, run_files, state
 from flyq.app.kubernetes.api import Api
 from flyq.app.kubernetes.pod import Pod
 from flyq.app.kubernetes.state import Cluster, Volume
@@ -20,6 +20,7 @@ from flyq.cli.common.runtime import Target, utc_now
 from flyq.cli.kubernetes import membership
 from flyq.cli.serving import SIGNALS, create_broker, serve_until_stopped
 from flyq.client.admin.admin import Admin
+from flyq.host.clock import SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import (
     AuthenticationFailed,
@@ -31,6 +32,8 @@ from flyq.model.errors import (
     NotReady,
     OutcomeUnknown,
 )
+from flyq.raft.machine_types import RaftBroken
+from flyq.replica.core.follower import LogsDisagree
 
 _log = logging.getLogger("flyq.broker")
 
@@ -57,7 +60,10 @@ class BrokerPod:
         self._broker: Broker | None = None
         self._client: ClientSection | None = None
         self._waiting = "the volume is being prepared"
-        self._caught_up = False
+        self._rack = ""
+        self._was_ready = False
+        self._clock = SystemClock()
+        self._dns = rollout.DnsCache(pod.release, self._clock.monotonic())
         self._unsaved_token = ""
         self._logged: dict[str, tuple[str, float]] = {}
 
@@ -67,7 +73,7 @@ class BrokerPod:
             volume = await self._prepare_until_signal()
             if volume is None:
                 return
-            config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, utc_now())
+            config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, utc_now(), self._rack)
             broker = self._broker = create_broker(config)
             tasks = [
                 asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
@@ -80,6 +86,9 @@ class BrokerPod:
                     partial(self._repeat, "upkeep", _SCALE_SECONDS, partial(self._upkeep, broker, volume)),
                     partial(self._delay_stop, broker, volume.broker_id, stay),
                 )
+            except (LogsDisagree, RaftBroken):
+                _log.error("if volumes were restored from snapshots, see %s#volume-snapshots", state.MANUAL)
+                raise
             except FlyqError as error:
                 if self._pod.is_voter or not error.details.get("decommissioned"):
                     raise
@@ -105,6 +114,7 @@ class BrokerPod:
                 if self._volume is not None and not self._pod.is_voter:
                     await self._check_observer(self._volume)
                 self._volume = self._volume or await self._prepare_empty_volume()
+                self._rack = await racks.find_rack(self._api, self._fs, self._pod)
                 return self._volume
             except FlyqError as error:
                 if not _is_transient(error):
@@ -159,10 +169,7 @@ class BrokerPod:
         return "" if self._volume is None else self._volume.cluster.cluster_id
 
     def _not_ready(self) -> str:
-        """Return why the pod is not ready, or "".
-
-        Replicas must catch up only once: later, a lagging replica must not take the broker out of the Service.
-        """
+        """Return why the pod is not ready, or "". Updates and the disruption budget stop no other pod until it is."""
         broker, volume = self._broker, self._volume
         if broker is None or volume is None:
             return self._waiting
@@ -173,14 +180,21 @@ class BrokerPod:
             return "the broker has failed; see its log"  # the failure can name a topic
         if reasons := health.not_ready(facts):
             return "; ".join(reason.text for reason in reasons)
-        if not self._caught_up and (count := rollout.replicas_behind(broker.core.image, volume.broker_id)):
-            return f"{count} replica(s) are catching up"
-        self._caught_up = True
+        image = broker.core.image
+        stale = self._dns.stale_brokers(image, self._clock.monotonic())
+        if count := rollout.replicas_behind(image, volume.broker_id):
+            # Clients bootstrap through the ready pods, so one must remain.
+            is_last = self._was_ready and facts.leader == volume.broker_id and rollout.all_behind(image)
+            return "" if is_last else f"{count} replica(s) are catching up"
+        if volume.broker_id in stale:
+            return "clients may still have this pod's old address (dnsCacheSeconds)"
+        self._was_ready = True
         return ""
 
     async def _report_status(self) -> None:
-        """Log why the pod has not become ready, because the kubelet does not show a probe's response."""
-        if self._caught_up or self._broker is None or not self._broker.is_open or not (reason := self._not_ready()):
+        """Log why the pod is not ready, because the kubelet does not show a probe's response."""
+        broker = self._broker
+        if broker is None or not broker.is_open or broker.core.stopping or not (reason := self._not_ready()):
             return
         if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
             reason = (
@@ -222,7 +236,8 @@ class BrokerPod:
             except NotAvailable as error:
                 self._report("stop", logging.WARNING, error.message)
             else:
-                reason = rollout.reason_to_stay(broker.core.image, self._pod, broker_id, wanted)
+                stale = self._dns.stale_brokers(broker.core.image, self._clock.monotonic())
+                reason = rollout.reason_to_stay(broker.core.image, self._pod, broker_id, wanted, stale)
                 if not reason:
                     return
                 self._report("stop", logging.INFO, f"not stopping yet: {reason}")

@@ -25,8 +25,8 @@ def serve() -> None:
     """Run the broker of a StatefulSet pod.
 
     Founds the cluster if it has never existed, prepares an empty volume, and serves the probes. After SIGTERM, the
-    broker keeps running while a scale-down moves its replicas or a rolling update would leave too few in sync. The
-    chart passes the settings in FLYQ_KUBERNETES.
+    broker keeps running while a scale-down moves its replicas or stopping would leave too few in sync. The chart
+    passes the settings in FLYQ_KUBERNETES.
     """
     from flyq.app.kubernetes.api import HttpApi
     from flyq.app.kubernetes.pod import read_pod

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import shutil
 import signal
 import sys
@@ -61,7 +62,7 @@ class Pods:
             with (directory / "log").open("wb") as log:
                 self.processes[ordinal] = await asyncio.create_subprocess_exec(
                     sys.executable, "-m", "flyq", "kubernetes", "serve", stderr=log,
-                    env=environment(**self.env, **variables, POD_REVISION=revision),
+                    env=environment(**self.env, **variables, POD_REVISION=revision, POD_ZONE=f"z{ordinal}"),
                 )  # fmt: skip
 
     async def stop(self, *ordinals: int, number: int = signal.SIGKILL) -> list[int]:
@@ -225,6 +226,42 @@ async def test_lost_volumes_and_a_lost_secret_never_found_a_second_cluster(pods:
         assert not (pods.root / str(ordinal) / "volume/data/raft/marker").exists()
 
 
+async def test_a_snapshot_of_a_running_pod_restores_that_pod_or_the_whole_cluster(pods: Pods) -> None:
+    async def in_sync() -> bool:
+        async with pods.connect(2) as client:
+            return all(len(state.isr) == 3 for state in await client.admin.describe_partitions(["t"]))
+
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    await until(in_sync)
+    pods.processes[2].send_signal(signal.SIGSTOP)
+    await asyncio.to_thread(os.waitid, os.P_PID, pods.processes[2].pid, os.WSTOPPED)
+    snapshot = shutil.copytree(pods.root / "2/volume", pods.root / "snapshot")
+    pods.processes[2].send_signal(signal.SIGCONT)
+    async with pods.connect() as client, client.producer() as producer:
+        for partition in range(4):
+            await producer.send("t", b"later", partition=partition)
+
+    await pods.stop(2)
+    pods.wipe(2)
+    shutil.copytree(snapshot, pods.root / "2/volume")
+    await pods.start(2)
+    await pods.ready(2, 1, 0)
+    await until(in_sync)
+
+    await pods.stop(0, 1, 2)
+    pods.wipe(0, 1, 2)
+    shutil.copytree(snapshot, pods.root / "2/volume")
+    await pods.start(0, 1, 2)
+    await pods.logged(0, "this broker has lost its volume")
+    (pods.root / "0/volume/data/raft/rejoin.accept-loss").touch()
+    await pods.stop(0, number=signal.SIGTERM)
+    await pods.start(0)
+    await pods.ready(0, 1, 2)
+    assert await pods.read() == RECORDS
+
+
 async def test_an_update_waits_while_another_broker_is_down(pods: Pods) -> None:
     await pods.start(0, 1, 2)
     await pods.ready(0, 1, 2)
@@ -246,6 +283,46 @@ async def test_an_update_waits_while_another_broker_is_down(pods: Pods) -> None:
     assert await pods.exit_code(2) == 0
     await pods.ready(0, 1)
     assert await pods.read() == RECORDS
+
+
+async def test_a_pod_that_falls_behind_is_not_ready_and_an_evicted_pod_keeps_serving(pods: Pods) -> None:
+    pods.settings["config"] = {"storage": {"reserve_bytes": 0}, "peer": {"catch_up_bytes_per_second": "100KiB"}}
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    async with pods.connect() as client, client.producer() as producer:
+        await client.admin.create_topics({"t": flyq.NewTopic(num_partitions=1)})
+
+        async def last_is_behind() -> bool:
+            return 3 not in (await client.admin.describe_topics(["t"]))["t"].partitions[0].isr
+
+        pods.processes[2].send_signal(signal.SIGSTOP)
+        await until(last_is_behind)
+        for _ in range(60):
+            await producer.send("t", os.urandom(500_000))
+        await producer.flush()
+        earlier = len(pods.log(2))
+        pods.processes[2].send_signal(signal.SIGCONT)
+        await until(lambda: asyncio.to_thread(lambda: "1 replica(s) are catching up" in pods.log(2)[earlier:]))
+        assert not await pods.probe(2, "/readyz")
+        pods.processes[1].terminate()
+        await pods.logged(1, "1 partition(s) need this broker")
+        await (await producer.send("t", b"accepted"))
+        await client.admin.delete_topics(["t"])
+        assert await pods.exit_code(1) == 0
+
+
+async def test_zones_become_racks_and_only_a_replaced_pod_waits_for_dns(pods: Pods) -> None:
+    pods.settings["dnsCacheSeconds"] = 3600
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    async with pods.connect() as client:
+        await until(lambda: pods.has_brokers(1, 2, 3))
+        assert [broker.rack for broker in (await client.admin.describe_cluster()).brokers] == ["z0", "z1", "z2"]
+    assert await pods.stop(2, number=signal.SIGTERM) == [0]
+    await pods.start(2)
+    await pods.logged(2, "not ready: clients may still have this pod's old address")
+    pods.processes[1].terminate()
+    await pods.logged(1, "old address of broker 3")
 
 
 async def test_scaling_down_moves_the_replicas_and_scaling_up_again_adds_another_broker(pods: Pods) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release
-from flyq.app.kubernetes.rollout import reason_to_stay, replicas_behind, surplus_brokers
+from flyq.app.kubernetes.rollout import DnsCache, all_behind, reason_to_stay, replicas_behind, surplus_brokers
 from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, RegisterBroker
 from tests.support.metadata_cluster import MetadataCluster
 
@@ -59,8 +59,51 @@ def test_an_update_waits_for_the_other_voters_and_their_replicas() -> None:
     assert not stays(cluster, 3, UPDATE)
 
 
-@pytest.mark.parametrize("rollout", [Rollout(3, "old"), Rollout(3, ""), Rollout(0, "new"), None])
-def test_deleting_pods_or_stopping_the_cluster_does_not_wait(rollout: Rollout | None) -> None:
+@pytest.mark.parametrize("rollout", [Rollout(3, "old"), Rollout(3, "")])
+def test_an_evicted_broker_stays_while_the_quorum_or_a_partition_needs_it(rollout: Rollout) -> None:
+    cluster = MetadataCluster()
+    cluster.create()
+    assert not stays(cluster, 3, rollout)
+    cluster.fence(1)
+    assert "quorum" in stays(cluster, 3, rollout)
+    cluster.register(1)
+    assert "1 partition(s)" in stays(cluster, 3, rollout)
+    assert not stays(cluster, 1, rollout)
+    cluster.set_isr([1, 2, 3])
+    assert not stays(cluster, 3, rollout)
+
+
+def test_an_eviction_does_not_wait_if_writes_can_continue() -> None:
+    cluster = MetadataCluster(5)
+    cluster.create(min_insync_replicas="1")
+    cluster.fence(1)
+    pod = Pod(Release("q", "n", 5, "host"), 2, revision="old")
+    assert not reason_to_stay(cluster.image, pod, 3, Rollout(5, "old"))
+    cluster.fence(5)
+    assert "quorum" in reason_to_stay(cluster.image, pod, 3, Rollout(5, "old"))
+
+
+def test_every_broker_can_be_behind_at_once() -> None:
+    cluster = MetadataCluster()
+    cluster.create(partitions=2)
+    for partition in (0, 1):
+        assert not all_behind(cluster.image)
+        cluster.set_isr([cluster.state(partition=partition).leader], partition=partition)
+    assert all_behind(cluster.image)
+
+
+def test_no_broker_stops_while_the_old_address_of_another_may_be_cached() -> None:
+    cluster, cache = MetadataCluster(), DnsCache(Release("q", "n", 3, "host", dns_cache_seconds=30), 100)
+    cluster.register(1)
+    assert [cache.stale_brokers(cluster.image, now) for now in (110, 129, 130)] == [[1], [1], []]
+    cluster.register(2)
+    assert [cache.stale_brokers(cluster.image, now) for now in (200, 229, 230)] == [[2], [2], []]
+    assert "old address of broker 2" in reason_to_stay(cluster.image, Pod(RELEASE, 0), 1, UPDATE, [2])
+    assert not reason_to_stay(cluster.image, Pod(RELEASE, 1), 2, UPDATE, [2])
+
+
+@pytest.mark.parametrize("rollout", [Rollout(0, "new"), None])
+def test_stopping_the_cluster_does_not_wait(rollout: Rollout | None) -> None:
     cluster = MetadataCluster()
     cluster.fence(1)
     assert not stays(cluster, 3, rollout)
