@@ -23,15 +23,17 @@ SCALAR: Schema = {"type": ["string", "number", "boolean"]}
 ANY_OBJECT: Schema = {"type": "object"}
 
 
-def record(*, required: bool = False, **properties: Schema) -> Schema:
+def record(**properties: Schema) -> Schema:
     """Return an object that rejects other keys."""
-    schema = {"type": "object", "additionalProperties": False, "properties": properties}
-    return schema | ({"required": list(properties)} if required else {})
+    return {"type": "object", "additionalProperties": False, "properties": properties}
 
 
-def section(**properties: Schema) -> Schema:
-    """Return an object whose keys all have defaults. Helm removes a key that is set to null, which must not pass."""
-    return record(required=True, **properties)
+def section(optional: dict[str, Schema] | None = None, /, **properties: Schema) -> Schema:
+    """Return an object whose keys have defaults. Helm removes a key that is set to null, which must not pass.
+
+    Keys that a released chart lacks must be `optional`, because `helm upgrade --reuse-values` adds no defaults.
+    """
+    return record(**properties, **optional or {}) | {"required": list(properties)}
 
 
 def mapping(values: Schema) -> Schema:
@@ -40,6 +42,11 @@ def mapping(values: Schema) -> Schema:
 
 def array(items: Schema) -> Schema:
     return {"type": "array", "items": items}
+
+
+def named(**properties: Schema) -> Schema:
+    """Return entries that are either a map by name, or a list in which each has a `name`."""
+    return mapping(record(**properties)) | array(section(properties, name=TEXT)) | {"type": ["object", "array"]}
 
 
 def integer(minimum: int, maximum: int = 2**31 - 1) -> Schema:
@@ -57,17 +64,28 @@ def pattern(regex: str) -> Schema:
 NAME = pattern(r"[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 OPTIONAL_NAME = pattern(r"([a-z0-9]([-a-z0-9.]*[a-z0-9])?)?")
 QUANTITY = {"type": ["string", "number"], "pattern": r"^[0-9]+(\.[0-9]+)?(m|[kMGTPE]|[KMGTPE]i)?$"}
-AMOUNTS = record(cpu=QUANTITY, memory=QUANTITY, **{"ephemeral-storage": QUANTITY})
+AMOUNT = QUANTITY | {"pattern": f"{QUANTITY['pattern']}|^$"}
+AMOUNTS = record(cpu=AMOUNT, memory=AMOUNT, **{"ephemeral-storage": AMOUNT})
 RESOURCES = record(requests=AMOUNTS, limits=AMOUNTS)
+REQUIREMENTS = array(record(key=TEXT, operator=TEXT, values=array(TEXT)))
+SELECTOR = record(matchLabels=mapping(TEXT), matchExpressions=REQUIREMENTS)
+CIDR = pattern("[0-9a-fA-F.:]+/[0-9]{1,3}")
+PEERS = array(
+    record(podSelector=SELECTOR, namespaceSelector=SELECTOR, ipBlock=section({"except": array(CIDR)}, cidr=CIDR))
+)
+EXTRAS = {
+    "extraEnv": array(section({"value": TEXT, "valueFrom": ANY_OBJECT}, name=TEXT)),
+    "extraEnvFrom": array(record(prefix=TEXT, secretRef=ANY_OBJECT, configMapRef=ANY_OBJECT)),
+    "extraVolumes": array(ANY_OBJECT | {"required": ["name"]}),
+    "extraVolumeMounts": array(ANY_OBJECT | {"required": ["name", "mountPath"]}),
+}
 
 
 def scheduling() -> dict[str, Schema]:
     """Return the values that are passed on to the pod specification."""
-    requirements = array(record(key=TEXT, operator=TEXT, values=array(TEXT)))
-    selector = record(matchLabels=mapping(TEXT), matchExpressions=requirements)
-    node = record(matchExpressions=requirements, matchFields=requirements)
+    node = record(matchExpressions=REQUIREMENTS, matchFields=REQUIREMENTS)
     pod = record(
-        labelSelector=selector, namespaceSelector=selector, namespaces=array(TEXT), topologyKey=TEXT,
+        labelSelector=SELECTOR, namespaceSelector=SELECTOR, namespaces=array(TEXT), topologyKey=TEXT,
         matchLabelKeys=array(TEXT), mismatchLabelKeys=array(TEXT),
     )  # fmt: skip
     pods = record(
@@ -79,10 +97,11 @@ def scheduling() -> dict[str, Schema]:
         preferredDuringSchedulingIgnoredDuringExecution=array(record(weight=integer(1, 100), preference=node)),
     )
     constraint = record(
-        maxSkew=integer(1), minDomains=integer(1), topologyKey=TEXT, whenUnsatisfiable=TEXT, labelSelector=selector,
+        maxSkew=integer(1), minDomains=integer(1), topologyKey=TEXT, whenUnsatisfiable=TEXT, labelSelector=SELECTOR,
         matchLabelKeys=array(TEXT), nodeAffinityPolicy=TEXT, nodeTaintsPolicy=TEXT,
     )  # fmt: skip
     user = {"type": ["integer", "null"], "minimum": 1}
+    optional = user | {"type": ["integer", "null", "string"], "maxLength": 0}
     return {
         "spread": choice("preferred", "required"),
         "nodeSelector": mapping(TEXT),
@@ -92,7 +111,9 @@ def scheduling() -> dict[str, Schema]:
         "priorityClassName": OPTIONAL_NAME,
         "podLabels": mapping(TEXT),
         "podAnnotations": mapping(TEXT),
-        "podSecurityContext": record(runAsUser=user, runAsGroup=user, fsGroup=user, supplementalGroups=array(user)),
+        "podSecurityContext": record(
+            runAsUser=optional, runAsGroup=optional, fsGroup=optional, supplementalGroups=array(user)
+        ),
     }
 
 
@@ -113,18 +134,21 @@ def jobs() -> dict[str, Schema]:
     )  # fmt: skip
     content = record(
         defaults=mapping(SCALAR),
-        topics=mapping(record(partitions=integer(1), replication_factor=integer(1), configs=mapping(SCALAR))),
-        users=mapping(record(password_file=TEXT)),
+        topics=named(partitions=integer(-1), replication_factor=integer(-1), configs=mapping(SCALAR)),
+        users=named(password_file=TEXT, password_env=TEXT),
         acls=array(acl),
         quotas=mapping(mapping(SCALAR)),
     )
+    job = EXTRAS | dict.fromkeys(("labels", "annotations", "podLabels", "podAnnotations"), mapping(TEXT))
     return {
         "backup": section(
+            job | {"activeDeadlineSeconds": integer(0), "startingDeadlineSeconds": integer(0), "restoreArgs": names},
             enabled=BOOLEAN, schedule=TEXT, location=TEXT, keep=integer(0), keepFor=TEXT, existingSecret=OPTIONAL_NAME,
             existingClaim=OPTIONAL_NAME, serviceAccountName=OPTIONAL_NAME, resources=RESOURCES,
             env=mapping({"type": ["string", "boolean"]}),
         ),
         "apply": section(
+            job | {"pruneUnmanaged": BOOLEAN, "raiseFeatureLevel": BOOLEAN},
             content=content, file=TEXT, prune=array(choice(*content["properties"])), secrets=array(NAME),
             resources=RESOURCES,
         ),
@@ -134,6 +158,11 @@ def jobs() -> dict[str, Schema]:
 def values_schema() -> str:
     port = integer(1, 65_535)
     schema = section(
+        EXTRAS | {
+            "rackNodeLabel": pattern("[-A-Za-z0-9_./]*"),
+            "dnsCacheSeconds": integer(0, 3600),
+            "networkPolicy": record(enabled=BOOLEAN, clients=PEERS, externalClients=PEERS),
+        },
         replicas=integer(1, MAX_BROKERS),
         voters=choice(0, 1, 3, 5),
         image=section(
@@ -146,6 +175,7 @@ def values_schema() -> str:
         kafka=section(enabled=BOOLEAN),
         tls=section(existingSecret=OPTIONAL_NAME),
         external=section(
+            {"loadBalancerSourceRanges": array(CIDR)},
             enabled=BOOLEAN, type=choice("LoadBalancer", "NodePort", "ClusterIP"),
             host=pattern(r"([-a-z0-9.]|\{ordinal\})*"), port=port, kafkaPort=port, existingSecret=OPTIONAL_NAME,
             annotations=mapping(TEXT),

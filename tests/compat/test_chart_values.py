@@ -5,7 +5,9 @@ from __future__ import annotations
 import copy
 import json
 import math
+import shutil
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -74,6 +76,7 @@ ALTERNATIVES: dict[str, Any] = {
     "disruptionBudget": {"enabled": False},
 }
 """The values that conflict with those in `CHANGED`, or hide their effect."""
+TYPE_OF_KEYWORD = {"items": "array", "maxLength": "string"}
 
 
 def chart(version: Version) -> str:
@@ -94,6 +97,8 @@ def restrictions(old: Any, new: Any, path: str = "") -> Iterator[str]:
         found = new.get("properties", {}).get(name, new.get("additionalProperties", True))
         yield from restrictions(rules, found, f"{path}.{name}")
     for keyword, rule in new.items():
+        if keyword in TYPE_OF_KEYWORD and "type" in old and TYPE_OF_KEYWORD[keyword] not in old["type"]:
+            continue  # it restricts only a type that was refused before
         if keyword in ("items", "additionalProperties"):
             yield from restrictions(old.get(keyword, True), rule, f"{path}.*")
         elif keyword not in ("properties", "$comment") and not is_as_wide(keyword, old.get(keyword), rule):
@@ -106,6 +111,8 @@ def is_as_wide(keyword: str, old: Any, new: Any) -> bool:
     if keyword in ("type", "enum") and old is not None:
         old, new = ([rule] if isinstance(rule, str) else rule for rule in (old, new))
         return set(old) <= set(new)
+    if keyword == "pattern" and new.startswith(f"{old}|"):
+        return True
     if keyword == "minimum":
         return new <= (-math.inf if old is None else old)
     if keyword == "maximum":
@@ -151,7 +158,7 @@ def contains(new: Any, old: Any) -> bool:
 def test_released_values_render_the_same_objects(release: Version, values: dict[str, Any]) -> None:
     old = render({"image": {"tag": CURRENT.name}} | values, chart=chart(release))
     new = render(values)
-    assert new.keys() == old.keys()
+    assert new.keys() == old.keys() | ({"CronJob/queue-restore"} if "backup" in values else set())
     for name, found in old.items():
         if found["kind"] == "PrometheusRule":  # the alerts follow the code, not the values
             del found["spec"]
@@ -184,3 +191,10 @@ def test_the_current_image_reads_the_settings_of_the_released_chart(release: Ver
     pod = read_pod(env | {"POD_NAME": "queue-4"})
     assert pod.release.host_of(4) == "queue-4.queue-headless.data.svc.example.test" and pod.is_voter
     assert user_settings(pod) == {"log.retention_ms": 1000, "limits.max_transaction_timeout_ms": 3_600_000}
+
+
+@pytest.mark.privileged
+def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(release: Version, tmp_path: Path) -> None:
+    reusing = shutil.copytree(chart(CURRENT), tmp_path / "flyq")
+    shutil.copy(f"{chart(release)}/values.yaml", reusing)
+    assert render(CHANGED, chart=str(reusing)) == render(CHANGED)

@@ -6,7 +6,9 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import click
@@ -31,6 +33,7 @@ EVERYTHING = {
     "backup": {"enabled": True, "location": "s3://bucket/flyq", "keep": 14, "keepFor": "30d", "existingSecret": "s3"},
     "apply": {"content": {"users": {"shop": {}}, "acls": []}, "prune": ["users"], "secrets": ["shop"]},
     "spread": "required",
+    "networkPolicy": {"enabled": True, "clients": [{"podSelector": {"matchLabels": {"app": "shop"}}}]},
     "podSecurityContext": {"runAsUser": None},
 }
 
@@ -47,7 +50,10 @@ def template(values: dict[str, Any], release: str = "flyq", chart: str = CHART) 
 
 def render(values: dict[str, Any], release: str = "flyq", chart: str = CHART) -> dict[str, Any]:
     """Return the objects by `Kind/name`."""
-    rendered = template(values, release, chart)
+    return objects_in(template(values, release, chart))
+
+
+def objects_in(rendered: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     assert rendered.returncode == 0, rendered.stderr
     converted = run("kubectl", "annotate", "--local", "--filename=-", "--output=json", "none-", text=rendered.stdout)
     assert converted.returncode == 0, converted.stderr
@@ -57,6 +63,11 @@ def render(values: dict[str, Any], release: str = "flyq", chart: str = CHART) ->
 
 def pod_of(objects: dict[str, Any]) -> dict[str, Any]:
     return objects["StatefulSet/flyq"]["spec"]["template"]
+
+
+def jobs_of(objects: dict[str, Any]) -> dict[str, Any]:
+    scheduled = {task: objects[f"CronJob/flyq-{task}"]["spec"]["jobTemplate"] for task in ("backup", "restore")}
+    return scheduled | {"apply": objects["Job/flyq-apply"]}
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["default", "everything"])
@@ -94,8 +105,9 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
 
 
 def test_the_jobs_run_valid_commands() -> None:
-    objects = render(EVERYTHING)
-    for spec in (objects["Job/flyq-apply"]["spec"], objects["CronJob/flyq-backup"]["spec"]["jobTemplate"]["spec"]):
+    objects = render(EVERYTHING | {"apply": EVERYTHING["apply"] | {"pruneUnmanaged": True, "raiseFeatureLevel": True}})
+    assert {"--prune-unmanaged", "--raise-feature-level"} <= set(re.findall("--[a-z-]+", json.dumps(objects)))
+    for spec in (found["spec"] for found in jobs_of(objects).values()):
         arguments = spec["template"]["spec"]["containers"][0]["args"]
         assert arguments[:2] == ["kubernetes", "job"], shlex.join(arguments)
         command, rest = admin, list(job.make_context("job", arguments[2:]).params["arguments"])
@@ -150,6 +162,11 @@ def test_unusual_release_names_give_valid_and_distinct_names() -> None:
         ({"config": {"broker": {"id": 7}}}, "id"),
         ({"tolerations": [{"efect": "NoSchedule"}]}, "efect"),
         ({"apply": {"content": {"topics": {"t": {"partition": 1}}}}}, "partition"),
+        ({"apply": {"content": {"topics": [{"partitions": 1}]}}}, "name"),
+        ({"apply": {"content": {"topics": [{"name": "t"}, {"name": "t"}]}}}, "lists t twice"),
+        ({"apply": {"pruneUnmanaged": True}}, "needs apply.prune"),
+        ({"networkPolicy": {"clients": [{"podSelector": {"app": "shop"}}]}}, "app"),
+        ({"external": EVERYTHING["external"] | {"loadBalancerSourceRanges": ["10.0.0.0/8"]}}, "type=LoadBalancer"),
         ({"replicas": 2}, "replicas=2 does not fit 3 voter(s)"),
         ({"replicas": 3, "voters": 1}, "replicas=3 does not fit 1 voter(s)"),
         ({"external": {"enabled": True, "host": "one.example.test"}}, "its own name"),
@@ -168,3 +185,99 @@ def test_the_notes_tell_how_to_connect() -> None:
     assert notes.returncode == 0, notes.stderr
     assert "bootstrap.servers=flyq.default.svc.cluster.local:9092" in notes.stdout
     assert "flyq-external-3: nodes.example.test:31103, for Kafka clients nodes.example.test:31203" in notes.stdout
+
+
+@pytest.mark.parametrize("helm", ["helm@3", "helm"])
+@pytest.mark.parametrize("place", ["alone", "subchart"])
+def test_no_value_depends_on_a_null(helm: str, place: str, tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "charts/flyq")
+    parent = {"apiVersion": "v2", "name": "p", "version": "1.0.0", "dependencies": [{"name": "flyq", "version": "*"}]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+
+    def attempt(content: dict[str, Any], **values: Any) -> subprocess.CompletedProcess[str]:
+        values["apply"] = {"content": content, "prune": [*content]}
+        if place == "alone":
+            return run(helm, "template", "flyq", CHART, "--values=-", text=json.dumps(values))
+        (tmp_path / "values.yaml").write_text(json.dumps({"flyq": values}))
+        return run(helm, "template", "flyq", str(tmp_path))
+
+    for section in ("topics", "users"):
+        for entries in ({"orders": {}, "audit": None}, {"audit": None}):
+            refused = attempt({section: entries})
+            assert refused.returncode and re.search("audit|must be a list", refused.stderr), refused.stderr
+    assert "retention.ms" in attempt({"topics": [{"name": "audit", "configs": {"retention.ms": None}}]}).stderr
+
+    content = {"topics": [{"name": "audit"}, {"name": "orders", "replication_factor": -1}], "users": []}
+    removed = {"podSecurityContext": {"runAsUser": ""}, "resources": {"limits": {"memory": ""}}}
+    objects = objects_in(attempt(content, **EVERYTHING | removed))
+    assert json.loads(objects["ConfigMap/flyq-apply"]["data"]["cluster"]) == {
+        "topics": {"audit": {}, "orders": {"replication_factor": -1}},
+        "users": {"flyq-metrics": {}},
+    }
+    spec = pod_of(objects)["spec"]
+    assert "runAsUser" not in spec["securityContext"] and not spec["containers"][0]["resources"]["limits"]
+
+
+def extras(name: str) -> dict[str, Any]:
+    return {
+        "podLabels": {name: "x", "app.kubernetes.io/component": "broker"},
+        "podAnnotations": {name: "x", "last": name},
+        "extraEnv": [{"name": name, "value": "a: {{ b }}\n"}],
+        "extraEnvFrom": [{"configMapRef": {"name": name}}],
+        "extraVolumes": [{"name": name, "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": name, "mountPath": f"/{name}"}],
+    }
+
+
+def test_each_pod_gets_the_shared_extras_and_its_own() -> None:
+    metadata = {"labels": {"team": "a"}, "annotations": {"owner": "b"}}
+    sections = {name: EVERYTHING[name] | extras(f"x-{name}") | metadata for name in ("apply", "backup")}
+    objects = render(extras("x-all") | sections)
+    pods = {task: found["spec"]["template"] for task, found in jobs_of(objects).items()} | {"broker": pod_of(objects)}
+    for component, own in {"broker": "x-all", "apply": "x-apply", "backup": "x-backup", "restore": "x-backup"}.items():
+        labels, annotations = (pods[component]["metadata"][key] for key in ("labels", "annotations"))
+        spec = pods[component]["spec"]
+        env, *others = (spec["containers"][0][key] for key in ("env", "envFrom", "volumeMounts"))
+        for field in (labels, annotations, spec["volumes"], env, *others):
+            assert set(re.findall(r'"(x-\w+)"', json.dumps(field))) == {"x-all", own}
+        assert (labels["app.kubernetes.io/component"], annotations["last"]) == (component, own)
+        assert env[-1:] == extras(own)["extraEnv"]
+    for found in (*jobs_of(objects).values(), objects["CronJob/flyq-backup"]):
+        assert all(wanted.items() <= found["metadata"][key].items() for key, wanted in metadata.items())
+
+
+def test_a_missing_backup_is_an_alert_only_if_backups_are_scheduled() -> None:
+    scheduled, unscheduled = (
+        set(re.findall(r"alert: (\w+)", template(EVERYTHING | values).stdout)) for values in ({}, {"backup": {}})
+    )
+    assert scheduled - unscheduled == {"FlyqBackupMissing"}
+
+
+def test_a_restore_has_no_deadline_and_no_schedule() -> None:
+    values = {"activeDeadlineSeconds": 2_000_000, "startingDeadlineSeconds": 600, "restoreArgs": ["--replace"]}
+    objects = render({"backup": EVERYTHING["backup"] | values})
+    backup, restore = (objects[f"CronJob/flyq-{task}"]["spec"] for task in ("backup", "restore"))
+    assert backup["jobTemplate"]["spec"]["activeDeadlineSeconds"] == 2_000_000
+    assert backup["startingDeadlineSeconds"] == 600 and "suspend" not in backup
+    assert restore["suspend"] and "Deadline" not in json.dumps(restore)
+    assert restore["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "--replace"
+
+
+def test_the_network_policy_covers_every_port_and_admits_the_jobs() -> None:
+    external = {"enabled": True, "host": "b{ordinal}.test", "loadBalancerSourceRanges": ["203.0.113.0/24"]}
+    objects = render(EVERYTHING | {"external": external})
+    assert objects["Service/flyq-external-3"]["spec"]["loadBalancerSourceRanges"] == ["203.0.113.0/24"]
+
+    def open_ports(labels: dict[str, str]) -> set[int]:
+        return {
+            port["port"]
+            for rule in objects["NetworkPolicy/flyq"]["spec"]["ingress"]
+            if "from" not in rule
+            or any(p["podSelector"]["matchLabels"].items() <= labels.items() for p in rule["from"])
+            for port in rule["ports"]
+        }
+
+    assert open_ports(pod_of(objects)["metadata"]["labels"]) == {getattr(Ports(), n) for n in Ports.__struct_fields__}
+    for labels in ({"app": "shop"}, *(j["spec"]["template"]["metadata"]["labels"] for j in jobs_of(objects).values())):
+        assert open_ports(labels) == {7171, 9092, 7181, 9094}
+    assert open_ports({}) == {7181, 9094}

@@ -5,6 +5,7 @@ docs/operations/kubernetes.md lists which parts of the cluster are real.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import shlex
@@ -20,12 +21,23 @@ from tests.support.docker_image import IMAGE
 from tests.support.kubernetes.api import Object
 from tests.support.kubernetes.clients import Access
 from tests.support.kubernetes.cluster import WAIT_SECONDS, Kubernetes, Namespace, kubernetes
+from tests.support.kubernetes.nodes import ZONE_LABEL, ZONES
+from tests.support.kubernetes.pod import Pod
 from tests.support.kubernetes.workload import Workload
 from tests.support.raft_pki import now
 
 pytestmark = pytest.mark.privileged
 
 CHART = ROOT / "deploy" / "helm" / "flyq"
+SHOP = {
+    "users": {"shop": {"password_file": "/secrets/shop/password"}},
+    "acls": [
+        {"principal": "User:shop", "operations": ["read", "write"], "topics": ["orders"]},
+        {"principal": "User:shop", "operations": ["read"], "groups": ["native", "kafka", "reader"]},
+        {"principal": "User:shop", "operations": ["describe"], "cluster": True},
+    ],
+}
+BACKUP = {"enabled": True, "schedule": "0 0 29 2 *", "location": "/backup/flyq", "existingClaim": "backups"}
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +51,7 @@ class Release:
 
     def __init__(self, namespace: Namespace) -> None:
         self.namespace = namespace
-        self.values: Object = {"image": {"repository": IMAGE, "tag": "latest"}}
+        self.values: Object = {"image": {"repository": IMAGE, "tag": "latest"}, "dnsCacheSeconds": 5}
 
     def helm(self, command: str, **values: object) -> str:
         """Install or upgrade, wait until the pods are as requested, and return Helm's output."""
@@ -65,6 +77,11 @@ class Release:
     def admin(self, *arguments: str) -> Object:
         """Run `flyq admin` in the first pod."""
         return json.loads(self.namespace.execute("flyq-0", "flyq", "admin", *arguments, "--format=json"))
+
+    def brokers(self) -> dict[int, Pod]:
+        """Return the current pod of each broker."""
+        pods = [pod for pod in self.namespace.pods() if pod.inputs.spec.subdomain and not pod.deleted.is_set()]
+        return {int(pod.inputs.name.removeprefix("flyq-")) + 1: pod for pod in pods}
 
     def replica_counts(self) -> dict[int, int]:
         return {broker["broker"]: broker["replicas"] for broker in self.admin("brokers", "list")["brokers"]}
@@ -98,6 +115,10 @@ def replace_every_pod(release: Release, load: Workload) -> None:
     assert [pod.inputs.name for pod in new] == ["flyq-2", "flyq-1", "flyq-0"]
     assert len({pod.inputs.spec.node_name for pod in new}) == 3
     assert not {pod.inputs.address for pod in old} & {pod.inputs.address for pod in new}
+    assert_one_at_a_time(old, load, since)
+
+
+def assert_one_at_a_time(old: list[Pod], load: Workload, since: int) -> None:
     # A broker counts from its deletion until its successor is in sync. On a busy machine, any broker can also be fenced
     # for a moment at other times, which the chart cannot prevent.
     deleted_at = {int(pod.inputs.name.removeprefix("flyq-")) + 1: pod.deleted_at for pod in old}
@@ -171,36 +192,47 @@ def create_tls_secret(namespace: Namespace, name: str) -> bytes:
     return authority.certificate
 
 
-def back_up(cluster: Kubernetes, namespace: Namespace) -> dict[str, int]:
-    """Start a Job from the CronJob, verify the backup on its volume, and return the size of each topic in it."""
+def namespace_for_jobs(cluster: Kubernetes, name: str) -> Namespace:
+    """Create a namespace with the Secret and the claim that `SHOP` and `BACKUP` need."""
+    namespace = cluster.namespace(name)
+    namespace.kubectl("create", "secret", "generic", "shop", "--from-literal=password=password-of-the-shop")
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    cluster.control.api.create(f"namespaces/{name}/persistentvolumeclaims", "backups", spec=claim)
+    return namespace
 
+
+def run_job(namespace: Namespace, cron_job: str) -> None:
     def outcomes() -> set[str]:
         [job] = namespace.objects("jobs?fieldSelector=metadata.name=now", "/apis/batch/v1")
         return {condition["type"] for condition in job["status"].get("conditions", ())} & {"Complete", "Failed"}
 
-    namespace.kubectl("create", "job", "now", "--from=cronjob/flyq-backup")
-    assert namespace.until(outcomes, "the backup ends") == {"Complete"}, namespace.describe()
+    namespace.kubectl("create", "job", "now", f"--from=cronjob/{cron_job}")
+    assert namespace.until(outcomes, f"{cron_job} ends") == {"Complete"}, namespace.describe()
+    namespace.kubectl("delete", "job", "now")
+
+
+def back_up(cluster: Kubernetes, namespace: Namespace) -> dict[str, int]:
+    """Start a Job from the CronJob, verify the backup on its volume, and return the size of each topic in it."""
+    run_job(namespace, "flyq-backup")
     volume = cluster.control.directory / "claims" / namespace.get("persistentvolumeclaim/backups")["metadata"]["uid"]
     verify = (sys.executable, "-m", "flyq", "admin", "backup", "verify", volume / "flyq", "--format=json")
     report = json.loads(namespace.run(*verify, env=environment()))
     return {topic["name"]: topic["size_bytes"] for topic in report["topics"]}
 
 
+def grow_volumes(release: Release) -> None:
+    namespace, pods = release.namespace, release.brokers()
+    namespace.kubectl("patch", "pvc", "data-flyq-0", "-p", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
+    namespace.kubectl("delete", "statefulset", "flyq", "--cascade=orphan")
+    namespace.helm("upgrade", "flyq", CHART, "--reuse-values", "--set", "storage.size=50Gi")
+    release.settle()
+    assert release.brokers() == pods
+
+
 def test_one_broker_with_an_existing_certificate_and_the_jobs(cluster: Kubernetes) -> None:
-    namespace = cluster.namespace("one")
+    namespace = namespace_for_jobs(cluster, "one")
     release, authority = Release(namespace), create_tls_secret(namespace, "company")
-    namespace.kubectl("create", "secret", "generic", "shop", "--from-literal=password=password-of-the-shop")
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    cluster.control.api.create(f"namespaces/{namespace.name}/persistentvolumeclaims", "backups", spec=claim)
-    content = {
-        "topics": {"orders": {"partitions": 2, "configs": {"retention.ms": 604800000}}},
-        "users": {"shop": {"password_file": "/secrets/shop/password"}},
-        "acls": [
-            {"principal": "User:shop", "operations": ["read", "write"], "topics": ["orders"]},
-            {"principal": "User:shop", "operations": ["read"], "groups": ["native", "kafka", "reader"]},
-            {"principal": "User:shop", "operations": ["describe"], "cluster": True},
-        ],
-    }
+    content = SHOP | {"topics": {"orders": {"partitions": 2, "configs": {"retention.ms": 604800000}}}}
     host = f"flyq-external-0.{namespace.name}.svc.cluster.local"
     notes = release.helm(
         "install",
@@ -209,14 +241,102 @@ def test_one_broker_with_an_existing_certificate_and_the_jobs(cluster: Kubernete
         # Without kube-proxy, a Service's ports must be those of its pods.
         external={"enabled": True, "type": "ClusterIP", "host": host, "port": 7181, "kafkaPort": 9094},
         apply={"content": content, "secrets": ["shop"]},
-        backup={"enabled": True, "schedule": "0 0 29 2 *", "location": "/backup/flyq", "existingClaim": "backups"},
+        backup=BACKUP,
     )
     access = release.follow(notes).as_user("shop", "password-of-the-shop")
     assert (namespace.directory / access.authority).read_bytes() == authority
     address, kafka = re.search(r"flyq-external-0: (\S+), for Kafka clients (\S+)", notes).groups()
     external = access._replace(address=address, kafka=access.kafka | {"bootstrap.servers": kafka})
     with Workload(namespace, external, "orders") as load:
+        grow_volumes(release)
         load.progresses()
         load.verify()
     assert back_up(cluster, namespace)["orders"] > 0
+    release.uninstall()
+
+
+def drain_command(*pods: Pod) -> list[str]:
+    nodes, namespace = (pod.inputs.spec.node_name for pod in pods), pods[0].inputs.namespace
+    return ["kubectl", "drain", *nodes, "--delete-emptydir-data", f"--pod-selector=test={namespace}"]
+
+
+def lose_a_zone(release: Release, load: Workload) -> None:
+    namespace, pods = release.namespace, release.brokers()
+    racks = {broker["broker"]: broker["rack"] for broker in release.admin("brokers", "list")["brokers"]}
+    assert racks == {broker: ZONES[pod.inputs.spec.node_name] for broker, pod in pods.items()}
+    lost = [broker for broker in racks if racks[broker] == racks[1]]
+    assert len(lost) == 2, racks
+    with contextlib.ExitStack() as outage:
+        for broker in lost:
+            outage.enter_context(pods[broker].node_down())
+        load.progresses(down=lost)
+        partitions = json.loads(
+            namespace.execute("flyq-1", "flyq", "admin", "partitions", "list", "orders", "--format=json")
+        )
+        assert [len({*state["replicas"]} - {*lost}) for state in partitions["partitions"]] == [2] * 12
+        namespace.until(
+            lambda: not namespace.get("poddisruptionbudget/flyq")["status"]["disruptionsAllowed"],
+            "the budget allows no disruption",
+        )
+        refused = namespace.attempt(*drain_command(pods[2]), "--timeout=4s")
+        assert refused.returncode and not pods[2].deleted.is_set(), refused.stdout
+    release.settle()
+
+
+def drain_two_voters(release: Release, load: Workload) -> None:
+    old, since = release.brokers(), len(load.states) - 1
+    release.namespace.run(*drain_command(old[2], old[3]))
+    release.namespace.until(lambda: sum(pod.ready for pod in release.brokers().values()) == 6, "the pods are back")
+    load.progresses()
+    drained = {old[broker].inputs.spec.node_name for broker in (2, 3)}
+    assert not drained & {pod.inputs.spec.node_name for pod in release.brokers().values()}
+    assert_one_at_a_time([*old.values()], load, since)
+    release.namespace.kubectl("uncordon", *drained)
+
+
+def without_trial(notes: str) -> str:
+    """Remove the commands that write a record."""
+    return re.sub(r".* exec .*", "", notes)
+
+
+def recover_from_total_loss(cluster: Kubernetes, release: Release, load: Workload) -> None:
+    def state() -> tuple[Object, dict[tuple[str, int], int]]:
+        groups = release.admin("groups", "describe", "native", "kafka")["groups"]
+        offsets = {(item["group"], row["partition"]): row["committed"] for item in groups for row in item["offsets"]}
+        return release.admin("export"), {key: offset for key, offset in offsets.items() if offset}
+
+    namespace = release.namespace
+    namespace.execute("flyq-0", "flyq", "admin", "configs", "alter", "--cluster", "-c", "retention.ms=365d", "--yes")
+    (settings, offsets), (cluster_id, _) = state(), release.identity()
+    assert settings["defaults"] and offsets
+    sizes = back_up(cluster, namespace)
+    release.uninstall()
+    namespace.kubectl("delete", "pvc,secret", "-lflyq/cluster=flyq")
+
+    release.follow(without_trial(release.helm("install")))
+    run_job(namespace, "flyq-restore")
+    release.helm("upgrade")
+    assert release.identity()[0] != cluster_id and state() == (settings, offsets)
+    load.verify_topic()
+    assert back_up(cluster, namespace) == sizes
+
+
+def test_six_brokers_survive_a_lost_zone_a_drain_and_a_total_loss(cluster: Kubernetes) -> None:
+    release = Release(namespace_for_jobs(cluster, "six"))
+    # Volumes are bound in any order here, so only a separate step makes the scheduler place the voters first.
+    release.helm("install", rackNodeLabel=ZONE_LABEL, networkPolicy={"enabled": True}, podLabels={"test": "six"})
+    content = SHOP | {"topics": [{"name": "orders", "partitions": 12}]}
+    notes = release.helm(
+        "upgrade",
+        replicas=6,
+        apply={"content": content, "secrets": ["shop"], "prune": ["topics"]},
+        backup=BACKUP | {"activeDeadlineSeconds": 3600},
+    )
+    access = release.follow(without_trial(notes)).as_user("shop", "password-of-the-shop")
+    with Workload(release.namespace, access, "orders") as load:
+        for step in (lose_a_zone, drain_two_voters):
+            load.progresses()
+            step(release, load)
+        load.verify()
+        recover_from_total_loss(cluster, release, load)
     release.uninstall()

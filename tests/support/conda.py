@@ -15,13 +15,14 @@ import pytest
 PACKAGES = {
     "etcd": "etcd=3.4.16",
     "helm": "kubernetes-helm=4.2.0",
+    "helm@3": "kubernetes-helm=3.19.0",
     "kube-apiserver": "kubernetes-server=1.34.3",
     "kube-controller-manager": "kubernetes-server=1.34.3",
     "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
     "weed": "seaweedfs=4.18",
 }
-"""The pinned package that provides each program."""
+"""The pinned package that provides each program. `@` marks another version of a program."""
 CACHE = Path(os.environ.get("FLYQ_TEST_PROGRAMS") or Path(sys.prefix, "conda-programs"))
 """By default inside the virtual environment, so that `make clean` removes it."""
 _PAUSES = (0, 5, 20)
@@ -47,7 +48,7 @@ def program(name: str) -> Path:
         if not complete.exists():
             _install(package, prefix)
             complete.touch()
-    return prefix / "bin" / name
+    return prefix / "bin" / name.partition("@")[0]
 
 
 def _install(package: str, prefix: Path) -> None:

@@ -15,7 +15,7 @@ image:
   # Names of Secrets with registry credentials.
   pullSecrets: []
 
-# A broker uses about one core.
+# A broker uses about one core. Here and for the Jobs, "" removes a default.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 2Gi}
@@ -27,6 +27,10 @@ storage:
 
 # Broker settings by section, as in flyq.toml. For example: {kafka: {num_partitions: 6}, log: {retention_ms: 3d}}
 config: {}
+
+# The node label that gives each broker its rack, such as topology.kubernetes.io/zone. Setting it adds a ClusterRole to
+# read nodes. Empty means the zone label that pods have from Kubernetes 1.35 on. config.broker.rack overrides both.
+rackNodeLabel: ""
 
 kafka:
   enabled: true
@@ -50,6 +54,16 @@ external:
   existingSecret: ""
   # For the Services. {ordinal} is replaced in the values.
   annotations: {}
+  # The client networks that a LoadBalancer admits, such as 203.0.113.0/24. Empty means all.
+  loadBalancerSourceRanges: []
+
+# Admits only brokers to the replication and Raft ports. Outgoing traffic is not restricted.
+networkPolicy:
+  enabled: false
+  # Who may use the client and Kafka ports besides this release's pods, as in a NetworkPolicy's `from`. Empty means all.
+  clients: []
+  # The same for the external listener.
+  externalClients: []
 
 # These create objects of the Prometheus Operator, which must be installed.
 metrics:
@@ -61,15 +75,21 @@ metrics:
   # The labels by which your Prometheus selects these objects.
   labels: {}
 
-# A CronJob that runs `flyq admin backup create`.
+# A CronJob that runs `flyq admin backup create`, and a suspended one from which a restore can be started.
 backup:
   enabled: false
   schedule: "0 3 * * *"
   # An s3://, gs:// or az:// URL, or a directory under /backup if existingClaim is set.
   location: ""
-  # --keep and --keep-for, such as 14 and 30d. With neither, the command's default applies.
+  # --keep and --keep-for, such as 14 and 30d. With neither, the retention stored in the location applies.
   keep: 0
   keepFor: ""
+  # A backup that runs longer fails, so that it cannot block the next ones. 0 means no limit.
+  activeDeadlineSeconds: 0
+  # A backup that cannot start within this time of its schedule is skipped. 0 means no limit.
+  startingDeadlineSeconds: 0
+  # Further arguments of `flyq admin backup restore`, such as --backup=ID.
+  restoreArgs: []
   # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   existingSecret: ""
   # A PersistentVolumeClaim to mount at /backup.
@@ -83,12 +103,16 @@ backup:
 
 # A Job that runs `flyq admin apply` after every install and upgrade, if `content` or `file` is set.
 apply:
-  # The file's sections as YAML: defaults, topics, users, acls and quotas.
+  # The file's sections as YAML: defaults, topics, users, acls and quotas. Helm can drop a key that has no value, so
+  # write topics and users as lists if you prune them: topics: [{name: audit}, {name: orders, partitions: 6}]
   content: {}
   # Alternatively, the text of a file: --set-file apply.file=cluster.toml
   file: ""
-  # The sections whose unlisted entries are deleted.
+  # The sections whose unlisted entries are deleted, if an earlier run listed them.
   prune: []
+  # --prune-unmanaged and --raise-feature-level; see docs/operations/apply.md.
+  pruneUnmanaged: false
+  raiseFeatureLevel: false
   # Secrets with passwords. Each is mounted at /secrets/NAME, for use in password_file.
   secrets: []
   resources:
@@ -103,9 +127,18 @@ tolerations: []
 affinity: {}
 topologySpreadConstraints: []
 priorityClassName: ""
+
+# These apply to the brokers and the Jobs. The same keys under `backup` or `apply` add to them for those Jobs only, and
+# `labels` and `annotations` there apply to the Job and CronJob objects.
 podLabels: {}
 podAnnotations: {}
-# Set runAsUser, runAsGroup and fsGroup to null where the platform assigns them.
+# As in a pod's env, envFrom, volumes and volumeMounts.
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# Set runAsUser, runAsGroup and fsGroup to "" where the platform assigns them.
 podSecurityContext:
   runAsUser: 10001
   runAsGroup: 10001
@@ -115,8 +148,11 @@ disruptionBudget:
   enabled: true
 
 # A broker normally stops within seconds. This limits how long it first waits for a scale-down to move its replicas,
-# or for other replicas to catch up during an update.
+# or for other replicas to catch up during an update or a drain.
 terminationGracePeriodSeconds: 1800
+
+# How long DNS servers and clients may cache a pod's address. A restarted broker is not ready before this has passed.
+dnsCacheSeconds: 30
 
 clusterDomain: cluster.local
 # The name of the StatefulSet and the prefix of all other names. Empty means a name derived from the release's.

@@ -56,7 +56,8 @@ class ControlPlane:
         while not self.api.is_ready():
             self._pause(deadline)
         common = (f"--kubeconfig={self._kubeconfig}", "--leader-elect=false", "--secure-port=0")
-        self._start("kube-scheduler", *common)
+        # By default, a pod waits five minutes if the scheduler has missed the event that made it schedulable.
+        self._start("kube-scheduler", *common, "--pod-max-in-unschedulable-pods-duration=1s")
         self._start(
             "kube-controller-manager",
             *common,

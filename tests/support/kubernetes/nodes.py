@@ -23,7 +23,9 @@ from tests.support.kubernetes.pod import Pod
 from tests.support.kubernetes.pod_inputs import PodInputs
 from tests.support.kubernetes.volumes import Provisioner
 
-NODES = 4
+NODES = 6
+ZONE_LABEL = "topology.kubernetes.io/zone"
+ZONES = {f"node-{number}": f"zone-{number % 3}" for number in range(NODES)}
 
 
 class Nodes:
@@ -37,9 +39,8 @@ class Nodes:
         self._addresses = (str(ipaddress.ip_address(GATEWAY) + number) for number in itertools.count(1))
 
     def start(self) -> None:
-        for number in range(NODES):
-            name = f"node-{number}"
-            labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": f"zone-{number % 3}"}
+        for name, zone in ZONES.items():
+            labels = {"kubernetes.io/hostname": name, ZONE_LABEL: zone}
             status = {
                 "capacity": {"cpu": "8", "memory": "32Gi", "pods": "110"},
                 "conditions": [{"type": "Ready", "status": "True"}],

@@ -6,7 +6,7 @@ import contextlib
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -65,6 +65,7 @@ class Pod:
         self.ready = False
         self.deleted = threading.Event()
         self.deleted_at = math.inf
+        self._node_down = False
         self._grace_seconds = inputs.spec.termination_grace_period_seconds
         self._engine, self._spawn, self._directory = engine, spawn, directory / "pods" / inputs.uid
         self._volumes = PodVolumes(inputs, self._directory / "volumes", directory / "claims")
@@ -79,6 +80,16 @@ class Pod:
         if not self.deleted.is_set():
             self._grace_seconds, self.deleted_at = grace_seconds, time.monotonic()
             self.deleted.set()
+
+    @contextlib.contextmanager
+    def node_down(self) -> Iterator[None]:
+        """Kill the container, and restart it only after the block."""
+        self._node_down = True
+        try:
+            self._engine.kill(self.running.id)
+            yield
+        finally:
+            self._node_down = False
 
     def run(self) -> None:
         self._directory.mkdir(parents=True)
@@ -95,6 +106,9 @@ class Pod:
         policy, restarts = self.inputs.spec.restart_policy, 0
         main = spec in self.inputs.spec.containers
         while not self.deleted.is_set():
+            if self._node_down:
+                self.deleted.wait(_TICK_SECONDS)
+                continue
             try:
                 self._volumes.mount()
                 container = RunningContainer(self._engine, self.inputs, spec, self._volumes, self._directory)

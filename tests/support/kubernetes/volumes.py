@@ -26,7 +26,8 @@ class Provisioner:
     def __init__(self, api: Api, directory: Path) -> None:
         self._api, self._directory = api, directory
         metadata = {"name": "standard", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
-        api.create("/apis/storage.k8s.io/v1/storageclasses", "standard", metadata=metadata, provisioner=DRIVER)
+        fields = {"metadata": metadata, "provisioner": DRIVER, "allowVolumeExpansion": True}
+        api.create("/apis/storage.k8s.io/v1/storageclasses", "standard", **fields)
 
     def provision(self, claims: list[Object]) -> None:
         for claim in claims:

@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 from collections import defaultdict
+from collections.abc import Collection
 from typing import NamedTuple
 
 from tests.support.commands import environment
@@ -66,12 +67,14 @@ class Workload:
         self._update()
         return all(number in self.numbers[group][key] for group in GROUPS for key, number in wanted.items())
 
-    def progresses(self) -> None:
-        """Wait until both groups have received a new record of every key, and all replicas are in sync."""
+    def progresses(self, *, down: Collection[int] = ()) -> None:
+        """Wait until both groups have received a new record of every key, and all but `down` are in sync."""
         self._update()
         wanted = {key: len(self.numbers["acknowledged"][key]) + 1 for keys in clients.KEYS.values() for key in keys}
         self._namespace.until(lambda: self._groups_have(wanted), "both groups receive new records of every key")
-        self._namespace.until(lambda: self._update() and self.states and not self.states[-1].behind, "all are in sync")
+        self._namespace.until(
+            lambda: self._update() and self.states and self.states[-1].behind == {*down}, "all are in sync"
+        )
 
     def verify(self) -> None:
         """Stop producing, and check that the topic holds every record exactly once, in order.
@@ -86,6 +89,13 @@ class Workload:
         self._namespace.until(lambda: self._groups_have(last), "both groups receive the last records")
         for group in GROUPS:
             assert {key: [*dict.fromkeys(numbers)] for key, numbers in self.numbers[group].items()} == sent, group
+        self.verify_topic()
+
+    def verify_topic(self) -> None:
+        """Check that both clients read exactly the acknowledged records."""
+        sent = {key: sorted(numbers) for key, numbers in self.numbers["acknowledged"].items()}
+        for reader in ("native reader", "kafka reader"):
+            self.numbers[reader].clear()
         self.__exit__()
         self._process = self._start("read")
         self._namespace.until(lambda: self._process.poll() is not None, "the topic is read")

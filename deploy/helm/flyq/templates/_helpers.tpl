@@ -1,3 +1,5 @@
+{{/* A value that an earlier release lacks may be absent: `helm upgrade --reuse-values` adds no defaults. */}}
+
 {{/*
 The prefix of all names. It has at most 40 characters, so that suffixes fit, and is a valid Service name and a
 string in YAML. A name that has to be changed for that gets a hash, so that releases stay distinct.
@@ -61,6 +63,8 @@ app.kubernetes.io/component: broker
   "metricsToken" .Values.metrics.enabled
   "graceSeconds" (int .Values.terminationGracePeriodSeconds)
   "config" .Values.config
+  "dnsCacheSeconds" (ternary .Values.dnsCacheSeconds 30 (hasKey .Values "dnsCacheSeconds") | int)
+  "rackLabel" (.Values.rackNodeLabel | default "")
 -}}
 {{- with .Values.external }}{{ if .enabled -}}
 {{- $directory := ternary "/etc/flyq/external-tls" "" (ne .existingSecret "") -}}
@@ -76,7 +80,7 @@ securityContext:
   runAsNonRoot: true
   seccompProfile: {type: RuntimeDefault}
   fsGroupChangePolicy: OnRootMismatch
-  {{- range $key, $value := .Values.podSecurityContext }}{{ if not (kindIs "invalid" $value) }}
+  {{- range $key, $value := .Values.podSecurityContext }}{{ if $value }}
   {{ $key }}: {{ toJson $value }}
   {{- end }}{{ end }}
 {{- with .Values.image.pullSecrets }}
@@ -122,4 +126,40 @@ securityContext:
     # The Secret of a certificate from a public CA has no ca.crt.
     optional: {{ ne .Values.tls.existingSecret "" }}
 - {name: tmp, emptyDir: {}}
+{{- end }}
+
+{{/* Omits the amounts that are "". Null cannot remove a default in every version of Helm. */}}
+{{- define "flyq.resources" -}}
+{{- $resources := deepCopy . -}}
+{{- range $amounts := $resources }}{{ range $key, $value := $amounts }}{{ if eq (toString $value) "" -}}
+{{- $_ := unset $amounts $key -}}
+{{- end }}{{ end }}{{ end -}}
+{{- toJson $resources -}}
+{{- end }}
+
+{{/* The items of a list such as extraEnv. Takes its key, followed by the maps that may have it. */}}
+{{- define "flyq.extra" -}}
+{{- range $values := rest . }}{{ range get $values (first $) | default list }}
+- {{ toJson . }}
+{{- end }}{{ end -}}
+{{- end }}
+
+{{/* The labels and annotations of a Job or CronJob. Takes the root, the Job's values and the chart's annotations. */}}
+{{- define "flyq.jobMetadata" -}}
+{{- $job := index . 1 -}}
+labels: {{ merge (include "flyq.labels" (first .) | fromYaml) ($job.labels | default dict) | toJson }}
+{{- with merge (last .) ($job.annotations | default dict) }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* The labels and annotations of a Job's pod. Takes the root, the Job's values and the component's name. */}}
+{{- define "flyq.jobPodMetadata" -}}
+{{- $root := first . -}}
+{{- $job := index . 1 -}}
+{{- $own := set (include "flyq.commonLabels" $root | fromYaml) "app.kubernetes.io/component" (last .) -}}
+labels: {{ merge $own ($job.podLabels | default dict) $root.Values.podLabels | toJson }}
+{{- with merge dict ($job.podAnnotations | default dict) $root.Values.podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end }}

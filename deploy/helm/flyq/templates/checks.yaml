@@ -18,6 +18,9 @@
 {{- if not (or (contains "{ordinal}" .host) (and .host (or $nodePort (eq $replicas 1)))) -}}
 {{- fail "external.host must give each broker its own name, such as flyq-{ordinal}.example.com; with NodePort, one name or address is enough" -}}
 {{- end -}}
+{{- if and .loadBalancerSourceRanges (ne .type "LoadBalancer") -}}
+{{- fail "external.loadBalancerSourceRanges needs external.type=LoadBalancer; otherwise use networkPolicy.externalClients" -}}
+{{- end -}}
 {{- if and $.Values.kafka.enabled (lt (sub (max .port .kafkaPort) (min .port .kafkaPort)) (ternary $replicas 1 $nodePort)) -}}
 {{- fail "external.port and external.kafkaPort overlap; with NodePort, each needs one port per broker" -}}
 {{- end -}}
@@ -31,5 +34,6 @@
 
 {{- with .Values.apply -}}
 {{- if and .content .file }}{{ fail "set apply.content or apply.file, not both" }}{{ end -}}
+{{- if and .pruneUnmanaged (not .prune) }}{{ fail "apply.pruneUnmanaged needs apply.prune" }}{{ end -}}
 {{- end -}}
 {{- if and .Values.metrics.alerts (not .Values.metrics.enabled) }}{{ fail "metrics.alerts needs metrics.enabled" }}{{ end -}}

@@ -33,6 +33,12 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- toYaml $labels | nindent 4 }}
-spec: {{- .Files.Get "files/alerts.yml" | fromYaml | toYaml | nindent 2 }}
+{{- $alerts := .Files.Get "files/alerts.yml" | fromYaml }}
+{{- range $group := $alerts.groups }}{{ range .rules }}
+{{- if and (eq (get . "alert") "FlyqBackupMissing") (not $.Values.backup.enabled) }}
+{{- $_ := set $group "rules" (without $group.rules .) }}
+{{- end }}
+{{- end }}{{ end }}
+spec: {{- toYaml $alerts | nindent 2 }}
 {{- end }}
 {{- end }}

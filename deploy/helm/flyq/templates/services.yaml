@@ -47,6 +47,9 @@ metadata:
   {{- end }}
 spec:
   type: {{ $external.type }}
+  {{- with $external.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   # A broker can lead partitions before its pod is ready.
   publishNotReadyAddresses: true
   selector:

@@ -56,6 +56,14 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: POD_REVISION
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
+            - name: POD_NODE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            - name: POD_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- include "flyq.extra" (list "extraEnv" .Values) | indent 12 }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: probes, containerPort: 7170}
             - {name: client, containerPort: 7171}
@@ -84,7 +92,7 @@ spec:
             timeoutSeconds: 5
             # Longer than a controller election.
             failureThreshold: 5
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{ include "flyq.resources" .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/flyq}
             - {name: run, mountPath: /run/flyq}
@@ -92,12 +100,14 @@ spec:
             {{- range $volume, $secret := $secrets }}{{ if $secret }}
             - {name: {{ $volume }}, mountPath: /etc/flyq/{{ $volume }}, readOnly: true}
             {{- end }}{{ end }}
+            {{- include "flyq.extra" (list "extraVolumeMounts" .Values) | indent 12 }}
       volumes:
         - {name: run, emptyDir: {medium: Memory, sizeLimit: 8Mi}}
         - {name: tmp, emptyDir: {}}
         {{- range $volume, $secret := $secrets }}{{ if $secret }}
         - {name: {{ $volume }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}}  # mode 0440
         {{- end }}{{ end }}
+        {{- include "flyq.extra" (list "extraVolumes" .Values) | indent 8 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
