@@ -19,8 +19,13 @@ RETENTION_KEYS = (
 
 
 def protective_settings(candidates: Mapping[str, str], base: Mapping[str, str]) -> dict[str, str]:
-    """Return those of `candidates` that cannot be reset to `base` without deleting records."""
+    """Return those of `candidates` that cannot be reset to `base` without deleting records.
+
+    A setting that would keep records by itself stays even if another one keeps them too.
+    """
     for key in candidates:
+        if any(losses({**base, key: candidates[key]}, base)):
+            continue
         others = {other: value for other, value in candidates.items() if other != key}
         if not any(losses({**base, **candidates}, {**base, **others})):
             return protective_settings(others, base)

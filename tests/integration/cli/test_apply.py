@@ -180,3 +180,17 @@ def test_a_restarted_cluster_keeps_its_feature_level_until_asked(flyq: Flyq, tmp
         assert level == 9
     with dev_broker(*data) as address:
         assert "- topic a" in apply(address, "")[0]
+
+
+def test_a_file_prunes_only_the_entries_of_its_owner(flyq: Flyq) -> None:
+    def prune(owner: str, topics: str) -> list[str]:
+        text = f"topics: {{{topics}}}\n" + (owner and f"owner: {owner}")
+        done = flyq("admin", "apply", "-", "--prune=topics", "-y", stdin=text.encode())
+        assert done.code == 0, done.err
+        return list(json.loads(flyq("admin", "export", "--format=json").out)["topics"])
+
+    assert prune("", "a, moved") == ["a", "moved"]
+    assert prune("shop", "b, moved") == ["a", "b", "moved"]
+    assert prune("", "") == prune("billing", "") == ["b", "moved"]
+    assert prune("shop", "") == []
+    assert "owner must be a name" in flyq("admin", "apply", "-", stdin=b"owner:\ntopics: {}").err

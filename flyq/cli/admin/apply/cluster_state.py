@@ -33,8 +33,8 @@ async def read_metadata(client: Client) -> ClusterMetadata:
     return await Remote(client).metadata(_PURPOSE)
 
 
-async def read_state(client: Client) -> ClusterState:
-    """Like `read_metadata`, with the record of what is managed."""
+async def read_state(client: Client, owner: str) -> ClusterState:
+    """Like `read_metadata`, with the record of what `owner` manages."""
     remote = Remote(client)
     try:  # keys first, so that those of a concurrent run's new entries are not taken for stale
         record, keys = await remote.call(apis.DESCRIBE_MANAGED, mg.DescribeManagedRequest())
@@ -45,13 +45,13 @@ async def read_state(client: Client) -> ClusterState:
     stored = set(mg.split_keys(bytes(keys)))
     metadata = await remote.metadata(_PURPOSE)
     user_times = {name: user.created_ms for name, user in (await client.admin.describe_users()).items()}
-    return ClusterState(metadata, remote.principal, Managed(metadata, user_times, stored), record)
+    return ClusterState(metadata, remote.principal, Managed(metadata, user_times, stored, owner), record)
 
 
 async def record_managed(client: Client, desired: DesiredState) -> None:
     """Record that the file's entries are managed, and forget deleted entries. This activates feature level 9."""
-    state, size = await read_state(client), MAX_MANAGED_KEYS_PER_COMMAND
-    add, remove = state.managed.missing_keys(desired), state.managed.stale_keys()
+    state, size = await read_state(client, desired.owner), MAX_MANAGED_KEYS_PER_COMMAND
+    add, remove = state.managed.missing_keys(desired), state.managed.stale_keys(desired)
     # An empty request still raises the level.
     for start in range(0, max(len(add), len(remove), 0 if state.record.active else 1), size):
         request = mg.AlterManagedRequest(b"".join(add[start : start + size]), b"".join(remove[start : start + size]))

@@ -119,7 +119,7 @@ def apply(
         return plan
 
     async def work(client: Client) -> Plan:
-        state = await read_state(client)
+        state = await read_state(client, desired.owner)
         plan = plan_for(state)
         await Execution(client, plan, desired, mistakes).run(passwords, state.principal, throttle)
         mistakes.check()
@@ -130,7 +130,7 @@ def apply(
             return plan
         if plan.changes and not yes:
             confirm(f"Apply {len(plan.changes)} change(s) to cluster {state.metadata.cluster_id}?", yes=False)
-            if plan_for(await read_state(client)) != plan:  # the prompt may have waited for a long time
+            if plan_for(await read_state(client, desired.owner)) != plan:  # the prompt may have waited long
                 raise MetadataConflict("the cluster changed after the preview; nothing was changed, so run it again")
             mistakes.check()
         execution = Execution(client, plan, desired)

@@ -147,7 +147,9 @@ class _Planner:
         if section in self._prune:
             if kept := sorted(str(name) for name in unlisted if not self._may_prune(section, name)):
                 names = ", ".join(kept[:_MAX_SHOWN_NAMES]) + (", ..." if len(kept) > _MAX_SHOWN_NAMES else "")
-                self.plan.warnings.append(f"{section}: {len(kept)} not managed by apply, so not pruned: {names}")
+                self.plan.warnings.append(
+                    f"{section}: {len(kept)} unmanaged or of another owner, so not pruned: {names}"
+                )
             return sorted(name for name in unlisted if self._may_prune(section, name))
         if unlisted and section in self._desired.sections:
             self.plan.unlisted[section] = len(unlisted)

@@ -83,6 +83,7 @@ class DesiredState:
     acls: dict[Acl, str] = field(default_factory=dict)
     quotas: dict[str, dict[str, int]] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
+    owner: str = ""
 
 
 class Mistakes:
@@ -140,9 +141,13 @@ def parse_state(data: bytes, path: str) -> DesiredState:
     state, mistakes = DesiredState(), Mistakes()
     for section, content in document.items():
         with mistakes.within(section[:100]):
-            if section not in SECTIONS:
+            if section == "owner":
+                if not isinstance(content, str) or not content.strip():
+                    raise UsageError('owner must be a name, such as "billing"')
+                state.owner = content
+            elif section not in SECTIONS:
                 raise UsageError(f"unknown section{did_you_mean(section, SECTIONS)}")
-            if content is not None:
+            elif content is not None:
                 state.sections.add(section)
                 _read_section(state, section, content, mistakes)
     mistakes.check()
@@ -225,6 +230,11 @@ def _configs(state: DesiredState, value: object, synonyms: Mapping[str, str]) ->
     configs: dict[str, str] = {}
     for name, item in _flatten(table(value, "configs"), ()):
         key = synonyms.get(name, name)
+        if item is None:
+            # An unknown key may be a misplaced topic, which pruning would delete.
+            if not any(f"{known}.".startswith(f"{key}.") for known in (*TOPIC_CONFIG_KEYS, *KAFKA_ONLY_KEYS)):
+                raise UsageError(f"unknown setting {key[:100]!r} without a value; check its indentation")
+            continue
         if key in configs:
             raise UsageError(f"{key[:100]} is set twice")
         configs[key] = ",".join(_text(part, key) for part in item) if isinstance(item, list) else _text(item, key)
@@ -240,7 +250,7 @@ def _flatten(values: Mapping[str, object], parents: tuple[str, ...]) -> Iterator
     for key, value in values.items():
         if isinstance(value, dict) and value and len(parents) < _MAX_KEY_PARTS:
             yield from _flatten(value, (*parents, key))
-        elif value is not None:
+        else:
             yield ".".join((*parents, key)), value
 
 

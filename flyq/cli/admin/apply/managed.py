@@ -16,15 +16,23 @@ from flyq.model.security import Acl
 
 Entry = tuple[str, object]
 """A section and a name or ACL. A topic's retention setting is `("configs", (topic, key))`."""
+_ENTRY_BYTES = 6
+"""The start of a key identifies the entry, and the rest its owner."""
 
 
 class Managed:
-    """Relates the keys that a cluster stores to its entries. `user_times` holds each user's creation time."""
+    """Relates the keys that a cluster stores to its entries, and contains those of `owner`.
 
-    def __init__(self, cluster: ClusterMetadata, user_times: Mapping[str, int], stored: Set[bytes]) -> None:
+    `user_times` holds each user's creation time.
+    """
+
+    def __init__(
+        self, cluster: ClusterMetadata, user_times: Mapping[str, int], stored: Set[bytes], owner: str = ""
+    ) -> None:
         self._stored = stored
+        suffix = _digest(owner)[_ENTRY_BYTES:KEY_BYTES]
         self._keys = {
-            entry: hashlib.sha256(json.dumps([entry[0], *identity]).encode()).digest()[:KEY_BYTES]
+            entry: _digest([entry[0], *identity])[:_ENTRY_BYTES] + suffix
             for entry, identity in _identities(cluster, user_times)
         }
 
@@ -35,9 +43,15 @@ class Managed:
         """Return the keys that are not stored yet, of the file's entries that exist."""
         return sorted({self._keys[entry] for entry in _listed(desired) if entry in self._keys} - self._stored)
 
-    def stale_keys(self) -> list[bytes]:
-        """Return the stored keys whose entries no longer exist."""
-        return sorted(self._stored - set(self._keys.values()))
+    def stale_keys(self, desired: DesiredState) -> list[bytes]:
+        """Return the stored keys whose entries no longer exist, or pass from another owner to this file's."""
+        listed = {self._keys[entry] for entry in _listed(desired) if entry in self._keys}
+        unlisted = {key[:_ENTRY_BYTES] for key in self._keys.values() if key not in listed}
+        return sorted(key for key in self._stored - listed if key[:_ENTRY_BYTES] not in unlisted)
+
+
+def _digest(value: object) -> bytes:
+    return hashlib.sha256(json.dumps(value).encode()).digest()
 
 
 def _identities(cluster: ClusterMetadata, user_times: Mapping[str, int]) -> Iterator[tuple[Entry, tuple[object, ...]]]:

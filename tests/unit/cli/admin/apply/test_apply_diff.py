@@ -138,7 +138,7 @@ def test_an_entry_that_was_replaced_is_not_managed() -> None:
     cluster = replace(CLUSTER, configs={"retention.ms": "5"}, topics=[ExportedTopic("events", 9, 0, 1, 3, {})])
     result = managed_plan(EMPTY, cluster, keys_of(CLUSTER), ann_created=2)
     assert [change.kind for change in result.changes] == ["acl", "quota"]
-    assert len(Managed(cluster, {"ann": 2}, keys_of(CLUSTER)).stale_keys()) == 5
+    assert len(Managed(cluster, {"ann": 2}, keys_of(CLUSTER)).stale_keys(parse_state(b"{}", "f"))) == 5
 
 
 @pytest.mark.parametrize(
@@ -168,3 +168,9 @@ def test_totals_include_what_the_cluster_has(room: int, document) -> None:
     assert len(plan(json.dumps(document(names))).changes) == room
     with pytest.raises(UsageError, match="the cluster would have 10"):
         plan(json.dumps(document([*names, "extra"])))
+
+
+@pytest.mark.parametrize("retention", ["-1", "31536000000"])
+def test_compaction_and_a_long_retention_are_kept_together(retention: str) -> None:
+    topic = ExportedTopic("t", 1, 0, 1, 1, {"cleanup.policy": "compact", "retention.ms": retention})
+    assert managed_plan("[topics.t]", ClusterMetadata("c", topics=[topic]), set()).changes == []

@@ -152,3 +152,9 @@ def test_dots_in_strings_and_comments_are_not_limited(quote: str) -> None:
     name = "a." * 50
     state = parse_state(f"users.a.password_file = {quote}{name}{quote} # {name}".encode(), "f")
     assert state.users["a"].password_file == name
+
+
+@pytest.mark.parametrize("parent", ["topics:\n  orders:\n    configs:", "topics:\n  orders:\ndefaults:"])
+def test_a_misplaced_topic_is_not_taken_for_an_absent_setting(parent: str) -> None:
+    with pytest.raises(UsageError, match="unknown setting 'audit'"):
+        parse_state(f"{parent}\n      retention.ms: 30d\n      audit:\n".encode(), "f")
