@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -21,7 +21,7 @@ from flyq.broker.cluster.metadata_check import (
     mark_metadata_differs,
 )
 from flyq.broker.cluster.metadata_watch import MetadataWatch
-from flyq.broker.cluster.peer_dispatcher import CallHandler, PeerDispatcher
+from flyq.broker.cluster.peer_dispatcher import CallHandler, CallResponse, PeerDispatcher
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
@@ -29,7 +29,7 @@ from flyq.broker.cluster.voter_check import VoterCheck
 from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_command
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
-from flyq.model.errors import CorruptState, FlyqError
+from flyq.model.errors import CorruptState, FlyqError, NotAvailable
 from flyq.net.peer.round_trips import LinkState
 from flyq.net.peer.tls import Address
 from flyq.net.peer.transport import Refusal, Transport
@@ -140,7 +140,7 @@ class ClusterControlPlane(ControlPlane):
         self._disk_monitor = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._peer_refused)
-        self._dispatcher.serve(Method.HEARTBEAT, self._membership.handle_heartbeat)
+        self._dispatcher.serve(Method.HEARTBEAT, self._handle_heartbeat)
         self._dispatcher.serve(Method.PROPOSE, self._consensus.handle_propose)
         self._dispatcher.serve(Method.BARRIER, self._consensus.handle_barrier)
         self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
@@ -243,6 +243,11 @@ class ClusterControlPlane(ControlPlane):
                 transport.set_peer(peer, Address(endpoint.host, endpoint.port) if endpoint else None)
             for peer in image.roster.removed:
                 transport.remove_peer(peer)
+
+    def _handle_heartbeat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[CallResponse]:
+        if self._links.ignores(peer):
+            raise NotAvailable("the link to the controller is too slow to renew a lease")
+        return self._membership.handle_heartbeat(peer, body, payload)
 
     def _peer_refused(self, peer: int) -> None:
         if self.connectivity().may_have_exited(peer):

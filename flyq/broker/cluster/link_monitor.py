@@ -9,7 +9,7 @@ from flyq.metadata.commands.commands import Command
 from flyq.metadata.image.image import MetadataImage
 from flyq.raft.node import ClusterNode
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
-from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
 
 _log = logging.getLogger("flyq.broker")
 
@@ -27,7 +27,7 @@ class LinkMonitor:
         self.report = LinkReport()
         self._node, self._connectivity, self._image, self._propose = node, connectivity, image, propose
         self._suspicion = ControllerSuspicion(node.node_id)
-        self._leaseless = LeaselessLeaders()
+        self._relief = SlowBrokerRelief()
 
     def check(self, now: float) -> Collection[int]:
         """Act on the state of the links, and return the brokers that must not be fenced now."""
@@ -44,10 +44,14 @@ class LinkMonitor:
                 extra={"fields": {"event": "controller_isolated"}},
             )
             node.begin_transfer(successor)
-        if (resign := self._leaseless.tick(image, links, node.is_leader(), now)) is not None:
+        if (resign := self._relief.tick(image, links, node.is_leader(), now)) is not None:
             _log.warning("moving leaderships off broker %d: its link is too slow to renew its lease", resign.broker_id)
             self._propose(resign)
         return self._suspicion.spared
+
+    def ignores(self, broker: int) -> bool:
+        """Return whether the controller ignores this broker's heartbeats, because its link is too slow (B9)."""
+        return broker == self._relief.ignored
 
     def _update_report(self, links: Connectivity, unfenced: Collection[int], now: float) -> None:
         before = self.report.problems

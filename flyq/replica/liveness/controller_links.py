@@ -11,12 +11,13 @@ from math import inf
 from flyq.metadata.commands.commands import PartitionAtEpoch, Resign
 from flyq.metadata.image.image import MetadataImage
 from flyq.replica.core.engine import MAX_PARTITIONS_PER_COMMAND
-from flyq.replica.liveness.connectivity import FAILING_SECONDS, Connectivity
+from flyq.replica.core.lease import BROKER_HEARTBEAT_SECONDS, LEASE_SECONDS
+from flyq.replica.liveness.connectivity import Connectivity
 
 MIN_SUSPECT_LINKS = 2
 """With failing links to this many brokers, a single fault can only be at the controller's end."""
 CONFIRM_SECONDS = 2.0
-"""How long links must keep failing before the controller acts. Longer than a lease (L9)."""
+"""How long links must keep failing before the controller gives up its role."""
 MIN_TENURE_SECONDS = 0.5
 """A new controller stays this long, so that its predecessor sees that the transfer succeeded."""
 TRANSFER_SECONDS = 1.5
@@ -24,7 +25,7 @@ TRANSFER_SECONDS = 1.5
 SETTLED_SECONDS = 10.0
 """A transfer has helped if this broker is not a suspect controller again within this time."""
 MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 30.0, 300.0
-RESIGN_RETRY_SECONDS = 1.0
+RECHECK_SECONDS = 1.0
 
 
 class ControllerSuspicion:
@@ -91,31 +92,32 @@ class ControllerSuspicion:
             self._tried.clear()
 
 
-class LeaselessLeaders:
-    """Moves leaderships off a broker whose heartbeats arrive, but get no response in time to renew its lease (B9)."""
+class SlowBrokerRelief:
+    """Takes the roles of a broker whose heartbeats arrive, but get no response in time to renew its lease (B9)."""
 
     def __init__(self) -> None:
-        self._broker: int | None = None
-        self._due_at = inf
+        self.ignored: int | None = None
+        """The broker whose heartbeats must be ignored, so that its session expires and it stays fenced."""
+        self._due_at = -inf
 
     def tick(self, image: MetadataImage, links: Connectivity, is_controller: bool, now: float) -> Resign | None:
-        """Return the command to propose, if any."""
-        late = [
-            broker
-            for broker, state in links.peer.items()
-            if state.unconfirmed >= FAILING_SECONDS and broker in image.brokers and broker not in image.fenced
-        ]
-        # With several late brokers, leaderships could move back and forth between them.
-        broker = late[0] if is_controller and len(late) == 1 else None
-        if broker != self._broker:
-            self._broker, self._due_at = broker, now + CONFIRM_SECONDS
-        if broker is None or now < self._due_at:
+        """Update `ignored`, and return the command to propose, if any."""
+        slow = [(broker, state.round_trip or 0.0) for broker, state in links.peer.items() if state.slow]
+        # With several slow links, roles could move back and forth between their brokers.
+        if not is_controller or len(slow) != 1:
+            self.ignored = None
             return None
-        self._due_at = now + RESIGN_RETRY_SECONDS
-        partitions = [
-            PartitionAtEpoch(*state.id, state.leader_epoch)
-            for topic in image.topics_by_id.values()
-            for state in topic.partitions
-            if state.leader == broker and len(set(state.isr) - image.impaired - {broker}) >= image.min_insync(state)
+        [(broker, round_trip)] = slow
+        if broker != self.ignored:
+            self.ignored = None
+        if now < self._due_at or (self.ignored is None and round_trip < LEASE_SECONDS - BROKER_HEARTBEAT_SECONDS):
+            return None
+        self._due_at = now + RECHECK_SECONDS
+        held = [
+            state for topic in image.topics_by_id.values() for state in topic.partitions if broker in state.replicas
         ]
-        return Resign(broker, partitions[:MAX_PARTITIONS_PER_COMMAND]) if partitions else None
+        spare = [state for state in held if len(set(state.isr) - image.impaired - {broker}) >= image.min_insync(state)]
+        self.ignored = broker if len(spare) == len(held) else None
+        led = [PartitionAtEpoch(*state.id, state.leader_epoch) for state in spare if state.leader == broker]
+        # Below `LEASE_SECONDS`, the broker still holds its lease some of the time.
+        return Resign(broker, led[:MAX_PARTITIONS_PER_COMMAND]) if led and round_trip >= LEASE_SECONDS else None

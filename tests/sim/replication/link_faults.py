@@ -28,6 +28,7 @@ HOLD_SECONDS = 8
 """How long service is checked once the time for recovery has passed."""
 TOPICS = ((3, 1), (3, 2), (3, 3), (2, 2))
 """The replication factor and min.insync.replicas of each topic."""
+DEFAULT_TOPICS = ((3, 2),)
 Link = tuple[int, int, str]
 
 
@@ -41,6 +42,7 @@ class Fault(NamedTuple):
     victim: int | None
     kind: str
     links: tuple[Link, ...]
+    topics: tuple[tuple[int, int], ...] = TOPICS
 
 
 def _links(victim: int, others: tuple[int, ...], ports: tuple[str, ...], direction: str = "both") -> tuple[Link, ...]:
@@ -67,6 +69,10 @@ def _faults() -> dict[str, Fault]:
             fault = Fault(brokers, victim if serves else None, kind, _links(victim, others, ports, direction))
             faults[f"{name}: {'+'.join(ports)} {kind} {direction}"] = fault
         faults[f"{name}: peer refused"] = Fault(brokers, victim, "refused", _links(victim, others, (PEER,)))
+        if brokers == 3:
+            faults[f"{name}: peer slow, default topics"] = faults[f"{name}: peer slow both"]._replace(
+                topics=DEFAULT_TOPICS
+            )
     faults["controller: one port each"] = Fault(3, 0, "cut", _links(0, (1,), (PEER,)) + _links(0, (2,), (RAFT,)))
     for name, brokers, group in (("all", 3, range(3)), ("all followers of five", 5, range(1, 5))):
         links = tuple(link for a, b in combinations(group, 2) for link in _links(a, (b,), (PEER,)))
@@ -112,11 +118,11 @@ class LinkFault:
             world.begin(broker)
         world.elect()
         assert world.run_until(10.0, lambda: all(broker.state == UP for broker in world.brokers))
-        for factor, min_insync in TOPICS:
+        for factor, min_insync in self._fault.topics:
             configs = {"min.insync.replicas": str(min_insync), "flush.policy": "os"}
             world.propose(0, CreateTopic(f"t{factor}{min_insync}", len(world.brokers), factor, configs))
         self._wait(1 + world.rng.random())
-        assert len(world.partitions()) == len(TOPICS) * len(world.brokers) and self._faults.is_converged()
+        assert len(world.partitions()) == len(self._fault.topics) * len(world.brokers) and self._faults.is_converged()
         return sorted(world.nodes, key=lambda broker: (broker != world.consensus.leader, world.rng.random()))
 
     def _inject(self, links: list[Link]) -> None:
@@ -166,6 +172,9 @@ class LinkFault:
         for state, probe in zip(served, probes, strict=True):
             self._liveness.check_probe(probe, "during a link fault")
             assert world.nodes[state.leader].lease.held(world.now), f"I21: the leader has no lease: {state}"
+        if self._fault.topics == DEFAULT_TOPICS:
+            idle = [each.id for each in world.brokers if each.id not in image.fenced and not each.lease.held(world.now)]
+            assert not idle, f"I21: brokers {idle} keep their groups, but have no lease to coordinate them"
         if victim is not None:
             assert len(image.fenced) <= 1, f"I21: brokers {sorted(image.fenced)} are fenced for one fault"
         if all({*link[:2]} == {1, 2} for link in self._fault.links):

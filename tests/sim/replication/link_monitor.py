@@ -10,7 +10,7 @@ from flyq.net.peer.round_trips import LinkState, RoundTrips
 from flyq.net.peer.transport import RAFT as SETTINGS
 from flyq.raft.machine_types import TransferRequest
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
-from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
 from tests.sim.replication.network import PORTS
 from tests.sim.replication.node import DOWN
 
@@ -24,7 +24,7 @@ class LinkMonitor:
     def __init__(self, broker: RaftBroker) -> None:
         self.report = LinkReport()
         self._broker, self._world = broker, broker.world
-        self._suspicion, self._leaseless = ControllerSuspicion(broker.id), LeaselessLeaders()
+        self._suspicion, self.relief = ControllerSuspicion(broker.id), SlowBrokerRelief()
         peers = [peer for peer in self._world.settings.voters if peer != broker.id]
         self._round_trips = {(peer, port): RoundTrips(self._world.now) for peer in peers for port in PORTS}
         self._received_at = dict.fromkeys(self._round_trips, -inf)
@@ -45,7 +45,7 @@ class LinkMonitor:
         if (successor := self._suspicion.tick(image, links, leader, broker.successors(), now)) is not None:
             world.trace("controller suspects itself", broker.id, successor)
             broker.raft_event(TransferRequest(successor))
-        if (resign := self._leaseless.tick(image, links, broker.leads_raft(), now)) is not None:
+        if (resign := self.relief.tick(image, links, broker.leads_raft(), now)) is not None:
             world.propose(broker.id, resign)
         return self._suspicion.spared
 

@@ -13,7 +13,7 @@ from flyq.net.peer.round_trips import RoundTrips
 from flyq.replica.core.isr import without_unreachable
 from flyq.replica.core.reachability import Reachability
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
-from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
 from flyq.replica.liveness.sessions import Sessions
 from tests.sim.replication.link_faults import run_fault
 from tests.support.mutation import FunctionEdit, check_detection
@@ -46,7 +46,11 @@ MUTANTS = {
         "all: peer cut", FunctionEdit(ControllerSuspicion.tick, "now < self._retry_at or served", "False")
     ),
     "b9_leaders_without_a_lease_stay": Mutant(
-        "controller and follower: peer slow in", FunctionEdit(LeaselessLeaders.tick, "len(late) == 1", "False")
+        "controller and follower: peer slow in",
+        FunctionEdit(SlowBrokerRelief.tick, "round_trip >= LEASE_SECONDS", "False"),
+    ),
+    "b9_coordinators_without_a_lease_stay": Mutant(
+        "follower: peer slow, default topics", FunctionEdit(SlowBrokerRelief.tick, "len(spare) == len(held)", "False")
     ),
     "l8_two_replicas_swap_roles": Mutant(
         "two followers: peer cut both", FunctionEdit(Reachability.must_resign, "len(followers) == 1", "False")

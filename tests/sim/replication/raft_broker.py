@@ -227,7 +227,7 @@ class RaftBroker(Node):
             self._raft_message(sender, content)
         elif kind == "proposal":
             self._handle_proposal(content)
-        else:
+        elif kind != "heartbeat" or sender != self.links.relief.ignored:
             super().receive(kind, sender, content)
 
     def _raft_message(self, sender: int, content: tuple[bytes, bytes, Message]) -> None:

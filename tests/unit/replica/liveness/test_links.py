@@ -8,9 +8,9 @@ from flyq.metadata.commands.commands import CreateTopic, FenceBroker, RegisterBr
 from flyq.metadata.machine import MetadataMachine
 from flyq.net.peer.round_trips import LinkState
 from flyq.replica.liveness.connectivity import Connectivity, LinkReport
-from flyq.replica.liveness.controller_links import ControllerSuspicion, LeaselessLeaders
+from flyq.replica.liveness.controller_links import ControllerSuspicion, SlowBrokerRelief
 
-GOOD, LATE, STALLED, CLOSED = LinkState(0.1, 0.1), LinkState(1.5, 0.1), LinkState(1.2, 1.2), LinkState()
+GOOD, LATE, STALLED, CLOSED = LinkState(0.1, 0.1), LinkState(1.5, 0.1, 1.4, True), LinkState(1.2, 1.2), LinkState()
 ISOLATED = Connectivity({2: CLOSED, 3: STALLED}, {2: GOOD, 3: GOOD})
 
 
@@ -65,8 +65,24 @@ def test_an_isolated_broker_that_is_elected_again_later_gives_up_the_role_again(
 
 @pytest.mark.parametrize(("third", "factor", "moves"), [(GOOD, 3, True), (LATE, 3, False), (GOOD, 1, False)])
 def test_leaderships_move_only_if_other_brokers_can_serve_them(third, factor, moves):
-    rule, metadata, links = LeaselessLeaders(), image(CreateTopic("t", 3, factor)), Connectivity({2: LATE, 3: third})
-    assert [rule.tick(metadata, links, True, now) is not None for now in (0, 1, 2)] == [False, False, moves]
+    rule, metadata, links = SlowBrokerRelief(), image(CreateTopic("t", 3, factor)), Connectivity({2: LATE, 3: third})
+    assert (rule.tick(metadata, links, True, 0) is not None) == (rule.ignored == 2) == moves
+
+
+def test_a_slow_broker_stays_fenced_until_its_link_is_fast_or_a_partition_needs_it():
+    rule, topic, better = SlowBrokerRelief(), CreateTopic("t", 3, 3), LATE._replace(round_trip=0.4)
+    steps = [
+        (LATE._replace(slow=False), [], None),  # only busy
+        (better, [], None),
+        (LATE, [], 2),
+        (better, [FenceBroker(2, 1)], 2),
+        (GOOD, [FenceBroker(2, 1)], None),
+        (LATE, [FenceBroker(2, 1)], 2),
+        (LATE, [FenceBroker(2, 1), FenceBroker(3, 1)], None),
+    ]
+    for now, (link, commands, ignored) in enumerate(steps):
+        rule.tick(image(topic, *commands), Connectivity({2: link}), True, now)
+        assert rule.ignored == ignored, now
 
 
 def test_a_dead_or_starting_broker_is_no_link_problem():
