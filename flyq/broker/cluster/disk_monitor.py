@@ -122,6 +122,8 @@ class DiskMonitor:
         command = self._reporter.report(image, incarnation, now, full=full, stalled=stalled)
         if command is not None:
             self._propose(command)
+        if stalled and not self._node.is_leader():
+            self._reporter.stalled_as_follower(now)
         if (full or stalled) and self._node.is_leader():
             successor = self._reporter.successor(image, self._node.successors(), now)
             if successor is not None:

@@ -46,6 +46,9 @@ REPORT_SECONDS = 0.5
 """The minimum interval between reports of the disk state."""
 HANDOVER_SECONDS = 3.0
 """The minimum interval between attempts to hand the controller role to another voter."""
+REPORT_WAIT_SECONDS = 30.0
+"""A broker that becomes the controller during a stall keeps the role until its report is committed, for at most this
+long. Handovers delay commits, so brokers that are all slow would otherwise keep passing the role to each other."""
 
 
 class DiskWaits(NamedTuple):
@@ -146,12 +149,18 @@ class DiskReporter:
 
     def __init__(self, me: int) -> None:
         self._me = me
-        self._reported_at = self._handed_over_at = float("-inf")
+        self._reported_at = self._handed_over_at = self._stalled_follower_at = float("-inf")
+
+    def stalled_as_follower(self, now: float) -> None:
+        """Record that the disk is stalled while this broker is not the controller."""
+        self._stalled_follower_at = now
 
     def report(
         self, image: MetadataImage, incarnation: int, now: float, *, full: bool, stalled: bool
     ) -> Command | None:
         """Return the command to propose, if any. Nothing is reported until every broker supports disk reports."""
+        if full or not stalled:
+            self._stalled_follower_at = float("-inf")
         broker = image.brokers.get(self._me)
         if broker is None or broker.incarnation != incarnation or now - self._reported_at < REPORT_SECONDS:
             return None
@@ -170,6 +179,8 @@ class DiskReporter:
         `voters` are in order of preference. Those that are fenced or impaired (a full or stalled disk) are skipped.
         """
         if now - self._handed_over_at < HANDOVER_SECONDS:
+            return None
+        if now - self._stalled_follower_at < REPORT_WAIT_SECONDS and self._me not in image.impaired:
             return None
         for voter in voters:
             if voter in image.brokers and voter not in image.fenced and voter not in image.impaired:

@@ -149,6 +149,24 @@ async def test_a_follower_at_its_quota_reports_it_and_recovers(cluster: ProcessC
         await is_healthy(cluster, follower)
 
 
+async def test_writes_continue_when_every_disk_is_slow(cluster: ProcessCluster) -> None:
+    nodes = cluster.nodes.values()
+
+    async def all_reported() -> bool:
+        return "flyq_cluster_brokers_impaired 3" in str([await node.get("/metrics", timeout=30) for node in nodes])
+
+    async with Traffic(cluster, senders=1, rate=5) as traffic:
+        for node in nodes:
+            node.inject_disk_fault("slow 0.8")
+        await cluster.until(all_reported, "every broker is impaired", 90)
+        await traffic.acknowledged(10)
+        assert await all_reported()
+        for node in nodes:
+            node.inject_disk_fault()
+        await traffic.verify()
+        assert not traffic.errors, traffic.errors[0]
+
+
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[LoopDisk]:
     require_privileges("mkfs.ext4", "mount", "umount")
