@@ -188,6 +188,8 @@ class Gateway:
 
     def _application(self) -> web.Application:
         application = web.Application(client_max_size=MAX_HTTP_BODY, middlewares=[self._middleware])
+        produce = RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms)
+        application.on_cleanup.append(produce.close)
         application.add_routes(
             [
                 web.get("/v1/binary", Upgrade(self._registry).serve),
@@ -197,7 +199,7 @@ class Gateway:
                 web.get("/metrics", self._read_metrics),
                 web.get("/v1/live", self.live.serve),
                 *Rest(http_handler(self._registry), self._clock.wall_ms).routes(),
-                *RestProduce(self._registry, self._clock.wall_ms, self._topic_expiry_ms).routes(),
+                *produce.routes(),
                 *(LoginPage(self._logins, HOME).routes() if self._logins is not None else ()),
                 *Assets().routes(),
             ]

@@ -22,6 +22,7 @@ T = TypeVar("T")
 _log = logging.getLogger("flyq.replica")
 
 REPLICATION_READ_THREADS = 4
+MAINTENANCE_THREADS = 4
 
 
 class ReplicaContext:
@@ -56,15 +57,23 @@ class ReplicaContext:
         """Whether a fatal error has occurred. If so, nothing more is acknowledged or sent (S3)."""
         self._loop = asyncio.get_running_loop()
         self._pool = ThreadPoolExecutor(max_workers=workers, thread_name_prefix="flyq-log")
+        self._maintenance_threads = ThreadPoolExecutor(MAINTENANCE_THREADS, thread_name_prefix="flyq-maintain")
         self.step_threads = ThreadPoolExecutor(workers, thread_name_prefix="flyq-step")
         """For the disk operations that appends wait for, such as segment rolls."""
         self.replication_read_threads = ThreadPoolExecutor(REPLICATION_READ_THREADS, thread_name_prefix="flyq-push")
         self.reads = ReadPool(clock)
 
     async def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Apply a metadata change to the disk, or do housekeeping, in a worker. Reads for clients must use `reads`."""
+        """Apply a metadata change to the disk in a worker. Reads for clients must use `reads`."""
+        return await self._run_in(self._pool, lambda: job(*args, **kwargs))
+
+    async def run_maintenance(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Do the housekeeping of one log in a worker that no metadata change needs."""
+        return await self._run_in(self._maintenance_threads, lambda: job(*args, **kwargs))
+
+    async def _run_in(self, pool: ThreadPoolExecutor, job: Callable[[], T]) -> T:
         try:
-            return await self._loop.run_in_executor(self._pool, lambda: job(*args, **kwargs))
+            return await self._loop.run_in_executor(pool, job)
         except StorageFull as error:
             self.write_refused(error)
             raise
@@ -132,6 +141,6 @@ class ReplicaContext:
 
     def close(self) -> None:
         """Wait for running jobs and accept no new ones."""
-        for pool in (self._pool, self.step_threads, self.replication_read_threads):
+        for pool in (self._pool, self._maintenance_threads, self.step_threads, self.replication_read_threads):
             pool.shutdown()
         self.reads.close()

@@ -39,7 +39,7 @@ from flyq.replica.driver import FrameSender, ReplicationDriver
 from flyq.replica.liveness.disk_state import DiskWaits
 from flyq.replica.log_directories import NO_INTACT_RECORDS_ERRORS, DirectoryChangeQueue, LogDirectories, split_in_half
 from flyq.replica.maintenance.compactor import COMPACTION_DEFAULTS, CompactionSettings, Compactor
-from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, maintain_logs, run_housekeeping
+from flyq.replica.maintenance.housekeeping import HOUSEKEEPING_SECONDS, LogMaintainer, run_housekeeping
 from flyq.replica.maintenance.indexer import INDEXER_DEFAULTS, Indexer, IndexerSettings
 from flyq.replica.maintenance.scrubber import SCRUB_DEFAULTS, Scrubber, ScrubSettings
 from flyq.replica.opening import describe_truncated_batches, log_open_report, offline_errors
@@ -109,6 +109,7 @@ class PartitionManager:
         """None until `start` is called."""
         self._logs = logs
         self._cluster_id = cluster_id
+        self._maintainer = LogMaintainer(self.context)
         self._log_dirs = LogDirectories(self.context)
         self._found_on_disk: list[PartitionIdentity] = []
         self._ahead_of_metadata: set[PartitionId] = set()
@@ -486,7 +487,7 @@ class PartitionManager:
 
     async def housekeeping(self) -> None:
         """Run one round of log maintenance, and retry failed directory changes."""
-        await maintain_logs(self.directory.online.values(), self.context)
+        await self._maintainer.run_pass(self.directory.online.values())
         self.compactor.maybe_start_round(self.directory.online.values())
         try:
             await self._log_dirs.retry()
@@ -549,6 +550,7 @@ class PartitionManager:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._maintainer.stop()
         await self.compactor.stop()
         await self.indexer.stop()
         for partition in self.directory.online.values():

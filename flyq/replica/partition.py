@@ -370,10 +370,10 @@ class Partition:
                 more = await self._apply_retention(now.wall_ms)
         await self._checkpoint()
         if log.has_deleted_segments and not log.closed:
-            await context.run(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
+            await context.run_maintenance(log.purge_deleted, now.wall_ms, immediately=context.disk_low)
         until = context.clock.monotonic() + REINDEX_SECONDS
         while log.stale_segments() and not log.closed:
-            await context.run(log.reindex_step)
+            await context.run_maintenance(log.reindex_step)
             if context.clock.monotonic() >= until:
                 break
         return more and log.log_start_offset > start
@@ -387,7 +387,7 @@ class Partition:
             if not self.log.prepare_checkpoint():
                 return
             with contextlib.suppress(StorageFull, LogClosed):  # a full disk only makes recovery slower
-                await self._context.run(self.log.checkpoint)
+                await self._context.run_maintenance(self.log.checkpoint)
 
     async def _apply_retention(self, wall_ms: int) -> bool:
         """Delete some of the data that retention has expired. Return whether more remains to be deleted.
@@ -419,7 +419,7 @@ class Partition:
         limits = limits_within_segment(log, wall_ms, disk_low=self._context.disk_low)
         if limits is None:
             return 0
-        start = await self._context.run(log.retention_start_offset, limits)
+        start = await self._context.run_maintenance(log.retention_start_offset, limits)
         return start if self._close_reason is None and self.replica.role is role else 0
 
     async def swap(self, prepared: PreparedSwap) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
@@ -12,12 +12,12 @@ from weakref import WeakValueDictionary
 
 from flyq.host.clock import Clock
 from flyq.model.errors import LogClosed
-from flyq.records.decoding import budget
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 THREADS = 16
+SCAN_THREADS = 8
 READS_PER_TOPIC = 4
 SCANS_PER_TOPIC = 2
 
@@ -28,6 +28,7 @@ class ReadPool:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._pool = ThreadPoolExecutor(THREADS, thread_name_prefix="flyq-read")
+        self._scan_pool = ThreadPoolExecutor(SCAN_THREADS, thread_name_prefix="flyq-scan")
         self._read_limits: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._scan_limits: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._started_at: dict[int, float] = {}
@@ -36,24 +37,24 @@ class ReadPool:
     async def read(self, topic: str, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a read of a bounded size, whose duration shows the speed of the disk."""
         limit = self._read_limits.setdefault(topic, asyncio.Semaphore(READS_PER_TOPIC))
-        loop, call = asyncio.get_running_loop(), partial(job, *args, **kwargs)
-        return await self._within(limit, lambda: loop.run_in_executor(self._pool, self._timed, call))
+        return await self._within(limit, self._pool, partial(self._timed, partial(job, *args, **kwargs)))
 
     async def scan(self, topic: str, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a job that decodes records, or that may take long on a healthy disk.
 
-        The job must be safe to repeat: `budget.run` restarts it if it has to wait for decoding memory.
+        The job waits for decoding memory in its thread. With `budget.run` it would hold that memory, which produce
+        requests also need, while it reads from the disk.
         """
         limit = self._scan_limits.setdefault(topic, asyncio.Semaphore(SCANS_PER_TOPIC))
-        return await self._within(limit, lambda: budget.run(self._pool, partial(job, *args, **kwargs)))
+        return await self._within(limit, self._scan_pool, partial(job, *args, **kwargs))
 
-    async def _within(self, limit: asyncio.Semaphore, start: Callable[[], Awaitable[T]]) -> T:
+    async def _within(self, limit: asyncio.Semaphore, pool: ThreadPoolExecutor, call: Callable[[], T]) -> T:
         """A started job counts towards `limit` until it ends, because cancelling the caller frees no thread."""
         await limit.acquire()
         if self._closed:
             limit.release()
             raise LogClosed("the broker is stopping")
-        job = asyncio.ensure_future(start())
+        job = asyncio.get_running_loop().run_in_executor(pool, call)
         job.add_done_callback(partial(_release, limit))
         await asyncio.wait((job,))
         return job.result()
@@ -75,6 +76,7 @@ class ReadPool:
         """Wait for the started jobs. All others raise `LogClosed`."""
         self._closed = True
         self._pool.shutdown()
+        self._scan_pool.shutdown()
 
 
 def _release(limit: asyncio.Semaphore, job: asyncio.Future[Any]) -> None:

@@ -4,7 +4,7 @@ Flushes go to the flusher instead, which batches them. If a log is set aside (mo
 empty one), a flush that was requested earlier does not apply to the new log.
 
 Reads for followers have their own threads. A read joins its partition's queue only once one of them is free, so that
-a write never waits for the reads of other partitions.
+a write never waits for the reads of other partitions. A partition takes at most one of these threads.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ class StepRunner:
         self._done = done
         self._loop = asyncio.get_running_loop()
         self._queues: dict[PartitionId, deque[Step]] = {}
-        self._waiting_reads: deque[tuple[PartitionId, Step]] = deque()
+        self._reads: dict[PartitionId, deque[Step]] = {}
+        """The waiting reads of each partition that has a read thread or is in `_waiting_readers`."""
+        self._waiting_readers: deque[PartitionId] = deque()
         self._free_read_threads = REPLICATION_READ_THREADS
         self._flushes: dict[PartitionId, _Flush] = {}
         self._queued_at: dict[int, float] = {}
@@ -75,17 +77,26 @@ class StepRunner:
             self._flush(partition, step)
         elif not isinstance(step, ReadAhead):
             self._enqueue(partition, step)
-        elif self._free_read_threads:
-            self._free_read_threads -= 1
-            self._enqueue(partition, step)
+        elif partition in self._reads:
+            self._reads[partition].append(step)
         else:
-            self._waiting_reads.append((partition, step))
+            self._reads[partition] = deque((step,))
+            self._waiting_readers.append(partition)
+            self._assign_read_thread()
 
-    def _release_read_thread(self) -> None:
-        if self._waiting_reads:
-            self._enqueue(*self._waiting_reads.popleft())
+    def _assign_read_thread(self) -> None:
+        if self._free_read_threads and self._waiting_readers and not self._stopped:
+            self._free_read_threads -= 1
+            partition = self._waiting_readers.popleft()
+            self._enqueue(partition, self._reads[partition].popleft())
+
+    def _release_read_thread(self, partition: PartitionId) -> None:
+        if self._reads[partition]:
+            self._waiting_readers.append(partition)
         else:
-            self._free_read_threads += 1
+            del self._reads[partition]
+        self._free_read_threads += 1
+        self._assign_read_thread()
 
     def _enqueue(self, partition: PartitionId, step: Step) -> None:
         queue = self._queues.get(partition)
@@ -115,7 +126,6 @@ class StepRunner:
     async def stop(self) -> None:
         """Drop the queued steps, accept no new ones, and wait for the running ones."""
         self._stopped = True
-        self._waiting_reads.clear()
         for queue in self._queues.values():
             queue.clear()
         for partition in list(self._queues):
@@ -127,7 +137,8 @@ class StepRunner:
         log = self._log_of(partition)
         if log is None:  # the partition was removed while the step was queued
             if isinstance(step, ReadAhead):
-                self._loop.call_soon(self._release_read_thread)  # a direct call could recurse once per waiting read
+                # A direct call could recurse once per waiting read.
+                self._loop.call_soon(self._release_read_thread, partition)
             self._start_next(partition)
             return
         task = self._loop.create_task(self._run_in_thread(log, step))
@@ -172,7 +183,7 @@ class StepRunner:
 
     def _on_step_done(self, partition: PartitionId, step: Step, task: asyncio.Task[Any]) -> None:
         if isinstance(step, ReadAhead):
-            self._release_read_thread()
+            self._release_read_thread(partition)
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._context.on_fatal(_unexpected_failure(partition, step, error))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from aiohttp import web
@@ -44,6 +45,11 @@ class RestProduce:
         self._dispatch = RequestDispatcher(self._handler)
         self._bodies = BodyReader(registry)
         self._parser_lock = asyncio.Lock()  # one parser thread at a time: more would only compete for the GIL
+        self._parser = ThreadPoolExecutor(1, thread_name_prefix="flyq-rest-produce")
+
+    async def close(self, application: web.Application) -> None:
+        """Stop the parser thread. Register this in the application's `on_cleanup`."""
+        await asyncio.to_thread(self._parser.shutdown)
 
     def routes(self) -> list[web.RouteDef]:
         return [web.post("/v1/topics/{name}/records", self.produce, expect_handler=defer_continue)]
@@ -64,7 +70,8 @@ class RestProduce:
                 writes, warning = self._plan(body, topic)
             else:
                 async with self._parser_lock:
-                    writes, warning = await asyncio.to_thread(self._plan, body, topic)
+                    loop = asyncio.get_running_loop()
+                    writes, warning = await loop.run_in_executor(self._parser, self._plan, body, topic)
                 # Refuse the request now if unsent responses use too much memory. Once the records are written, the
                 # client must get their offsets and not an error.
                 if self._registry.unsent > limits.UNSENT_BYTE_BUDGET:

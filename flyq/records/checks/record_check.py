@@ -114,7 +114,7 @@ class RecordCheck:
 
     async def run(self, executor: Executor | None) -> tuple[memoryview, Batches]:
         """Call `step` in `executor` until all batches are checked, within the memory budget for decompression."""
-        while (checked := await budget.run(executor, self.step)) is None:
+        while (checked := await budget.run(executor, self.step, produce=True)) is None:
             pass
         return checked
 

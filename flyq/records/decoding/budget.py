@@ -2,9 +2,8 @@
 
 Work on a small batch takes a few MiB and never waits; the number of threads bounds the total memory of such work. All
 other work must hold one of two locks, `MEDIUM` or `LARGE`, depending on the decompressed size of the batch's body (its
-records). Each lock is granted in order of arrival. With two locks, medium batches do not queue behind large ones. The
-holder of `MEDIUM` may wait for `LARGE` but not the reverse, and every holder has a thread to run on, so there is no
-deadlock.
+records). With two locks, medium batches do not queue behind large ones. The holder of `MEDIUM` may wait for `LARGE` but
+not the reverse, and every holder has a thread to run on, so there is no deadlock.
 
 Dedicated threads, such as the compactor's, may block in `hold`. The event loop and shared thread pools must use `run`.
 """
@@ -26,22 +25,27 @@ _T = TypeVar("_T")
 
 
 class BudgetLock:
-    """A first-in, first-out lock. A waiter is a callback, which returns False if it no longer wants the lock."""
+    """A lock that produce requests and other work get in turn, each in order of arrival.
+
+    A waiter is a callback, which returns False if it no longer wants the lock.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._locked = False
-        self._waiters: deque[Callable[[], bool]] = deque()
+        self._producers: deque[Callable[[], bool]] = deque()
+        self._others: deque[Callable[[], bool]] = deque()
+        self._producer_was_last = False
 
     @property
     def waiting(self) -> int:
         """The number of waiters."""
-        return len(self._waiters)
+        return len(self._producers) + len(self._others)
 
-    def request(self, granted: Callable[[], bool]) -> None:
+    def request(self, granted: Callable[[], bool], *, produce: bool = False) -> None:
         """Call `granted` when the lock is free, in this thread or in the one that releases it."""
         with self._lock:
-            self._waiters.append(granted)
+            (self._producers if produce else self._others).append(granted)
             if self._locked:
                 return
             self._locked = True
@@ -51,10 +55,12 @@ class BudgetLock:
         """Pass the lock to the next waiter."""
         while True:
             with self._lock:
-                if not self._waiters:
+                preferred = self._others if self._producer_was_last else self._producers
+                waiters = preferred or self._producers or self._others
+                if not waiters:
                     self._locked = False
                     return
-                granted = self._waiters.popleft()
+                granted, self._producer_was_last = waiters.popleft(), waiters is self._producers
             if granted():
                 return
 
@@ -106,25 +112,25 @@ def hold(lock: BudgetLock) -> Iterator[None]:
         lock.release()
 
 
-async def run(executor: Executor | None, work: Callable[[], _T]) -> _T:
+async def run(executor: Executor | None, work: Callable[[], _T], *, produce: bool = False) -> _T:
     """Run `work` in `executor`, without ever blocking one of its threads on the budget.
 
     If `work` needs a budget lock, `work` is aborted and, once the lock is free, run again from the start in a new
     thread. So `work` must be repeatable. The lock is held until `work` returns, so `work` should process at most one
-    large batch.
+    large batch, and must not use the disk. Set `produce` if a produce request waits for `work`.
 
     Raises:
         BrokerBusy: No thread can be started.
     """
     outcome = await asyncio.get_running_loop().run_in_executor(executor, attempt, work)
     while isinstance(outcome, BudgetLock):
-        outcome = await run_holding(outcome, work)
+        outcome = await run_holding(outcome, work, produce=produce)
     return outcome
 
 
-def run_holding(lock: BudgetLock, work: Callable[[], _T]) -> asyncio.Future[_T | BudgetLock]:
+def run_holding(lock: BudgetLock, work: Callable[[], _T], *, produce: bool = False) -> asyncio.Future[_T | BudgetLock]:
     """One step of `run`: wait for `lock`, then call `attempt` in a new thread."""
-    return asyncio.wrap_future(_submit(work, lock))
+    return asyncio.wrap_future(_submit(work, lock, produce))
 
 
 def release_frames(error: BaseException | None) -> None:
@@ -151,7 +157,7 @@ def attempt(work: Callable[[], _T], held: BudgetLock | None = None) -> _T | Budg
         _thread.held, _thread.may_block = None, True
 
 
-def _submit(work: Callable[[], _T], lock: BudgetLock) -> Future[_T | BudgetLock]:
+def _submit(work: Callable[[], _T], lock: BudgetLock, produce: bool) -> Future[_T | BudgetLock]:
     future: Future[_T | BudgetLock] = Future()
 
     def main() -> None:
@@ -172,5 +178,5 @@ def _submit(work: Callable[[], _T], lock: BudgetLock) -> Future[_T | BudgetLock]
             return False
         return True
 
-    lock.request(start)
+    lock.request(start, produce=produce)
     return future

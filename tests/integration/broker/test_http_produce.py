@@ -3,6 +3,7 @@
 import asyncio
 import gzip
 import json
+import threading
 import time
 import tracemalloc
 from collections.abc import AsyncIterator
@@ -214,3 +215,15 @@ def test_excess_records_are_not_allocated() -> None:
         assert tracemalloc.get_traced_memory()[1] < 4 * len(body)
     finally:
         tracemalloc.stop()
+
+
+async def test_a_write_does_not_wait_for_the_threads_of_rest_reads(rig: Any) -> None:
+    await rig.create("t")
+    released = threading.Event()
+    readers = [asyncio.get_running_loop().run_in_executor(None, released.wait) for _ in range(32)]
+    try:
+        async with asyncio.timeout(20):
+            assert (await post(rig, json.dumps({"value": "x" * 10_000})))[0] == 200
+    finally:
+        released.set()
+        await asyncio.gather(*readers)

@@ -9,9 +9,12 @@ import pytest
 
 import flyq
 from flyq.model.ids import TopicPartition
+from flyq.records.decoding import budget
 from flyq.replica.liveness import disk_state
+from flyq.replica.maintenance import housekeeping
 from flyq.replica.read_pool import THREADS
 from flyq.storage.log.log import Log
+from flyq.storage.segment.segment import Segment
 from tests.support.client_transactions import until
 
 
@@ -51,7 +54,7 @@ async def test_hung_reads_stop_neither_writes_nor_metadata_nor_metrics(rig, monk
     async with flyq.connect(f"127.0.0.1:{rig.port}") as client:
         await client.admin.reset_group_offsets("late", {TopicPartition(topics[0], 0): 0})
     await until(lambda: rig.broker.core.facts().slow_reads)
-    assert (await rig.http("/healthz"))[0] == 503
+    assert [(await rig.http(path))[0] for path in ("/livez", "/readyz", "/healthz")] == [200, 200, 503]
     assert 'flyq_health_problems{code="slow-reads"} 1' in (await rig.http("/metrics"))[1]
 
     released.set()
@@ -67,3 +70,34 @@ async def test_a_hung_flush_fails_the_health_check(rig, monkeypatch, released):
     assert "disk-stalled" in str(await rig.http("/healthz"))
     released.set()
     assert not (await write).error
+
+
+async def test_a_timestamp_search_holds_no_decoding_memory_while_it_reads(rig, monkeypatch):
+    await rig.create("t")
+    await rig.produce("t", bytes(100_000))
+    scan, held = Segment.scan, []
+    monkeypatch.setattr(Segment, "scan", lambda *args: held.append(budget._thread.held) or scan(*args))
+    (partition,) = rig.broker.core._partitions.partitions
+    assert (await partition.offset_for_timestamp(0))[0] == 0
+    assert held == [None]
+
+
+async def test_hung_maintenance_of_one_log_does_not_stop_retention_of_another(rig, monkeypatch, released):
+    monkeypatch.setattr(housekeeping, "OVERDUE_SECONDS", 0.05)
+    await rig.create("hung")
+    await rig.create("live", segment_bytes="4096", retention_bytes="4096")
+    manager, calls = rig.broker.core._partitions, []
+    hung, live = manager.partitions
+    monkeypatch.setattr(Log, "stale_segments", lambda log: log is hung.log and not released.is_set())
+    monkeypatch.setattr(Log, "reindex_step", lambda log: calls.append(log) or released.wait())
+    manager.context.maintenance_requested.set()
+    await until(lambda: calls)
+    for _ in range(4):
+        await rig.produce("live", bytes(3000))
+    await until(lambda: manager.context.maintenance_requested.set() or live.log_start_offset)
+    await manager.housekeeping()
+    assert calls == [hung.log]
+
+    released.set()
+    monkeypatch.setattr(Log, "expire_producers", lambda log: calls.append(log))
+    await until(lambda: manager.context.maintenance_requested.set() or hung.log in calls[1:])

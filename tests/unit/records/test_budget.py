@@ -121,3 +121,21 @@ async def test_an_error_keeps_neither_the_share_nor_the_body():
     errors = [await asyncio.gather(budget.run(None, work), return_exceptions=True) for _ in range(2)]
     assert [type(error) for (error,) in errors] == [CorruptBatch] * 2
     assert [body() for body in bodies] == [None, None]
+
+
+async def test_produce_requests_and_readers_take_turns():
+    order = []
+
+    def work(name):
+        with budget.hold(budget.LARGE):
+            order.append(name)
+
+    with ThreadPoolExecutor(1) as pool:
+        budget.LARGE.request(lambda: True)
+        try:
+            jobs = asyncio.gather(*(budget.run(pool, lambda n=n: work(n), produce=n.isupper()) for n in "abcdXY"))
+            await until(lambda: budget.LARGE.waiting == 6)
+        finally:
+            budget.LARGE.release()
+        await jobs
+    assert "".join(order) == "XaYbcd"

@@ -87,3 +87,20 @@ async def test_a_roll_does_not_wait_for_the_reads_of_other_partitions():
         assert {(await done.get())[0].partition for _ in logs} == set(logs)
     await runner.stop()
     context.close()
+
+
+async def test_the_hung_reads_of_one_partition_take_one_thread():
+    logs, done = [HeldLog(), HeldLog()], asyncio.Queue()
+    context = ReplicaContext(None, None, ManualClock(), print)
+    runner = StepRunner(context, lambda p: logs[p.partition], lambda p, step, _: done.put_nowait(step))
+    hung = [ReadAhead(peer, round_, 0, 100) for round_ in range(3) for peer in (2, 3)]
+    for step in hung:
+        runner.start(PartitionId(1, 0), step)
+    logs[1].released.set()
+    runner.start(PartitionId(1, 1), other := ReadAhead(2, 0, 0, 1))
+    async with asyncio.timeout(20):
+        assert await done.get() == other
+        logs[0].released.set()
+        assert [await done.get() for _ in hung] == hung
+    await runner.stop()
+    context.close()

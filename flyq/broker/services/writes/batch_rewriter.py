@@ -69,7 +69,9 @@ class BatchRewriter:
         for position, header in batches:
             batch: memoryview | bytearray = data[position : position + header.size]
             if needs_rewrite(config, header):
-                batch = await budget.run(self._context.workers, partial(rewrite, batch, header, config, now_ms))
+                batch = await budget.run(
+                    self._context.workers, partial(rewrite, batch, header, config, now_ms), produce=True
+                )
             if len(result) + len(batch) > max(MAX_BATCH_BYTES, len(data)):
                 raise RecordTooLarge(
                     f"with the topic's compression.type={config.compression_type}, the batches for one partition "

@@ -203,7 +203,7 @@ class ProduceHandler:
             data, batches = await check.run(self._workers)
             for position, header in batches if limits_timestamps(config) else ():
                 batch = data[position : position + header.size]
-                await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms))
+                await budget.run(self._workers, partial(check_timestamps, batch, header, config, now_ms), produce=True)
         chain = chain_of(config.validators)
         if chain is not None and chain.isolated:
             # Slow validators get their own threads, so that they cannot starve the shared workers.
@@ -214,7 +214,7 @@ class ProduceHandler:
             for job_batches in (
                 [[batch] for batch in batches] if any(header.codec for _, header in batches) else [batches]
             ):
-                await budget.run(self._workers, partial(chain.check, topic, data, job_batches))
+                await budget.run(self._workers, partial(chain.check, topic, data, job_batches), produce=True)
         return data, batches
 
     def _queue_append(
