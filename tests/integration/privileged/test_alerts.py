@@ -17,6 +17,8 @@ pytestmark = pytest.mark.privileged
 RULES = CONFIGURATION / "alerts.yml"
 STEP = 15
 """Seconds."""
+LONG_STEP = 240
+"""For alerts that wait for hours, which promtool would take too long to evaluate at every `STEP`."""
 
 
 class Case(NamedTuple):
@@ -27,6 +29,7 @@ class Case(NamedTuple):
     after: float
     bad: dict[str, tuple[float, float]]
     good: dict[str, tuple[float, float]]
+    step: int = STEP
 
 
 def histogram(name: str, labels: str, *, late: float) -> dict[str, tuple[float, float]]:
@@ -53,7 +56,7 @@ BACKUP = "flyq_last_backup_timestamp_seconds"
 CASES = [
     Case("FlyqTargetDown", 1, {'up{job="flyq"}': (0, 0)}, {'up{job="flyq"}': (1, 0)}),
     Case("FlyqBackupTooOld", 15, {BACKUP: (-37 * 3600, 0)}, {BACKUP: (-30 * 3600, 0)}),
-    Case("FlyqBackupMissing", 36 * 60, {"flyq_cluster_topics": (1, 0)}, {BACKUP: (0, STEP)}),
+    Case("FlyqBackupMissing", 36 * 60, {"flyq_cluster_topics": (1, 0)}, {BACKUP: (0, 0)}, LONG_STEP),
     Case("FlyqClusterUnreachable", 1, {"flyq_up": (0, 0)}, {"flyq_up": (1, 0)}),
     Case(
         "FlyqBrokersMissing", 1,
@@ -124,9 +127,9 @@ CASES = [
 
 def unit_test(case: Case, series: dict[str, tuple[float, float]], fires: dict[float, bool]) -> dict[str, Any]:
     """One of promtool's: does the alert fire after so many minutes?"""
-    steps = round(max(fires) * 60 / STEP)
+    steps = round(max(fires) * 60 / case.step)
     return {
-        "interval": f"{STEP}s",
+        "interval": f"{case.step}s",
         "input_series": [{"series": s, "values": f"{at}{grows:+}x{steps}"} for s, (at, grows) in series.items()],
         "promql_expr_test": [
             {
@@ -139,14 +142,15 @@ def unit_test(case: Case, series: dict[str, tuple[float, float]], fires: dict[fl
     }
 
 
-def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path) -> None:
+@pytest.mark.parametrize("step", sorted({case.step for case in CASES}))
+def test_every_alert_fires_when_it_should(prometheus: Programs, tmp_path: Path, step: int) -> None:
     assert re.findall(r"- alert: (\w+)", RULES.read_text()) == [case.alert for case in CASES]
     tests = []
-    for case in CASES:
+    for case in (case for case in CASES if case.step == step):
         tests.append(unit_test(case, case.bad, {case.after - 0.25: False, case.after + 2: True}))
         tests.append(unit_test(case, case.bad | case.good, {case.after + 10: False}))
     file = tmp_path / "test.yml"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": f"{STEP}s", "tests": tests}))
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": f"{step}s", "tests": tests}))
     done = subprocess.run(
         [prometheus.promtool, "test", "rules", str(file)], capture_output=True, text=True, check=False
     )
