@@ -61,7 +61,6 @@ class BrokerPod:
         self._client: ClientSection | None = None
         self._waiting = "the volume is being prepared"
         self._rack = ""
-        self._was_ready = False
         self._clock = SystemClock()
         self._dns = rollout.DnsCache(pod.release, self._clock.monotonic())
         self._unsaved_token = ""
@@ -182,14 +181,7 @@ class BrokerPod:
             return "; ".join(reason.text for reason in reasons)
         image = broker.core.image
         stale = self._dns.stale_brokers(image, self._clock.monotonic())
-        if count := rollout.replicas_behind(image, volume.broker_id):
-            # Clients bootstrap through the ready pods, so one must remain.
-            is_last = self._was_ready and facts.leader == volume.broker_id and rollout.all_behind(image)
-            return "" if is_last else f"{count} replica(s) are catching up"
-        if volume.broker_id in stale:
-            return "clients may still have this pod's old address (dnsCacheSeconds)"
-        self._was_ready = True
-        return ""
+        return rollout.reason_not_ready(image, volume.broker_id, facts.leader, stale)
 
     async def _report_status(self) -> None:
         """Log why the pod is not ready, because the kubelet does not show a probe's response."""

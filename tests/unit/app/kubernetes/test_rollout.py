@@ -6,7 +6,14 @@ import pytest
 
 from flyq.app.kubernetes.api import Rollout
 from flyq.app.kubernetes.pod import Pod, Release
-from flyq.app.kubernetes.rollout import DnsCache, all_behind, reason_to_stay, replicas_behind, surplus_brokers
+from flyq.app.kubernetes.rollout import (
+    DnsCache,
+    all_behind,
+    reason_not_ready,
+    reason_to_stay,
+    replicas_behind,
+    surplus_brokers,
+)
 from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, RegisterBroker
 from tests.support.metadata_cluster import MetadataCluster
 
@@ -90,6 +97,18 @@ def test_every_broker_can_be_behind_at_once() -> None:
         assert not all_behind(cluster.image)
         cluster.set_isr([cluster.state(partition=partition).leader], partition=partition)
     assert all_behind(cluster.image)
+
+
+def test_a_restarted_controller_is_ready_if_no_other_pod_is() -> None:
+    cluster = MetadataCluster()
+    cluster.create(partitions=3)
+    cluster.register(3)
+    assert "catching up" in reason_not_ready(cluster.image, 3, 3, [])
+    for partition in range(3):
+        cluster.set_isr([cluster.state(partition=partition).leader], partition=partition)
+    assert [broker for broker in (1, 2, 3) if not reason_not_ready(cluster.image, broker, 3, [])] == [3]
+    assert "old address" in reason_not_ready(cluster.image, 3, 3, [3])
+    assert stays(cluster, 2, UPDATE)
 
 
 def test_no_broker_stops_while_the_old_address_of_another_may_be_cached() -> None:
