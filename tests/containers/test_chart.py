@@ -203,8 +203,10 @@ def test_no_value_depends_on_a_null(helm: str, place: str, tmp_path: Path) -> No
 
     for section in ("topics", "users"):
         for entries in ({"orders": {}, "audit": None}, {"audit": None}):
-            refused = attempt({section: entries})
-            assert refused.returncode and re.search("audit|must be a list", refused.stderr), refused.stderr
+            result = attempt({section: entries})
+            refused = result.returncode and re.search("audit|must be a list", result.stderr)
+            assert refused or f"--helm-map={section}" in result.stdout, result.stderr
+    assert "--helm-map=users" in attempt({"users": {"shop": {}}}).stdout
     assert "retention.ms" in attempt({"topics": [{"name": "audit", "configs": {"retention.ms": None}}]}).stderr
 
     content = {"topics": [{"name": "audit"}, {"name": "orders", "replication_factor": -1}], "users": []}
@@ -214,8 +216,21 @@ def test_no_value_depends_on_a_null(helm: str, place: str, tmp_path: Path) -> No
         "topics": {"audit": {}, "orders": {"replication_factor": -1}},
         "users": {"flyq-metrics": {}},
     }
+    assert "--helm-map" not in json.dumps(objects)
     spec = pod_of(objects)["spec"]
     assert "runAsUser" not in spec["securityContext"] and not spec["containers"][0]["resources"]["limits"]
+
+
+@pytest.mark.parametrize("helm", ["helm@3", "helm"])
+def test_the_job_is_told_about_maps_that_may_have_lost_a_key(helm: str, tmp_path: Path) -> None:
+    values = shutil.copytree(CHART, tmp_path / "flyq") / "values.yaml"
+    content = {section: {"kept": {}, "audit": None} for section in ("topics", "users", "quotas")} | {"defaults": {}}
+    edited = values.read_text().replace("content: {}", f"content: {json.dumps(content)}")
+    values.write_text(edited.replace("prune: []", f"prune: {[*content]}"))
+    # Helm 4 drops a null in the chart's own values, and Helm 3 one that overrides a key there.
+    result = run(helm, "template", "flyq", str(values.parent), *([f"--values={values}"] if helm == "helm@3" else []))
+    assert "audit" not in result.stdout
+    assert re.findall(r"--helm-map=(\w+)", result.stdout) == [*content], result.stderr
 
 
 def extras(name: str) -> dict[str, Any]:

@@ -118,6 +118,26 @@ def test_a_denial_for_every_user_warns_the_caller(flyq: Flyq, file: Path, monkey
     assert "also applies to you" in flyq("admin", "apply", file, "--dry-run").err
 
 
+def test_a_key_that_helm_may_have_dropped_deletes_nothing(flyq: Flyq) -> None:
+    content = {
+        "defaults": {"retention.ms": "14d"},
+        "topics": {"audit": {}, "orders": {"configs": {"retention.ms": "365d"}}},
+        "users": {"shop": {}},
+        "quotas": {"default": {"bytes_in_per_second": "1MiB"}},
+    }
+    command = "admin", "apply", "-", "-y", f"--prune={','.join(content)}"
+    maps = [f"--helm-map={section}" for section in content]
+    assert flyq(*command, *maps, stdin=json.dumps(content).encode()).code == 0
+    before = flyq("admin", "export").out
+    dropped = {section: {} for section in content} | {"topics": {"orders": {}}}
+    done = flyq(*command, *maps, stdin=json.dumps(dropped).encode())
+    refused = {line.split(": ")[2] for line in done.err.splitlines() if "Helm may have dropped" in line}
+    assert refused == {"defaults", "topic audit", "topic orders", "user shop", "quota default"}
+    assert done.code == 2 and flyq("admin", "export").out == before
+    done = flyq(*command, "--helm-map=defaults", stdin=json.dumps(content | {"topics": {}}).encode())
+    assert done.out.endswith(b"2 deleted\n"), done.err
+
+
 def test_pruning_spares_the_records_that_a_restore_kept(flyq: Flyq, file: Path, tmp_path: Path) -> None:
     assert flyq("admin", "apply", file, "-y").code == flyq("admin", "backup", "create", tmp_path / "backup").code == 0
     assert flyq("produce", "shop.orders", "only copy").code == 0

@@ -10,8 +10,8 @@
 {{- $_ := set $byName .name (omit . "name") }}
 {{- end }}
 {{- $_ := set $content $section $byName }}
-{{- else if and (kindIs "map" $entries) (has $section $.Values.apply.prune) (contains "/charts/" $.Template.BasePath) }}
-{{- /* A template cannot tell whether a key was dropped. Helm never changes a list. */}}
+{{- else if and (eq $section "topics") (kindIs "map" $entries) (has $section $.Values.apply.prune) (contains "/charts/" $.Template.BasePath) }}
+{{- /* Helm 4 always drops the nulls in a parent chart's values, so fail before the Job does. */}}
 {{- fail (printf "apply.content.%s must be a list, such as [{name: a}, {name: b}], to be pruned in a subchart: Helm can drop a key that has no value, and pruning would then delete that entry" $section) }}
 {{- end }}
 {{- end }}
@@ -65,6 +65,10 @@ spec:
             - --yes
             {{- range .prune }}
             - --prune={{ . }}
+            {{- /* A template cannot tell whether a key was dropped, so the Job refuses to delete. Helm never changes a list. */}}
+            {{- if kindIs "map" (get $.Values.apply.content .) }}
+            - --helm-map={{ . }}
+            {{- end }}
             {{- end }}
             {{- if .pruneUnmanaged }}
             - --prune-unmanaged

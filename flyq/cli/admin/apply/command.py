@@ -47,6 +47,10 @@ if TYPE_CHECKING:
     from flyq.client.api import Client
 
 _SIGNS = {CREATE: "+", ALTER: "~", DELETE: "-"}
+_HELM_MAP_REFUSAL = (
+    "pruning would {} this, but Helm may have dropped a key without a value from apply.content. To keep the entry, "
+    "give its key a value. To prune it, write topics and users as lists, such as [{{name: a}}], or use apply.file"
+)
 
 
 @contextlib.contextmanager
@@ -79,6 +83,8 @@ def _one_error_per_line() -> Iterator[None]:
     is_flag=True,
     help="Start recording what is applied, even though that prevents a rollback to FlyQ 0.3. Needed at most once.",
 )
+# The chart names the pruned sections that are maps in its values. Helm may have dropped their keys without a trace.
+@click.option("--helm-map", "helm_maps", multiple=True, type=click.Choice(SECTIONS), hidden=True)
 @reassignment_options
 @change_options
 @target_options
@@ -89,6 +95,7 @@ def apply(
     prune: tuple[str, ...],
     unmanaged: bool,
     raise_feature_level: bool,
+    helm_maps: tuple[str, ...],
     throttle: int | None,
     wait: bool,
     dry_run: bool,
@@ -115,6 +122,11 @@ def apply(
     def plan_for(state: ClusterState) -> Plan:
         cluster, principal, managed, _ = state
         plan = make_plan(desired, cluster, passwords, principal, pruned, managed, mistakes, prune_unmanaged=unmanaged)
+        if helm_maps:
+            rest = [section for section in pruned if section not in helm_maps]
+            safe = make_plan(desired, cluster, passwords, principal, rest, managed, mistakes, prune_unmanaged=unmanaged)
+            for change in sorted(set(plan.changes) - set(safe.changes)):
+                mistakes.add(f"{change.kind} {change.name}".rstrip(), _HELM_MAP_REFUSAL.format(change.action))
         check_totals(plan, cluster, mistakes)
         return plan
 
