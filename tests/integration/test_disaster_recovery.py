@@ -130,3 +130,22 @@ async def test_a_restore_of_an_earlier_backup_takes_over(old, new, path):
     await new.admin.restore_backup(path, backup_id=first.backup_id)
     await new.admin.create_backup(path)
     assert [backup.held for backup in await new.admin.list_backups(path)] == [False, True, False]
+
+
+@pytest.mark.parametrize("applied", [[], ["orders", *"abcdefgh"]])
+async def test_a_cluster_that_is_rebuilt_with_the_same_id_must_restore_first(tmp_path, path, applied):
+    async with broker(tmp_path / "old", "production") as old:
+        await old.admin.create_topics(["orders"])
+        await produce(old, "ab")
+        await old.admin.create_backup(path, keep=1)
+        expected = await contents(old)
+    async with broker(tmp_path / "new", "production") as new:
+        for name in applied:
+            await new.admin.create_topics([name])
+        with pytest.raises(errors.ForeignFolder, match="before it lost its data"):
+            await new.admin.create_backup(path, keep=1)
+        await new.admin.restore_backup(path)
+        await new.admin.create_backup(path, keep=1)
+        assert await contents(new) == expected
+        await new.admin.delete_topics(applied or ["orders"])
+        assert (await new.admin.create_backup(path)).topics == ()

@@ -20,7 +20,7 @@ from flyq.client.backup.manifest import KeptBackup, Manifest, PartitionBackup, S
 from flyq.client.backup.partition_copy import PartitionCopy
 from flyq.client.backup.remote import CONCURRENCY, Remote, for_each
 from flyq.client.backup.retention import KEEP_ALL, Retention, as_options, choose_retention
-from flyq.client.backup.takeover import is_successor
+from flyq.client.backup.takeover import is_same_cluster, is_successor
 from flyq.client.backup.trim import trimmed
 from flyq.model.errors import (
     CorruptState,
@@ -80,7 +80,7 @@ class BackupRun:
         )
         self._copied: dict[tuple[tuple[str, int, int], int], PartitionBackup] = {}
         self._cut = self._lowest_cut = 0
-        self._overtaken_by = ""
+        self._overtaken_by = self._replaced_cluster = ""
         self._skipped: dict[str, str] = {}
         self._losses: list[str] = []
         self.warnings: list[str] = []
@@ -101,10 +101,11 @@ class BackupRun:
     async def validate(self) -> ClusterMetadata:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
         metadata = await self._remote.metadata()
-        if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
+        if self.previous is not None and not is_same_cluster(metadata, self._remote.index, self.previous):
             if not self._take_over:
                 await asyncio.to_thread(self._require_successor, self.previous, metadata)
             self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
+            self._replaced_cluster = self.previous.metadata.cluster_id
         if self._erase_deleted and (name := _restoring(metadata)):
             raise UsageError(f"topic {name} is being restored; finish that before erasing the earlier backups")
         return metadata
@@ -112,10 +113,11 @@ class BackupRun:
     def _require_successor(self, latest: Manifest, cluster: ClusterMetadata) -> None:
         sources = {topic.restored_from for topic in cluster.topics} & set(self._directory.earlier_ids(latest))
         if not is_successor(cluster, latest, [latest, *filter(None, map(self._directory.read_earlier, sources))]):
+            is_rebuilt = cluster.cluster_id == latest.metadata.cluster_id
+            detail = " from before it lost its data" if is_rebuilt else f", not {cluster.cluster_id}"
             raise ForeignFolder(
-                f"{self._directory.path} holds a backup of cluster {latest.metadata.cluster_id}, not "
-                f"{cluster.cluster_id}; restore all of it first, use another location, or pass --take-over if this "
-                "cluster replaces that one"
+                f"{self._directory.path} holds a backup of cluster {latest.metadata.cluster_id}{detail}; restore all "
+                "of it first, use another location, or pass --take-over if this cluster replaces that one"
             )
 
     async def run(self, now_ms: int) -> Manifest:
@@ -212,7 +214,9 @@ class BackupRun:
         copied = {t.name: [self._copied[_identity(t), n] for n in range(t.partitions)] for t in metadata.topics}
         transactional = any(partition.transactional for partitions in copied.values() for partition in partitions)
         cut = self._cut if transactional else 0
-        return Manifest(secrets.token_hex(8), now_ms, metadata, copied, cut, retention=self.stored_retention)
+        return Manifest(
+            secrets.token_hex(8), now_ms, metadata, copied, cut, retention=self.stored_retention, index=self._cut
+        )
 
     async def _copy_all(self, metadata: ClusterMetadata, workers: Executor) -> ClusterMetadata:
         """Copy all partitions, and return the metadata at the cut that the copies are consistent with (T12).
@@ -288,8 +292,8 @@ class BackupRun:
         """Return the reasons why the previous backup may have the only copy of some records."""
         deleted = self._previous_topics - set(map(_identity, metadata.topics))
         losses = self._losses + [f"topic {name} was deleted" for name, _, _ in sorted(deleted)]
-        if self.previous is not None and self.previous.metadata.cluster_id != metadata.cluster_id:
-            losses.append(f"this cluster takes over the location from cluster {self.previous.metadata.cluster_id}")
+        if self._replaced_cluster:
+            losses.append(f"this cluster takes over the location from cluster {self._replaced_cluster}")
         return losses
 
     def _commit(self, manifest: Manifest, retention: Retention) -> None:

@@ -91,7 +91,8 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     transactions that had committed by that index (T12).
 
     `history` has the earlier backups that are kept, newest first. It is None in their own manifests, and in those that
-    FlyQ 0.2 wrote. `retention` is that of the location, which FlyQ 0.3 did not store.
+    FlyQ 0.2 wrote. `retention` is that of the location, and `index` is the Raft index of `metadata`. FlyQ 0.3 stored
+    neither.
     """
 
     backup_id: BackupId
@@ -101,6 +102,7 @@ class Manifest(msgspec.Struct, omit_defaults=True):
     cut: Id = 0
     history: list[KeptBackup] | None = None
     retention: StoredRetention | None = None
+    index: Id = 0
 
     def files(self, topics: list[str] | None = None) -> Iterator[DataFile]:
         for topic in self.partitions if topics is None else topics:
