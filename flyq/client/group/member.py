@@ -23,6 +23,7 @@ from flyq.model.errors import (
     InvalidConfig,
     InvalidName,
     InvalidRequest,
+    LeaseExpired,
     NotAuthorized,
     NotCoordinator,
     UnknownMember,
@@ -368,7 +369,8 @@ class GroupMember:
             self._join_as_new_member(now)
         if isinstance(error, UnknownMember | FencedMember):
             return
-        if isinstance(error, NotCoordinator):
+        # A coordinator that is cut off from the controller never learns that it was replaced.
+        if isinstance(error, NotCoordinator | LeaseExpired):
             self._out.append(FindCoordinator())
         if isinstance(error, _FATAL_ERRORS):
             self._out.append(Rejected(error))

@@ -132,7 +132,7 @@ def test_fenced_and_unknown_members_drop_their_partitions_and_rejoin() -> None:
 
 def test_retriable_refusals_are_retried() -> None:
     bench = joined(A)
-    assert bench.respond(bench.sent(), 0, error=LeaseExpired) == []
+    assert bench.respond(bench.sent(), 0, error=LeaseExpired) == [FindCoordinator()]
     assert bench.tick(0.2) == []
     assert bench.respond(bench.sent(0.2), 0, error=NotCoordinator) == [FindCoordinator()]
     bench.member.coordinator_found(4, bench.now)
