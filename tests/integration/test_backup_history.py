@@ -321,3 +321,9 @@ async def test_missing_obstore_names_the_extra(client, monkeypatch):
     monkeypatch.setitem(sys.modules, "obstore", None)
     with pytest.raises(errors.UsageError, match=r"flyq\[cloud\]"):
         await client.admin.create_backup("s3://bucket/flyq")
+
+
+async def test_keeping_one_backup_once_does_not_end_the_history(client, url):
+    first = await client.admin.create_backup(url)
+    assert (await client.admin.create_backup(url, keep=1)).removed == (first.backup_id,)
+    assert not (await client.admin.create_backup(url)).removed

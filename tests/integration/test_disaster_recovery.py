@@ -149,3 +149,24 @@ async def test_a_cluster_that_is_rebuilt_with_the_same_id_must_restore_first(tmp
         assert await contents(new) == expected
         await new.admin.delete_topics(applied or ["orders"])
         assert (await new.admin.create_backup(path)).topics == ()
+
+
+async def test_a_rehearsal_does_not_end_the_backups_of_production(old, new, path):
+    [last] = await old.admin.list_backups(path)
+    await new.admin.restore_backup(path)
+    for _ in range(3):
+        await new.admin.create_backup(path, keep=2)
+    await new.admin.verify_backup(path, backup_id=last.backup_id)
+    await old.admin.create_backup(path, keep=2)
+    with pytest.raises(errors.ForeignFolder):
+        await new.admin.create_backup(path)
+    assert last.backup_id in (await old.admin.create_backup(path, keep=2)).removed
+
+
+async def test_a_confirmed_takeover_is_final(old, new, path):
+    await new.admin.restore_backup(path)
+    await new.admin.create_backup(path)
+    await new.admin.create_backup(path, take_over=True)
+    with pytest.raises(errors.ForeignFolder):
+        await old.admin.create_backup(path)
+    assert len((await new.admin.create_backup(path, keep=1)).removed) == 3

@@ -102,15 +102,22 @@ class BackupRun:
         """Check that the directory can hold this cluster's backup, without writing. Raises `FlyqError`."""
         metadata = await self._remote.metadata()
         if self.previous is not None and not is_same_cluster(metadata, self._remote.index, self.previous):
-            if not self._take_over:
-                await asyncio.to_thread(self._require_successor, self.previous, metadata)
+            if not self._take_over and not self._replaced_cluster:
+                await asyncio.to_thread(self._claim_location, self.previous, metadata)
             self._previous_topics = set()  # topic ids and leader epochs have no meaning in another cluster
             self._replaced_cluster = self.previous.metadata.cluster_id
+        if self._take_over or self._erase_deleted:
+            self._history.pinned.clear()
         if self._erase_deleted and (name := _restoring(metadata)):
             raise UsageError(f"topic {name} is being restored; finish that before erasing the earlier backups")
         return metadata
 
-    def _require_successor(self, latest: Manifest, cluster: ClusterMetadata) -> None:
+    def _claim_location(self, latest: Manifest, cluster: ClusterMetadata) -> None:
+        """Accept the original cluster after an unconfirmed takeover, or a complete restore. Raises `ForeignFolder`."""
+        originals = filter(None, map(self._directory.read_earlier, self._history.pinned))
+        if any(is_same_cluster(cluster, self._remote.index, backup) for backup in originals):
+            self._history.pinned.clear()
+            return
         sources = {topic.restored_from for topic in cluster.topics} & set(self._directory.earlier_ids(latest))
         if not is_successor(cluster, latest, [latest, *filter(None, map(self._directory.read_earlier, sources))]):
             is_rebuilt = cluster.cluster_id == latest.metadata.cluster_id
@@ -119,6 +126,7 @@ class BackupRun:
                 f"{self._directory.path} holds a backup of cluster {latest.metadata.cluster_id}{detail}; restore all "
                 "of it first, use another location, or pass --take-over if this cluster replaces that one"
             )
+        self._history.pinned.add(latest.backup_id)  # the restore may be a rehearsal
 
     async def run(self, now_ms: int) -> Manifest:
         """Write the backup. Raises `FlyqError` or `OSError`, in which case the earlier backups stay valid."""
@@ -176,6 +184,12 @@ class BackupRun:
             self.warnings.append(f"the location's retention changes from {as_options(before)} to {as_options(after)}")
         if self._erase_deleted:
             return Retention(1)
+        self.warnings += [
+            f"backup {backup_id} is kept in case its cluster still runs; if that is gone, pass --take-over once"
+            for backup_id in sorted(self._history.pinned)
+        ]
+        if self._replaced_cluster and not self._take_over:
+            return KEEP_ALL
         if after is None:
             self.warnings.append("no backup is removed until --keep or --keep-for sets this location's retention")
         if self.previous is not None and (name := _restoring(metadata)):

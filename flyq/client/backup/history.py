@@ -33,6 +33,8 @@ class History:
         """The size of each file when the run began."""
         self.expired: list[KeptBackup] = []
         """The backups that `select` did not keep."""
+        self.pinned = {b.backup_id for b in (self.latest.history or ()) if b.pinned} if self.latest else set()
+        """The IDs of the backups to keep whatever the retention. `commit` stores changes to this set."""
         self._may_have_committed = False
         if self.latest is None and any(map(earlier_id, self.sizes)):
             self._require_unchanged()
@@ -48,6 +50,7 @@ class History:
         earlier = self._earlier(self.latest, now_ms)
         present = [replaced, *filter(self._exists, earlier)]
         kept = {backup.backup_id for backup in retention.kept(present, now_ms)}
+        kept |= self.pinned & {backup.backup_id for backup in present}
         self.expired = [backup for backup in present if backup.backup_id not in kept]
         return [replaced, *earlier], kept
 
@@ -130,7 +133,7 @@ class History:
                     files = None
             inherits = False
             used.update(files or ())
-            yield replace(backup, files=files)
+            yield replace(backup, files=files, pinned=backup.backup_id in self.pinned)
 
     def _file_names(self, backup_id: str) -> set[str]:
         manifest = self.latest

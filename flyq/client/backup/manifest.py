@@ -69,12 +69,14 @@ class KeptBackup(msgspec.Struct, omit_defaults=True):
 
     `held` is set if it may hold the only copy of a deleted topic or a truncated partition. `files` names its data
     files that no newer backup uses, so that a run need not read its manifest. It is None if they are not known.
+    `pinned` marks the last backup of a cluster that may still run, although a restored copy took over its location.
     """
 
     backup_id: BackupId
     replaced_ms: int
     held: bool = False
     files: list[str] | None = None
+    pinned: bool = False
 
 
 class StoredRetention(msgspec.Struct, omit_defaults=True):

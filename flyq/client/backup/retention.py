@@ -53,6 +53,8 @@ KEEP_ALL = Retention(sys.maxsize)
 
 def choose_retention(requested: Retention, latest: Manifest | None) -> tuple[Retention, StoredRetention | None]:
     """Return the retention for a run that follows the backup `latest`, and the one to store, if it is known."""
+    if latest is not None and requested == Retention(1):  # typically a one-time cleanup
+        return requested, latest.retention or StoredRetention()
     if latest is None or not requested.is_default:
         return requested, StoredRetention(requested.keep, requested.keep_for_ms)
     if latest.retention is not None:
