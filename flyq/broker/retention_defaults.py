@@ -16,7 +16,7 @@ from flyq.storage.files.checked_file import read_checked, write_checked
 
 _log = logging.getLogger("flyq.broker")
 
-_FILE = "retention-defaults"
+RETENTION_DEFAULTS_FILE = "retention-defaults"
 _KIND = b"FQRD"
 
 
@@ -25,7 +25,7 @@ def with_remembered_retention(fs: FileSystem, settings: BrokerSettings) -> Broke
 
     Blocks, and needs the data directory's lock. Raises `CorruptState` or `StorageFailed`.
     """
-    path = f"{settings.data_dir}/{_FILE}"
+    path = f"{settings.data_dir}/{RETENTION_DEFAULTS_FILE}"
     with translate_os_errors(f"reading {path}", settings.data_dir):
         stored = _read(fs, path)
     defaults = dict(settings.topic_defaults)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from flyq.broker.retention_defaults import RETENTION_DEFAULTS_FILE
 from flyq.cli import dev
 from flyq.cli.dev import LOCK, META_FILE, empty_data_directory
 from flyq.host.os_filesystem import OsFileSystem
@@ -58,7 +59,7 @@ def test_unknown_entries_are_named_and_nothing_is_removed(tmp_path: Path) -> Non
 def test_names_are_those_of_the_storage() -> None:
     written = {disk_reserve.RESERVE_FILE, CHECKPOINT_FILE, CLEAN_FILE, INCARNATION_FILE, MANIFEST_FILE, REBUILD_FILE}
     written |= {UNFLUSHED_FILE, LOSSY_FILE, DAMAGED_FILE, DIRECTORY_META, LOCK, SCRUB_FILE}
-    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE}
+    written |= {ACCEPT_OLDER_FILE, METADATA_INDEX_FILE, STANDALONE_FILE, RETENTION_DEFAULTS_FILE}
     assert written == dev._FILES
 
 
