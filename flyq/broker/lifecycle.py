@@ -499,6 +499,13 @@ class BrokerCore:
         found = None if self._partitions is None else self._partitions.directory.online.get(key)
         return -1 if found is None else found.log_start_offset
 
+    def log_end(self, partition: PartitionId) -> tuple[int, int] | None:
+        """Return the leader epoch of a local replica's last record and its log end offset, or None if it is offline."""
+        found = None if self._partitions is None else self._partitions.directory.online.get(partition)
+        if found is None:
+            return None
+        return found.log.leader_epochs.epoch_at(found.log_end_offset - 1), found.log_end_offset
+
     @property
     def image(self) -> MetadataImage:
         """The newest applied metadata."""

@@ -93,7 +93,8 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
     assert {pod.release.volume, pod.release.run_directory, pod.release.tls_directory} <= mounts
     assert spec["securityContext"]["runAsNonRoot"] and "runAsUser" not in spec["securityContext"]
 
-    secrets, _ = objects["Role/flyq"]["rules"]
+    secrets, _, claims = objects["Role/flyq"]["rules"]
+    assert pod.claim in claims["resourceNames"] and claims["verbs"] == ["get"] and "POD_UID" in env
     assert secrets["resourceNames"] == [
         pod.release.secret(kind) for kind in ("cluster", "admin", "authority", "metrics")
     ]

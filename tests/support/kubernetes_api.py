@@ -25,6 +25,7 @@ class MemoryApi:
         self.secrets: dict[str, Secret] = {}
         self.rollout: Rollout | None = Rollout(replicas, "r1")
         self.node_labels: dict[str, dict[str, str]] = {}
+        self.claim_uids: dict[str, str] = {}
         self.generation = 1
         """The StatefulSet's generation. Its status always describes the first."""
         self.status = 200
@@ -57,6 +58,9 @@ class MemoryApi:
     async def read_node_labels(self, name: str) -> Mapping[str, str]:
         return self.node_labels[name]
 
+    async def read_claim_uid(self, name: str) -> str:
+        return self.claim_uids.get(name, f"first-{name}")
+
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         assert request.headers["Authorization"] == f"Bearer {TOKEN}"
         kind, name = request.path.split("/")[-2:]
@@ -75,6 +79,8 @@ class MemoryApi:
             status = {"updateRevision": revision, "observedGeneration": 1}
             metadata = {"generation": self.generation}
             return web.json_response({"metadata": metadata, "spec": {"replicas": replicas}, "status": status})
+        if kind == "persistentvolumeclaims":
+            return web.json_response({"metadata": {"uid": await self.read_claim_uid(name)}})
         if kind == "nodes" and name in self.node_labels:
             return web.json_response({"metadata": {"labels": self.node_labels[name]}})
         if kind == "secrets" and (secret := self.secrets.get(name)) is not None:

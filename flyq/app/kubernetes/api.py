@@ -57,14 +57,17 @@ class Api(Protocol):
 
     async def read_node_labels(self, name: str) -> Mapping[str, str]: ...
 
+    async def read_claim_uid(self, name: str) -> str: ...
+
 
 class _Metadata(msgspec.Struct, rename="camel"):
     resource_version: str = ""
+    uid: str = ""
     generation: int = 0
     labels: dict[str, str] = {}
 
 
-class _Node(msgspec.Struct):
+class _Object(msgspec.Struct):
     metadata: _Metadata
 
 
@@ -132,10 +135,16 @@ class HttpApi:
         return Rollout(found.spec.replicas, found.status.update_revision if is_current else PENDING_REVISION)
 
     async def read_node_labels(self, name: str) -> Mapping[str, str]:
-        found = await self._get(f"/api/v1/nodes/{name}", _Node)
+        found = await self._get(f"/api/v1/nodes/{name}", _Object)
         if found is None:
             raise NotAvailable(f"the Kubernetes API does not know the node {name}")
         return found.metadata.labels
+
+    async def read_claim_uid(self, name: str) -> str:
+        found = await self._get(f"/api/v1/namespaces/{self._release.namespace}/persistentvolumeclaims/{name}", _Object)
+        if found is None or not found.metadata.uid:
+            raise NotAvailable(f"the Kubernetes API does not know the claim {name}")
+        return found.metadata.uid
 
     async def _get(self, path: str, kind: type[T]) -> T | None:
         content = await self._request("GET", path, _NOT_FOUND)

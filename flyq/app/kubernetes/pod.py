@@ -95,10 +95,19 @@ class Pod(msgspec.Struct, frozen=True):
     revision: str = ""
     node: str = ""
     zone: str = ""
+    uid: str = ""
 
     @property
     def name(self) -> str:
         return f"{self.release.name}-{self.ordinal}"
+
+    @property
+    def claim(self) -> str:
+        return f"data-{self.name}"
+
+    @property
+    def exec_command(self) -> str:
+        return f"kubectl exec -n {self.release.namespace} {self.name} --"
 
     @property
     def is_voter(self) -> bool:
@@ -146,5 +155,5 @@ def read_pod(env: Mapping[str, str]) -> Pod:
             "a cluster that was installed with one broker cannot grow; scale it back to 1, or install another release "
             "with replicas=3 and restore a backup into it"
         )
-    fields = (env.get(variable, "") for variable in ("POD_IP", "POD_REVISION", "POD_NODE", "POD_ZONE"))
+    fields = (env.get(variable, "") for variable in ("POD_IP", "POD_REVISION", "POD_NODE", "POD_ZONE", "POD_UID"))
     return Pod(release, int(ordinal), *fields)

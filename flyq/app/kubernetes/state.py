@@ -132,7 +132,7 @@ def check_same_cluster(pod: Pod, volume: Volume, cluster: Cluster) -> None:
         raise ConfigError(
             f"the volume of {pod.name} belongs to cluster {volume.cluster.cluster_id}, but Secret "
             f"{pod.release.secret('cluster')} describes cluster {cluster.cluster_id}; delete the Secret if it is "
-            f"outdated, or else the claim data-{pod.name} and the pod"
+            f"outdated, or else the claim {pod.claim} and the pod"
         )
 
 

@@ -3,6 +3,8 @@
 VOLUME/new/disk-id            a random id, written before the disk is recorded in the cluster Secret
 VOLUME/data                   `new`, renamed once it is complete; a broker only ever runs here
 VOLUME/data/kubernetes.json   the `Volume` (0600)
+VOLUME/data/claim.json        the UID of the volume's claim; see `flyq.app.kubernetes.claim`
+VOLUME/raft-UID               the metadata that an observer's restored volume had
 VOLUME/rack                   the rack last read from a node, for a start without the Kubernetes API
 VOLUME/removed-ID             the data directory of a broker that a scale-down removed
 """

@@ -12,12 +12,14 @@ from flyq.app.broker import Broker
 from flyq.app.config import ClientSection
 from flyq.app.kubernetes import founding, probes, racks, rollout, run_files, state
 from flyq.app.kubernetes.api import Api
+from flyq.app.kubernetes.claim import ClaimCheck
 from flyq.app.kubernetes.pod import Pod
+from flyq.app.kubernetes.restored import ReplicaReport, VoterReport
 from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.kubernetes.volume import read_volume, set_aside, write_volume
 from flyq.broker.monitoring import health
 from flyq.cli.common.runtime import Target, utc_now
-from flyq.cli.kubernetes import membership
+from flyq.cli.kubernetes import membership, recovery
 from flyq.cli.serving import SIGNALS, create_broker, serve_until_stopped
 from flyq.client.admin.admin import Admin
 from flyq.host.clock import SystemClock
@@ -57,6 +59,7 @@ class BrokerPod:
         self._pod, self._release, self._api, self._fs, self._env = pod, pod.release, api, fs, env
         run_files.user_settings(pod)
         self._volume = read_volume(fs, pod)
+        self._claim = ClaimCheck(api, fs, pod, partial(probes.ask_voter, pod.release))
         self._broker: Broker | None = None
         self._client: ClientSection | None = None
         self._waiting = "the volume is being prepared"
@@ -68,7 +71,7 @@ class BrokerPod:
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT. Raises `FlyqError` if the broker must not start, or has failed."""
-        async with probes.serve_probes(self._pod, self._not_ready, self._cluster_id):
+        async with probes.serve_probes(self._pod, self._not_ready, self._cluster_id, self._voter, self._replicas):
             volume = await self._prepare_until_signal()
             if volume is None:
                 return
@@ -77,6 +80,7 @@ class BrokerPod:
             tasks = [
                 asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
                 asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, volume))),
+                asyncio.create_task(self._repeat("volume", _SCALE_SECONDS, partial(self._finish_claim_check, broker))),
             ]
             stay = self._release.grace_seconds - _SHUTDOWN_SECONDS - config.broker.shutdown_timeout_ms / 1000
             try:
@@ -113,6 +117,7 @@ class BrokerPod:
                 if self._volume is not None and not self._pod.is_voter:
                     await self._check_observer(self._volume)
                 self._volume = self._volume or await self._prepare_empty_volume()
+                await self._claim.run()
                 self._rack = await racks.find_rack(self._api, self._fs, self._pod)
                 return self._volume
             except FlyqError as error:
@@ -167,6 +172,15 @@ class BrokerPod:
     def _cluster_id(self) -> str:
         return "" if self._volume is None else self._volume.cluster.cluster_id
 
+    async def _voter(self) -> VoterReport | None:
+        return VoterReport() if self._volume is None else await self._claim.report()
+
+    def _replicas(self) -> ReplicaReport | None:
+        broker, volume = self._broker, self._volume
+        if broker is None or volume is None or not broker.is_open or not broker.core.started:
+            return None
+        return recovery.report_replicas(broker.core, volume.broker_id)
+
     def _not_ready(self) -> str:
         """Return why the pod is not ready, or "". Updates and the disruption budget stop no other pod until it is."""
         broker, volume = self._broker, self._volume
@@ -201,6 +215,12 @@ class BrokerPod:
     async def _check_secrets(self, volume: Volume) -> None:
         await founding.restore_secrets(self._api, self._pod, volume)
         await self._load_password(volume.cluster)
+
+    async def _finish_claim_check(self, broker: Broker) -> None:
+        await self._claim.record()
+        if self._claim.recovering and self._client is not None and broker.is_open and broker.core.started:
+            await recovery.recover_partitions(broker.core, self._release, self._admin)
+            self._claim.recovering = False
 
     async def _upkeep(self, broker: Broker, volume: Volume) -> None:
         """On the controller, continue any scale-down, even if the surplus pod is gone, and create the metrics token."""

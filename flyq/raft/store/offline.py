@@ -28,6 +28,16 @@ def read_log(fs: FileSystem, directory: str) -> tuple[Snapshot | None, list[Entr
     return snapshot, [entry for entry in entries if entry.index > snapshot_index and entry.kind == KIND_COMMAND]
 
 
+def log_end(fs: FileSystem, directory: str) -> tuple[int, int]:
+    """Return the term and index of a full member's last entry, without writing. Raises `CorruptState` or `OSError`."""
+    path = f"{directory}/journal"
+    ends = [(e.term, e.index) for e in scan(fs.read_bytes(path, limit=MAX_JOURNAL_BYTES), path).entries[-1:]]
+    if fs.exists(path := f"{directory}/snapshot"):
+        snapshot = decode_snapshot(fs.read_bytes(path, limit=MAX_SNAPSHOT_BYTES), path)
+        ends.append((snapshot.term, snapshot.index))
+    return max(ends, default=(0, 0))
+
+
 def recover(fs: FileSystem, directory: str, cluster_id: str, node_id: int) -> None:
     """Validate the files and make them durable, in the same way as when the node starts (RF3, RF3a)."""
     if fs.exists(f"{directory}/term"):
@@ -49,7 +59,7 @@ def make_member(fs: FileSystem, data_dir: str, cluster_id: str, node_id: int) ->
 
 
 def require_rejoin(fs: FileSystem, directory: str) -> None:
-    """Remove a former observer's marker file, so that it rejoins and does not vote until it has caught up (RF18)."""
+    """Remove a node's marker file, so that it rejoins and does not vote until it has caught up (RF18)."""
     if fs.exists(directory):
         fs.unlink(f"{directory}/marker")
         fs.sync_dir(directory)

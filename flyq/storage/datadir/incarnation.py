@@ -10,6 +10,7 @@ start fails on a full disk, the next start still sees the clean shutdown.
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 from collections.abc import Callable, Collection
 
@@ -54,6 +55,10 @@ def _read_incarnation(fs: FileSystem, path: str) -> Incarnation:
         return Incarnation()
 
 
+def _write_incarnation(fs: FileSystem, path: str, incarnation: Incarnation) -> None:
+    write_checked(fs, path, _KIND, msgspec.to_builtins(incarnation, builtin_types=(bytes,)))
+
+
 def ended_in_power_failure(fs: FileSystem, data_dir: str) -> bool:
     """Return whether the files show that the last incarnation ran in another boot or mount, and did not shut down."""
     try:
@@ -61,6 +66,23 @@ def ended_in_power_failure(fs: FileSystem, data_dir: str) -> bool:
     except (CorruptState, msgspec.ValidationError):
         return False
     return last != clean and last.boot != fs.boot_identity(data_dir)
+
+
+def mark_restored(fs: FileSystem, data_dir: str) -> bool:
+    """If a restored directory is a copy of a running broker, make all its replicas unclean (M1) and return True.
+
+    A copy made after a clean shutdown is complete unless a later incarnation has registered, which M1 detects.
+    """
+    last, clean = Incarnation(), None
+    with contextlib.suppress(CorruptState, msgspec.ValidationError):
+        last = _read_incarnation(fs, f"{data_dir}/{INCARNATION_FILE}")
+        clean = _read_incarnation(fs, f"{data_dir}/{CLEAN_FILE}")
+    if last == clean:
+        return False
+    # No registration has these nonces. The numbers remain, for the check that the metadata is not older (B1).
+    tried = tuple((number, bytes(len(nonce))) for number, nonce in last.tried)
+    _write_incarnation(fs, f"{data_dir}/{INCARNATION_FILE}", msgspec.structs.replace(last, boot="", tried=tried))
+    return True
 
 
 class IncarnationTracker:
@@ -144,9 +166,7 @@ class IncarnationTracker:
         self._fs.sync_dir(self._data_dir)
 
     def _write(self, name: str, incarnation: Incarnation) -> None:
-        write_checked(
-            self._fs, f"{self._data_dir}/{name}", _KIND, msgspec.to_builtins(incarnation, builtin_types=(bytes,))
-        )
+        _write_incarnation(self._fs, f"{self._data_dir}/{name}", incarnation)
 
     def _read(self, name: str) -> Incarnation:
         """Read an incarnation file. A damaged file counts as missing, which implies an unclean shutdown."""

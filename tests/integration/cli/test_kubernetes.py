@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import sys
+import uuid
 from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -59,6 +60,7 @@ class Pods:
                 "accountDirectory": str(self.root / "account"), "config": {"storage": {"reserve_bytes": 0}},
             }  # fmt: skip
             variables = {"FLYQ_KUBERNETES": json.dumps(settings | self.settings), "POD_NAME": f"q-{ordinal}"}
+            variables["POD_UID"] = f"{revision}-{await self.api.read_claim_uid(f'data-q-{ordinal}')}"
             with (directory / "log").open("wb") as log:
                 self.processes[ordinal] = await asyncio.create_subprocess_exec(
                     sys.executable, "-m", "flyq", "kubernetes", "serve", stderr=log,
@@ -76,6 +78,21 @@ class Pods:
     def wipe(self, *ordinals: int) -> None:
         for ordinal in ordinals:
             shutil.rmtree(self.root / str(ordinal) / "volume")
+
+    async def snapshot(self, ordinal: int) -> Path:
+        process = self.processes[ordinal]
+        process.send_signal(signal.SIGSTOP)
+        await asyncio.to_thread(os.waitid, os.P_PID, process.pid, os.WSTOPPED)
+        copy = shutil.copytree(self.root / f"{ordinal}/volume", self.root / f"snapshot-{ordinal}")
+        process.send_signal(signal.SIGCONT)
+        return copy
+
+    def restore(self, ordinal: int, snapshot: Path | None = None) -> None:
+        """Give a pod a new claim, for a snapshot or for its retained volume."""
+        self.api.claim_uids[f"data-q-{ordinal}"] = str(uuid.uuid4())
+        if snapshot is not None:
+            self.wipe(ordinal)
+            shutil.copytree(snapshot, self.root / f"{ordinal}/volume")
 
     def log(self, ordinal: int) -> str:
         return (self.root / str(ordinal) / "log").read_text()
@@ -108,18 +125,25 @@ class Pods:
             await client.admin.create_topics(
                 {"t": flyq.NewTopic(num_partitions=4, replication_factor=replication_factor)}
             )
-            async with client.producer() as producer:
-                for partition in range(4):
-                    await producer.send("t", b"%d" % partition, partition=partition)
+        await self.append()
 
-    async def read(self) -> list[bytes]:
+    async def append(self) -> None:
+        async with self.connect() as client, client.producer() as producer:
+            for partition in range(4):
+                await producer.send("t", b"%d" % partition, partition=partition)
+
+    async def in_sync(self) -> bool:
+        async with self.connect() as client:
+            return all(len(state.isr) == len(state.replicas) for state in await client.admin.describe_partitions(["t"]))
+
+    async def read(self, count: int = 4) -> list[bytes]:
         async with (
             asyncio.timeout(SECONDS),
             self.connect() as client,
             client.consumer("t", auto_offset_reset="earliest") as consumer,
         ):
             records = aiter(consumer)
-            return sorted([(await anext(records)).value for _ in range(4)])
+            return sorted([(await anext(records)).value for _ in range(count)])
 
     async def has_brokers(self, *ids: int) -> bool:
         async with self.connect() as client:
@@ -226,33 +250,73 @@ async def test_lost_volumes_and_a_lost_secret_never_found_a_second_cluster(pods:
         assert not (pods.root / str(ordinal) / "volume/data/raft/marker").exists()
 
 
-async def test_a_snapshot_of_a_running_pod_restores_that_pod_or_the_whole_cluster(pods: Pods) -> None:
-    async def in_sync() -> bool:
-        async with pods.connect(2) as client:
-            return all(len(state.isr) == 3 for state in await client.admin.describe_partitions(["t"]))
-
+async def test_a_restored_pod_forms_no_quorum_with_a_pod_that_is_behind(pods: Pods) -> None:
     await pods.start(0, 1, 2)
     await pods.ready(0, 1, 2)
     await pods.write(3)
-    await until(in_sync)
-    pods.processes[2].send_signal(signal.SIGSTOP)
-    await asyncio.to_thread(os.waitid, os.P_PID, pods.processes[2].pid, os.WSTOPPED)
-    snapshot = shutil.copytree(pods.root / "2/volume", pods.root / "snapshot")
-    pods.processes[2].send_signal(signal.SIGCONT)
-    async with pods.connect() as client, client.producer() as producer:
-        for partition in range(4):
-            await producer.send("t", b"later", partition=partition)
+    await until(pods.in_sync)
+    snapshot = await pods.snapshot(0)
+    await pods.stop(1)
+    await pods.append()
+    await pods.stop(0, 2)
 
-    await pods.stop(2)
-    pods.wipe(2)
-    shutil.copytree(snapshot, pods.root / "2/volume")
+    pods.restore(0, snapshot)
+    await pods.start(0, 1)
+    await pods.logged(0, "may lack acknowledged writes; waiting for q-2")
     await pods.start(2)
-    await pods.ready(2, 1, 0)
-    await until(in_sync)
+    await pods.ready(0, 1, 2)
+    await until(pods.in_sync)
+    assert await pods.read(8) == sorted(RECORDS * 2)
+
+    # New claims for the volumes of a stopped cluster lose nothing.
+    pods.api.rollout = None
+    assert await pods.stop(0, 1, 2, number=signal.SIGTERM) == [0, 0, 0]
+    for ordinal in range(3):
+        pods.restore(ordinal)
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    assert await pods.read(8) == sorted(RECORDS * 2)
+    async with pods.connect() as client:
+        assert not any(state.data_loss_possible for state in await client.admin.describe_partitions(["t"]))
+
+
+async def test_snapshots_of_different_ages_continue_from_the_newest_metadata_and_records(pods: Pods) -> None:
+    pods.api.rollout = Rollout(4, "r1")
+    await pods.start(0, 1, 2, 3)
+    await pods.ready(0, 1, 2, 3)
+    await pods.write(4)
+    snapshots = {}
+    for ordinal in (0, 2, 1, 3):
+        async with pods.connect(ordinal) as client:
+            await client.admin.create_topics({f"before-{ordinal}": flyq.NewTopic(num_partitions=1)})
+        await pods.append()
+        await until(pods.in_sync)
+        snapshots[ordinal] = await pods.snapshot(ordinal)
+    await pods.stop(0, 1, 2, 3)
+
+    for ordinal, snapshot in snapshots.items():
+        pods.restore(ordinal, snapshot)
+    await pods.start(0, 1, 2, 3)
+    await pods.ready(0, 1, 2, 3)
+    await until(pods.in_sync)
+    await pods.append()
+    assert await pods.read(24) == sorted(RECORDS * 6)
+    async with pods.connect() as client:
+        assert all(state.data_loss_possible for state in await client.admin.describe_partitions(["t"]))
+        assert await client.admin.describe_partitions(["before-1"])
+    await pods.ready(0, 1, 2, 3)
+
+
+async def test_one_snapshot_restores_the_cluster_once_the_loss_is_accepted(pods: Pods) -> None:
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    await until(pods.in_sync)
+    snapshot = await pods.snapshot(2)
 
     await pods.stop(0, 1, 2)
-    pods.wipe(0, 1, 2)
-    shutil.copytree(snapshot, pods.root / "2/volume")
+    pods.wipe(0, 1)
+    pods.restore(2, snapshot)
     await pods.start(0, 1, 2)
     await pods.logged(0, "this broker has lost its volume")
     (pods.root / "0/volume/data/raft/rejoin.accept-loss").touch()

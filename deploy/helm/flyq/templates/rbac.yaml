@@ -28,6 +28,14 @@ rules:
     resources: [statefulsets]
     resourceNames: [{{ $name }}]
     verbs: [get]
+  # A claim's UID shows whether its volume was restored. All possible pods are listed, for `kubectl scale`.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      {{- range until 32 }}
+      - data-{{ $name }}-{{ . }}
+      {{- end }}
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

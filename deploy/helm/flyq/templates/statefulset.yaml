@@ -52,6 +52,8 @@ spec:
             - {name: FLYQ_CONFIG, value: /run/flyq/client.toml}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_UID
+              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: POD_REVISION
