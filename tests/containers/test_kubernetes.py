@@ -245,6 +245,8 @@ def test_one_broker_with_an_existing_certificate_and_the_jobs(cluster: Kubernete
     )
     access = release.follow(notes).as_user("shop", "password-of-the-shop")
     assert (namespace.directory / access.authority).read_bytes() == authority
+    recorded = json.loads(namespace.execute("flyq-0", "cat", "/var/lib/flyq/data/claim.json"))
+    assert recorded["claim"] == namespace.get("pvc/data-flyq-0")["metadata"]["uid"]
     address, kafka = re.search(r"flyq-external-0: (\S+), for Kafka clients (\S+)", notes).groups()
     external = access._replace(address=address, kafka=access.kafka | {"bootstrap.servers": kafka})
     with Workload(namespace, external, "orders") as load:
