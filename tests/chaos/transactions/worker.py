@@ -13,6 +13,7 @@ import faulthandler
 import itertools
 import logging
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable
@@ -206,6 +207,7 @@ class KafkaWorker:
 def main(kind: str, bootstrap: str, transactional_id: str, path: str, *settings: str) -> None:
     """Run the worker. Exits without closing a Kafka client, which could wait for the brokers."""
     faulthandler.enable()
+    faulthandler.register(signal.SIGUSR1, chain=True)  # log the stacks, even inside a C call, and then exit
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     journal, tuning = Journal(Path(path), kind), Tuning(settings)
     try:

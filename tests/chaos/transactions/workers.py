@@ -22,6 +22,7 @@ from tests.support.warm_process import WarmProcess
 _TICK = 0.1
 _WORK_SECONDS = (4.0, 12.0)
 _RETURN_SECONDS = 3.0
+_DUMP_SECONDS = 5.0
 
 
 class Worker(NamedTuple):
@@ -103,6 +104,12 @@ class Workers:
             await asyncio.sleep(_TICK)
         await asyncio.sleep(self._rng.uniform(0, 3 * _TICK))
 
+    async def dump_stacks(self) -> None:
+        """Make the current worker write its threads' stacks to its log and exit."""
+        self._current.signal(signal.SIGUSR1)
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._current.process.wait(), _DUMP_SECONDS)
+
     async def kill_all(self) -> None:
         for worker in self._all:
             await worker.kill()
@@ -115,7 +122,7 @@ class Workers:
 
     def crashed(self) -> list[str]:
         """Describe the workers that exited for a reason that no fault explains."""
-        expected = (None, GAVE_UP, -signal.SIGKILL)
+        expected = (None, GAVE_UP, -signal.SIGKILL, -signal.SIGUSR1)
         codes = {worker.journal.with_suffix(".log"): worker.process.returncode for worker in self._all}
         return [f"exit code {code}, {log}" for log, code in codes.items() if code not in expected]
 

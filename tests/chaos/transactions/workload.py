@@ -174,6 +174,10 @@ class TransactionWorkload:
             before = dict(self._committed)
             if await _wait(all_processed, timeout):
                 break
+        else:
+            await _cancel(self._supervisors)
+            for group in self._groups:
+                await group.dump_stacks()
         await self._stop_workers()
         await _wait(lambda: self._all_ended(client), timeout)
         await _wait(all_processed, timeout)  # A stuck group may have committed just before the kill.
