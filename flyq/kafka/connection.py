@@ -102,7 +102,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
 
     __slots__ = (
         "_admitted_principal", "_counts", "_exchanges", "_expired_login", "_responses_in_sequence", "_session",
-        "_tasks",
+        "_tasks", "_used",
     )  # fmt: skip
 
     def __init__(
@@ -118,6 +118,13 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self._admitted_principal = ""  # the principal whose connection quota was checked
         self._expired_login: Login | None = None
         self._responses_in_sequence = True  # False once a response was skipped; later ones must then not be sent
+        self._used = False
+
+    @property
+    def is_unused_by_librdkafka(self) -> bool:
+        """Whether the client is librdkafka, and has sent nothing since its handshake."""
+        session = self._session
+        return session.is_librdkafka and not (self._used or self._waiting or session.mechanism or session.disconnected)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -262,6 +269,8 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         anonymous = self.peer.session is None and session.broker.logins.requires_login()
         if (anonymous or session.mechanism) and api.key not in _HANDSHAKE_APIS:
             raise NotAuthorized("authentication required: configure the Kafka client for SASL with SCRAM-SHA-256")
+        if not self._used:
+            self._used = api.key not in _HANDSHAKE_APIS
         if flexible:
             reader.tags()
             if api is not API_VERSIONS:  # an ApiVersions response header never has tagged fields

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
 from flyq.kafka.connection import ConnectionCounts, KafkaConnection
 from flyq.kafka.session import BoundPort, KafkaBroker
+from flyq.kafka.stalled_offsets import CHECK_SECONDS
 from flyq.model.errors import BrokerUnreachable
 from flyq.net.listen import BACKLOG, close_port, open_port
 from flyq.net.tls_acceptor import HandshakeLimits, HandshakeOptions, TlsAcceptor, start_tls_acceptor
 from flyq.security.tls.port_tls import PortTls
 
+_log = logging.getLogger("flyq.kafka")
+
 
 class KafkaListener:
     """Listens on the Kafka port of the listener `name`, which is empty for the default listener.
 
-    This class does not close accepted connections. The broker does that after `stop_accepting` and before `close`.
+    At shutdown, the broker closes the accepted connections, after `stop_accepting` and before `close`.
     """
 
     def __init__(
@@ -27,6 +31,7 @@ class KafkaListener:
         self._setting = f"listeners.{name}.kafka_port" if name else "--kafka-port (kafka.port)"
         self._tasks: set[asyncio.Future[Any]] = set()
         self._connection = partial(KafkaConnection, broker, counts, self._tasks, name)
+        self._broker = broker
         self._registry = broker.registry
         self._ports = broker.ports
         self._name = name
@@ -53,7 +58,28 @@ class KafkaListener:
                 f"cannot listen for Kafka clients on {host}:{port}: {error.strerror or error}; free the port or "
                 f"choose another with {self._setting}"
             ) from None
+        if not self._ports:  # one task serves all listeners
+            self._tasks.add(asyncio.create_task(self._wake_silent_producers()))
         self._ports[self._name] = BoundPort(host, self.port, self._tls is not None)
+
+    async def _wake_silent_producers(self) -> None:
+        broker, loop = self._broker, asyncio.get_running_loop()
+        while True:
+            due = broker.silent_producers.due(broker.image, loop.time()) if broker.is_serving else []
+            unused = self._unused_connections() if due else set()
+            await asyncio.sleep(CHECK_SECONDS)  # also gives a new connection time for its first request
+            if unused and (unused := unused & self._unused_connections()):
+                _log.info(
+                    "%d unused librdkafka connections closed: transactional id %r may be waiting for a former group "
+                    "coordinator",
+                    len(unused),
+                    due[0].decode(errors="replace"),
+                )
+                for connection in unused:
+                    connection.shut_down()
+
+    def _unused_connections(self) -> set[KafkaConnection]:
+        return {c for c in self._registry.connections if isinstance(c, KafkaConnection) and c.is_unused_by_librdkafka}
 
     def _handshake(self) -> HandshakeOptions:
         assert self._tls is not None
@@ -68,7 +94,7 @@ class KafkaListener:
             await close_port(server)
 
     async def close(self) -> None:
-        """Cancel the request handlers that are still running."""
+        """Cancel the request handlers and other tasks that are still running."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -17,6 +17,7 @@ from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.kafka.lost_brokers import LostBrokers
 from flyq.kafka.served_ids import ServedIds
+from flyq.kafka.silent_producers import SilentProducers
 from flyq.kafka.throttle import max_throttle_time
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
@@ -85,6 +86,7 @@ class KafkaBroker:
         self.registry = core.registry
         self.lost_brokers = LostBrokers()
         self.served_ids = ServedIds()
+        self.silent_producers = SilentProducers(broker_id)
         self.password_check = asyncio.Lock()
         """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
         the backoff after a failed login."""

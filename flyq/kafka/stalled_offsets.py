@@ -5,6 +5,9 @@ group's coordinator. `send_offsets_to_transaction` then waits for a connection t
 returns, and ignores its timeout. The client looks for the coordinator again only when one of its connections opens or
 closes. So if no offsets follow AddOffsetsToTxn, the broker closes the connection that sent it. The client reconnects at
 once and its transaction continues, so closing the connection of a client that was only slow does no harm.
+
+Version 2.16 also stops the threads when all brokers are down. If the stall outlasts the connection, `silent_producers`
+takes over.
 """
 
 from __future__ import annotations
@@ -66,7 +69,11 @@ def _check(call: Call, request: AddOffsetsToTxnRequest, since: int, previous_coo
     session.stall_check = None
     state = image.transactions.get(request.transactional_id.encode())
     arrived = state and any(key[0] == group and offset.index > since for key, offset in state.offsets.items())
-    if arrived or session.disconnect is None or image.groups is None:
+    if arrived or image.groups is None:
+        return
+    if state is not None:
+        call.broker.silent_producers.watch(state, asyncio.get_running_loop().time())
+    if session.disconnect is None:
         return
     coordinator = image.groups.partition_of(group).coordinator
     if coordinator not in call.nodes():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import sys
 from asyncio.subprocess import PIPE
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from flyq.kafka.tables import transactions as t
+from flyq.kafka.tables.groups import FindCoordinatorRequest
 from flyq.kafka.tables.handshake import ApiVersionsRequest
 from flyq.kafka.tables.produce import InitProducerIdRequest
 from tests.support.cluster import TIMEOUT
@@ -119,3 +121,26 @@ async def test_only_a_stalled_connection_is_closed(tmp_path: Path) -> None:
                 assert not (await raw.call(ApiVersionsRequest())).error_code
         async with raw_client(address) as reconnected:
             assert not (await reconnected.call(commit, 1)).error_code
+
+
+@pytest.mark.parametrize("restart", [True, False])
+async def test_a_stalled_producer_is_woken_after_it_reconnects(tmp_path: Path, restart: bool) -> None:
+    librdkafka = ApiVersionsRequest("librdkafka", "2.16.2")
+    async with contextlib.AsyncExitStack() as stack:
+        broker = await stack.enter_async_context(kafka_broker(tmp_path))
+        async with raw_client(broker.kafka_address) as lost:
+            await lost.call(FindCoordinatorRequest("stalled", 1), 2)
+            commit = t.EndTxnRequest(*await add_offsets(lost, "stalled", 0), True)
+        if restart:
+            await stack.aclose()
+            broker = await stack.enter_async_context(kafka_broker(tmp_path))
+        address = broker.kafka_address
+        async with raw_client(address) as java, raw_client(address) as used, raw_client(address) as stalled:
+            await java.call(ApiVersionsRequest("apache-kafka-java", "4.0.0"))
+            await used.call(librdkafka)
+            await used.call(FindCoordinatorRequest("stalled", 1), 2)
+            await stalled.call(librdkafka)
+
+            assert await stalled.is_closed()
+            assert not (await java.call(ApiVersionsRequest())).error_code
+            assert not (await used.call(commit, 1)).error_code
