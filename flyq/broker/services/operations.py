@@ -263,7 +263,7 @@ _DECLARED = (
     ServiceOperation(
         "describe_cluster", c.DescribeClusterRequest, c.DescribeClusterResponse,
         lambda d: _bind(cluster.describe_cluster, d.cluster, cluster.CountCache()),
-        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY,
+        acl.on_cluster(Operation.DESCRIBE), quotas.RATES, audit.DENIALS_ONLY, Routing.NAMED_BROKER,
     ),
     ServiceOperation(
         "describe_partitions", c.DescribePartitionsRequest, c.DescribePartitionsResponse,

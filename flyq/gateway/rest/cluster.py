@@ -50,7 +50,14 @@ class RestCluster:
 
     async def _cluster(self, request: web.Request) -> c.DescribeClusterResponse:
         message = c.DescribeClusterRequest()
-        return (await self._dispatch(request, apis.DESCRIBE_CLUSTER, message))[0]
+        own, _ = await self._dispatch(request, apis.DESCRIBE_CLUSTER, message)
+        if own.controller is not None:
+            return own
+        # This broker may only have lost its link to the controller, and then others have newer metadata.
+        ids = [broker.broker_id for broker in own.brokers]
+        responses = await self._dispatch.broadcast(request, apis.DESCRIBE_CLUSTER, message, ids)
+        views = [view for view in responses.values() if not isinstance(view, FlyqError)]
+        return max([own, *views], key=lambda view: view.index)
 
     async def cluster(self, request: web.Request) -> web.Response:
         """Report the controller, the brokers with their state and replicas, and the number of unhealthy partitions."""

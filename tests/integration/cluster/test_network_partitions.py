@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from tests.support.netns import NetnsCluster
@@ -58,6 +60,21 @@ async def test_a_controller_without_its_peer_port_gives_up_the_role(hosts: Netns
         await traffic.acknowledged(30)
         hosts.network.heal()
         await traffic.verify()
+
+
+async def test_a_broker_that_is_cut_off_from_the_controller_reports_the_real_state(hosts: NetnsCluster) -> None:
+    controller = await hosts.raft_leader()
+    node = hosts.others(controller)[0]
+
+    async def reports_its_fencing() -> bool:
+        _, text = await node.get("/v1/cluster/health", 30.0)
+        found = {(row["what"], row["code"]) for row in json.loads(text)["reasons"]}
+        return (f"broker {node.node_id}", "broker-fenced") in found and ("cluster", "no-controller") not in found
+
+    hosts.network.drop(controller.node_id, node.node_id)
+    hosts.network.drop(node.node_id, controller.node_id)
+    await hosts.until(reports_its_fencing, "the broker reports that it is fenced")
+    hosts.network.heal()
 
 
 EXPECTED = {"lost-write", "unseen", "inconsistent-offsets", "nonmonotonic-send"}
