@@ -92,7 +92,7 @@ async def ask_replicas(release: Release, ordinal: int) -> ReplicaReport | None:
 def _decode(content: bytes, kind: type[T]) -> T | None:
     try:
         return msgspec.json.decode(content, type=kind)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, RecursionError):
         return None
 
 

@@ -10,7 +10,9 @@ from typing import Any
 from flyq.app.broker import parse_advertised
 from flyq.app.config import load_config, load_settings, parse_toml
 from flyq.app.config_cluster import parse_member
+from flyq.app.kubernetes import probes
 from flyq.app.kubernetes.pod import Release
+from flyq.app.kubernetes.restored import ReplicaReport, VoterReport
 from flyq.app.kubernetes.state import CLUSTER_KEY, decode_cluster
 from flyq.app.new_cluster import parse_broker
 from flyq.cli.admin.acls import parse_resource
@@ -208,6 +210,12 @@ TARGETS = (
         "kubernetes-secret",
         lambda data: decode_cluster(Release("q", "n", 3, "q-{ordinal}"), {CLUSTER_KEY: data}),
         [b'{"cluster_id": "c", "voters": 3, "authority_certificate": "a", "authority_key": "k", "first_user": "u"}'],
+        tree=JSON,
+    ),
+    Target(
+        "kubernetes-volume-report",
+        lambda data: [probes._decode(data, kind) for kind in (VoterReport, ReplicaReport)],
+        [b'{"claim": "c", "log_end": [1, 2], "quorum": ["c"], "incarnation": 1, "log_ends": {"1/0/1": [1, 5]}}'],
         tree=JSON,
     ),
     Target("json-line", _json_line, [_JSON_LINE], tree=JSON),
