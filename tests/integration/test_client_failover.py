@@ -508,8 +508,13 @@ class Storm:
             await asyncio.sleep(self.rng.choice((0, 0.001, 0.01)))
 
     async def consume(self, client: Client) -> None:
-        async with client.consumer("t", auto_offset_reset="earliest", fetch_max_wait_ms=20) as consumer:
-            self.started.set()
+        async with contextlib.AsyncExitStack() as stack:
+            while not self.started.is_set():
+                # The storm's timeouts are so short that a busy machine can exceed them before the first fault.
+                with contextlib.suppress(e.RequestTimedOut):
+                    consumer = client.consumer("t", auto_offset_reset="earliest", fetch_max_wait_ms=20)
+                    await stack.enter_async_context(consumer)
+                    self.started.set()
             async for record in consumer:
                 got = self.read[record.partition]
                 assert record.offset == len(got), "contiguous across leaders (I14)"
