@@ -33,6 +33,7 @@ EventKind: TypeAlias = Literal[
     "commit_failed",
     "record_retried",
     "dead_letter",
+    "handlers_abandoned",
     "closed",
 ]
 """All event kinds; docs/guides/client.md describes when each is emitted."""
@@ -41,7 +42,8 @@ KINDS: tuple[EventKind, ...] = get_args(EventKind)
 
 _WARNING_KINDS = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
-         "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter"}  # fmt: skip
+         "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter",
+         "handlers_abandoned"}  # fmt: skip
 
 _LEVELS = {"disconnected": logging.INFO}
 
@@ -70,11 +72,27 @@ class Notifier:
         self._callback = hook
         self.counts: dict[str, int] = dict.fromkeys(KINDS, 0)
 
-    def emit(self, kind: EventKind, message: str, *, quiet: bool = False, **facts: Any) -> None:
-        """Report an event. With `quiet`, which is meant for repeated events, it is not logged as a warning."""
+    def emit(
+        self,
+        kind: EventKind,
+        message: str,
+        *,
+        quiet: bool = False,
+        exception: BaseException | str | None = None,
+        **facts: Any,
+    ) -> None:
+        """Report an event. With `quiet`, which is meant for repeated events, it is not logged as a warning.
+
+        `exception` is a handler's error, or its formatted traceback. It is only logged.
+        """
         self.counts[kind] += 1
         level = logging.WARNING if kind in _WARNING_KINDS and not quiet else _LEVELS.get(kind, logging.DEBUG)
-        log.log(level, "%s: %s", kind, message)
+        if exception is None:
+            log.log(level, "%s: %s", kind, message)
+        elif isinstance(exception, str):
+            log.log(level, "%s: %s\n%s", kind, message, exception, extra=facts)
+        else:
+            log.log(level, "%s: %s", kind, message, exc_info=exception, extra=facts)
         if self._callback is None:
             return
         try:

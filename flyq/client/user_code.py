@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
+import traceback
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from typing import Any
@@ -35,7 +37,9 @@ async def call(function: Callable[..., Any], *args: Any) -> bool:
 async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) -> None:
     """Call a plain function in an executor. Raises the function's exception, or `ExecutorFailed`."""
     try:
-        outcome = await asyncio.get_running_loop().run_in_executor(executor, _call_and_capture, function, *args)
+        outcome = await asyncio.get_running_loop().run_in_executor(
+            executor, _call_and_capture, os.getpid(), function, *args
+        )
     except (Exception, asyncio.CancelledError) as error:
         task = asyncio.current_task()
         if task is None or task.cancelling():
@@ -50,10 +54,15 @@ async def call_in(executor: Executor, function: Callable[..., Any], *args: Any) 
         await outcome  # the plain function returned a coroutine, which must still be run
 
 
-def _call_and_capture(function: Callable[..., Any], *args: Any) -> BaseException | Awaitable[Any] | None:
+def _call_and_capture(
+    caller_pid: int, function: Callable[..., Any], *args: Any
+) -> BaseException | Awaitable[Any] | None:
     """Call the function and return any exception, so that it is not mistaken for a failure of the executor."""
     try:
         result = function(*args)
     except BaseException as error:
+        if os.getpid() != caller_pid:  # pickling drops the traceback, but keeps notes
+            frames = "".join(traceback.format_tb(error.__traceback__)).rstrip()
+            vars(error).setdefault("__notes__", []).append(f"Traceback in process {os.getpid()}:\n{frames}")
         return error
     return result if inspect.iscoroutine(result) else None

@@ -2,18 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 
+from flyq.client import tracing
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.producer import Producer
 from flyq.client.records import ConsumerRecord, RecordMetadata
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import FlyqError, RecordTooLarge, UnknownTopic
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
+from flyq.records.message import Headers
+
+HEADERS = (
+    "flyq-topic",
+    "flyq-partition",
+    "flyq-offset",
+    "flyq-timestamp",
+    "flyq-attempts",
+    "flyq-error",
+    "flyq-group",
+    "flyq-traceback",
+)
+"""The headers that a dead letter gains. If they do not all fit, the last ones are omitted."""
 
 _MAX_ERROR_LENGTH = 1_000
+_MAX_TRACEBACK_BYTES = 4_096
+_SHORT_TRACEBACK_BYTES = 512
+_MAX_ENTRY_BYTES = 600
+"""The limit for one frame or message of a traceback, so that a long message does not displace the frames."""
 
 Write = Callable[..., Awaitable[RecordMetadata]]
 """A function like `Producer.send_and_wait`."""
@@ -22,7 +41,8 @@ Write = Callable[..., Awaitable[RecordMetadata]]
 class DeadLetters:
     """Writes failed records to `topic`. If `topic` is None, `send` raises the handler's error instead."""
 
-    def __init__(self, cluster: Cluster, topic: str | None) -> None:
+    def __init__(self, cluster: Cluster, topic: str | None, group_id: bytes) -> None:
+        self._group_id = group_id
         self._cluster = cluster
         self._topic = topic
         self._producer: Producer | None = None
@@ -57,16 +77,12 @@ class DeadLetters:
         """Like `send`, but through `write` if it is given. Return a function that emits the `dead_letter` event."""
         if self._topic is None:
             raise error
-        added = [
-            ("flyq-topic", record.topic.encode()),
-            ("flyq-partition", b"%d" % record.partition),
-            ("flyq-offset", b"%d" % record.offset),
-            ("flyq-timestamp", b"%d" % record.timestamp),
-            ("flyq-attempts", b"%d" % attempts),
-            ("flyq-error", f"{type(error).__name__}: {error}"[:_MAX_ERROR_LENGTH].encode("utf-8", "replace")),
-        ]
+        trace = _traceback(error)
+        facts = (record.topic, record.partition, record.offset, record.timestamp, attempts, _summary(error))
+        values = [*(str(fact).encode("utf-8", "replace") for fact in facts), self._group_id, trace]
+        added = list(zip(HEADERS, values, strict=True))
         sent, count = await self._write(write or self._send_and_wait(), self._topic, record, added)
-        omitted = ", ".join(name for name, _ in added[count:])
+        omitted = ", ".join(HEADERS[count:])
         target = sent.topic if sent.partition < 0 else f"{sent.topic}-{sent.partition} offset {sent.offset}"
         return partial(
             self._cluster.events.emit,
@@ -74,6 +90,8 @@ class DeadLetters:
             (f"{record.topic}-{record.partition} offset {record.offset} failed {attempts} times and was sent to "
              f"{target}: {error!r}")
             + (f"; headers that did not fit: {omitted}" if omitted else ""),
+            # A deferred report must not keep the handler's frames alive.
+            exception=error if write is None else trace.decode(),
             topic=record.topic, partition=record.partition, offset=record.offset, attempts=attempts,
         )  # fmt: skip
 
@@ -87,11 +105,59 @@ class DeadLetters:
     ) -> tuple[RecordMetadata, int]:
         """Write the record with as many of the `added` headers as fit. Return its metadata and the number that fit."""
         send = partial(write, topic, record.value, key=record.key)
-        for count in range(min(len(added), MAX_HEADERS_PER_RECORD - len(record.headers)), 0, -1):
-            with suppress(RecordTooLarge):
-                return await send(headers=[*record.headers, *added[:count]]), count
-        return await send(headers=record.headers), 0
+        own = [header for header in record.headers if header[0] not in HEADERS]
+        if (tracer := tracing.active()) is None:
+            return await _send_what_fits(send, own, own, added)
+        # The producer must not add the trace headers itself, because they may not fit.
+        traced, span = tracer.start_send(topic, own, self._cluster.settings.client_id)
+        try:
+            with tracer.suppressed():
+                sent, count = await _send_what_fits(send, own, traced, added)
+        except BaseException as error:
+            span.end(error)
+            raise
+        span.end(sent)
+        return sent, count
 
     async def aclose(self) -> None:
         if self._producer is not None:
             await self._producer.aclose()
+
+
+async def _send_what_fits(
+    send: Write, own: Headers, traced: Headers, added: list[tuple[str, bytes]]
+) -> tuple[RecordMetadata, int]:
+    for headers, count in _header_choices(own, traced, added):
+        if len(headers) <= MAX_HEADERS_PER_RECORD:
+            with suppress(RecordTooLarge):
+                return await send(headers=headers), count
+    return await send(headers=own), 0
+
+
+def _header_choices(own: Headers, traced: Headers, added: list[tuple[str, bytes]]) -> Iterator[tuple[Headers, int]]:
+    """Yield ever smaller headers, each with the number of `added` headers among them."""
+    *others, (name, trace) = added
+    yield [*traced, *added], len(added)
+    yield [*traced, *others, (name, _shorten(trace, _SHORT_TRACEBACK_BYTES))], len(added)
+    for count in range(len(others), 0, -1):
+        yield [*own, *others[:count]], count
+
+
+def _summary(error: Exception) -> str:
+    try:
+        return f"{type(error).__name__}: {error}"[:_MAX_ERROR_LENGTH]
+    except Exception:  # the exception's __str__ failed
+        return type(error).__name__
+
+
+def _traceback(error: Exception) -> bytes:
+    entries = (entry.encode("utf-8", "replace") for entry in traceback.format_exception(error))
+    return _shorten(b"".join(_shorten(entry, _MAX_ENTRY_BYTES) for entry in entries).rstrip(), _MAX_TRACEBACK_BYTES)
+
+
+def _shorten(text: bytes, limit: int) -> bytes:
+    """Remove the middle of UTF-8 text. Most of what remains is its end, where a traceback has the innermost frames."""
+    if len(text) <= limit:
+        return text
+    head = text[: limit // 4] + b" [...] "
+    return (head + text[len(head) - limit :]).decode("utf-8", "ignore").encode()

@@ -199,7 +199,7 @@ class ExactlyOnceRunner(Runner):
 
     # -- commits ---------------------------------------------------------------------------------------------
 
-    def _start_committing(self) -> None:
+    def _begin_run(self) -> None:
         self._producer._stop_run = self.stop
         self._producer._on_stray_send = partial(self._call_in_loop, self._on_stray_send)
         self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000, self._has_work)

@@ -13,13 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import signal
-import threading
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Hashable
-from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import suppress
-from contextvars import Context, copy_context
+from collections.abc import Awaitable, Callable, Hashable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from types import CoroutineType
@@ -27,17 +22,14 @@ from typing import Any, NamedTuple
 
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.events import log
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
-from flyq.client.group.dead_letters import DeadLetters
+from flyq.client.group.handling import HandlerRun, context_unchanged
+from flyq.client.group.handling import RunSettings as RunSettings
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
-from flyq.client.producer.misuse import affects_every_record, stop_current_run
 from flyq.client.records import ConsumerRecord, Handler
-from flyq.client.retry import Retry
-from flyq.client.serialization import RecordDeserializer
 from flyq.host.clock import boot_time
-from flyq.model.errors import ClientClosed, FlyqError, HandlerFailed, UndecodableRecord, UsageError
+from flyq.model.errors import ClientClosed, FlyqError, UsageError
 
 _RECHECK_SECONDS = 0.05
 """How often to check again whether a partition's records may be handled, such as after the session expired."""
@@ -45,23 +37,6 @@ _COMMIT_SECONDS = 3.0
 """The timeout of the final commit when the run ends."""
 _PASS_SECONDS = 0.002
 """A pass starts no more handlers after this many seconds, so that the event loop can run."""
-_NOT_ASYNC_WARNING = (
-    "run() was given a plain function, which blocks the event loop and handles one record at a time despite "
-    "concurrency=%d; use a coroutine function, or pass executor= or concurrency=1"
-)
-
-
-class RunSettings(NamedTuple):
-    """See `GroupConsumer.run`."""
-
-    concurrency: int
-    ordering: str
-    retry: Retry
-    dead_letter_topic: str | None
-    shutdown_seconds: float
-    handle_sigterm: bool
-    executor: Executor | None = None
-    deserializer: RecordDeserializer | None = None
 
 
 @dataclass(eq=False, slots=True)
@@ -97,7 +72,7 @@ class _Pass:
     """Set once `running` has been registered with the scheduler, because its handler suspended or raised."""
 
 
-class Runner:
+class Runner(HandlerRun):
     """Runs a handler over the records from `poll(limit)`, which returns only records of assigned partitions."""
 
     def __init__(
@@ -110,72 +85,24 @@ class Runner:
     ) -> None:
         if settings.ordering not in ("key", "partition"):
             raise UsageError(f"ordering must be 'key' or 'partition', not {settings.ordering!r}")
-        if type(settings.concurrency) is not int or settings.concurrency < 1:
-            raise UsageError(f"concurrency must be a positive integer, not {settings.concurrency!r}")
-        if settings.shutdown_seconds < 0:
-            raise UsageError("shutdown_timeout_ms must be at least 0")
-        if settings.executor is not None:
-            if inspect.iscoroutinefunction(handler):
-                raise UsageError("executor is for plain functions; a coroutine function runs on the event loop")
-            if isinstance(settings.executor, ThreadPoolExecutor):
-                handler = partial(self._call_in_thread, handler)
-            handler = partial(user_code.call_in, settings.executor, handler)
-        if settings.deserializer is not None:
-            handler = partial(settings.deserializer.call, handler)
-        self._cluster = cluster
+        super().__init__(cluster, session.group_id, handler, settings)
         self._session = session
         self._poll = poll
-        self._handler = handler
-        self._settings = settings
-        self._dead_letters = DeadLetters(cluster, settings.dead_letter_topic)
         self._scheduler: KeyedScheduler[_Item] = KeyedScheduler(settings.concurrency)
         self._max_outstanding = max(1_000, 16 * settings.concurrency)
         """The limit on records that were polled but are not yet committable. It bounds redelivery after a crash."""
-        self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
         self._backlog: deque[_Polled] = deque()
         self._pass: _Pass | None = None
         self._pass_scheduled = False
-        self._context = copy_context()
-        self._context.run(stop_current_run.set, self._on_lost_output)
         self._handler_start_times: dict[_Item, float] = {}
         self._capacity_freed = asyncio.Event()
-        self._stopping = asyncio.Event()
-        self._ended = asyncio.Event()
-        self._error: BaseException | None = None
-        self._aborting = False
         self._abandoned_keys: set[tuple[CommitTracker, Hashable]] = set()
         """Ordering keys that have a record which will not finish in this run. Their later records must not start."""
-        self._warn_if_not_async = settings.concurrency > 1
         self._recheck_timer: asyncio.TimerHandle | None = None
 
     # -- lifecycle -------------------------------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Handle records until the run is stopped, is cancelled or fails."""
-        self._start_committing()
-        remove_sigterm_handler = self._on_sigterm() if self._settings.handle_sigterm else None
-        poll_task = self._loop.create_task(self._poll_loop(), name="flyq-run")
-        stopping = self._loop.create_task(self._stopping.wait())
-        try:
-            await asyncio.wait([poll_task, stopping], return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            stopping.cancel()
-            poll_task.cancel()
-            end = self._loop.create_task(self._finish(poll_task), name="flyq-run-end")
-            try:
-                await asyncio.shield(end)
-            except asyncio.CancelledError:
-                self._abort()  # handlers must not outlive the run: the next run may handle the same keys
-                await asyncio.shield(end)
-                raise
-            finally:
-                if remove_sigterm_handler is not None:
-                    remove_sigterm_handler()
-        if self._error is not None:
-            raise self._error
-
-    def _start_committing(self) -> None:
+    def _begin_run(self) -> None:
         self._set_auto_commits(True)
         self._session.start_committing()
 
@@ -184,45 +111,15 @@ class Runner:
         if self._session.rebalance is not None:
             self._session.rebalance.auto_commits = enabled
 
-    async def stop(self, deadline: float) -> None:
-        """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
-        self._stopping.set()
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._ended.wait()
-        except TimeoutError:
-            # No handler may keep running, because the consumer is about to release its partitions.
-            self._abort()
-
     def _abort(self) -> None:
-        """Cancel the handlers in flight and start no others."""
-        if self._aborting:
-            return
-        self._aborting = True
-        self._stopping.set()
         if self._recheck_timer is not None:
             self._recheck_timer.cancel()
-        for task in self._tasks:
-            # Defer the cancellation, because a task that is cancelled before it starts skips its `finally` blocks.
-            self._loop.call_soon(task.cancel)
+        super()._abort()
 
-    def _call_in_thread(self, handler: Handler[Any, Any], record: ConsumerRecord) -> Any:
-        token = stop_current_run.set(self._on_lost_output)
-        try:
-            return handler(record)
-        finally:
-            stop_current_run.reset(token)
-
-    def _on_lost_output(self, error: FlyqError) -> None:
-        """End the run, because a handler's send was refused and the handler may still succeed. Thread-safe."""
-        self._call_in_loop(self._stop_without_committing, error)
-
-    def _call_in_loop(self, function: Callable[[FlyqError], None], error: FlyqError) -> None:
-        if asyncio._get_running_loop() is self._loop:
-            function(error)
-        else:
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(function, error)
+    def _running_records(self) -> Iterable[ConsumerRecord]:
+        yield from (item.record for item in self._handler_start_times)
+        if self._pass is not None and self._pass.running is not None:
+            yield self._pass.running
 
     def _stop_without_committing(self, error: FlyqError) -> None:
         """End the run, and commit none of the records that are in flight."""
@@ -233,29 +130,7 @@ class Runner:
                 owned.tracker = None
             self._abort()
 
-    def _on_sigterm(self) -> Callable[[], None] | None:
-        """Stop on SIGTERM, unless the application has its own handler. Return a function that undoes this, or None."""
-        if threading.current_thread() is not threading.main_thread():
-            return None
-        if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
-            return None
-        self._loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
-        return lambda: (self._loop.remove_signal_handler(signal.SIGTERM), None)[1]
-
-    async def _finish(self, poll_task: asyncio.Task[None]) -> None:
-        """Let the handlers in flight finish within the shutdown timeout, then commit."""
-        await asyncio.wait([poll_task])
-        error = None if poll_task.cancelled() else poll_task.exception()
-        if error is not None and not isinstance(error, ClientClosed):
-            self._error = self._error or error
-        self._stopping.set()
-        self._dispatch()
-        deadline = self._loop.time() + self._settings.shutdown_seconds
-        while self._tasks and (remaining := deadline - self._loop.time()) > 0:
-            await asyncio.wait(self._tasks, timeout=remaining, return_when=asyncio.FIRST_COMPLETED)
-        self._abort()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+    async def _end_run(self) -> None:
         await self._commit_at_end()
         await self._dead_letters.aclose()
         for owned in self._session.assignments.by_key.values():
@@ -264,7 +139,6 @@ class Runner:
         if self._session.rebalance is not None:
             self._session.rebalance.notify_changed()
         self._report_progress()
-        self._ended.set()
 
     async def _commit_at_end(self) -> None:
         try:
@@ -346,7 +220,7 @@ class Runner:
         self, current: _Pass, owned: AssignedPartition, tracker: CommitTracker, records: deque[ConsumerRecord]
     ) -> bool:
         """Handle the first backlog entry. Return whether the pass may continue with the next."""
-        handler, session, scheduler = self._handler_for(tracker), self._session, self._scheduler
+        handler, session, scheduler = self._spans.wrap(self._handler_for(tracker), 1), self._session, self._scheduler
         others_running, task = scheduler.running_count, asyncio.current_task()
         assert task is not None
         # Until a handler suspends, the partition can be lost only if the session expires or the heartbeat thread
@@ -379,7 +253,7 @@ class Runner:
             owned.running_count -= 1
             tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
-            if tracker is not owned.tracker or task.cancelling() or not _context_unchanged(context):
+            if tracker is not owned.tracker or task.cancelling() or not context_unchanged(context):
                 return False
         return True
 
@@ -395,7 +269,7 @@ class Runner:
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
-        if not current.finished_any or not _context_unchanged(self._context):
+        if not current.finished_any or not context_unchanged(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
@@ -403,16 +277,6 @@ class Runner:
         self._report_progress()
         self._capacity_freed.set()
         self._dispatch()
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        # Not `create_task`: with an eager task factory, each handler would start the next one recursively.
-        task = asyncio.Task(work, loop=self._loop, context=self._context.copy())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    def _warn_not_async(self) -> None:
-        self._warn_if_not_async = False
-        log.warning(_NOT_ASYNC_WARNING, self._settings.concurrency)
 
     def _order_key(self, record: ConsumerRecord) -> Hashable:
         partition = (record.topic, record.partition)
@@ -502,8 +366,8 @@ class Runner:
         while True:
             if replay is None:
                 await self._before_attempt(item)
-            handler, replay = replay or self._handler_for(item.tracker), None
             attempt += 1
+            handler, replay = replay or self._spans.wrap(self._handler_for(item.tracker), attempt), None
             try:
                 if not await user_code.call(handler, item.record) and self._warn_if_not_async:
                     self._warn_not_async()
@@ -513,21 +377,13 @@ class Runner:
             except Exception as error:
                 if item.owned.is_removed or self._aborting:
                     raise _Stopped from error  # the partition's next owner gets the record
-                undecodable = isinstance(error, UndecodableRecord) and error.record is item.record
-                if undecodable or not self._settings.retry.may_follow(attempt, error):
-                    if affects_every_record(error):
-                        raise
-                    await self._send_dead_letter(item.tracker, item.record, attempt, error)
+                pause = self._retry_delay(item.record, attempt, error)
+                if pause is None:
+                    with self._spans.after_failure(item.record):
+                        await self._send_dead_letter(item.tracker, item.record, attempt, error)
                     return
                 self._handler_start_times.pop(item, None)
                 self._report_progress()
-                pause = self._settings.retry.pause(attempt, self._cluster.random)
-                self._cluster.events.emit(
-                    "record_retried",
-                    f"{item.owned.tp} offset {item.record.offset}: attempt {attempt} failed: {error!r}",
-                    offset=item.record.offset, attempt=attempt, error=type(error).__name__,
-                    topic=item.record.topic, partition=item.record.partition,
-                )  # fmt: skip
             await self._pause(pause)
 
     async def _pause(self, seconds: float) -> None:
@@ -540,15 +396,8 @@ class Runner:
         raise _Stopped
 
     def _fail(self, item: _Item, error: BaseException) -> None:
-        if isinstance(error, _Stopped):
-            return
-        if self._error is None:
-            self._error = HandlerFailed(
-                f"{item.owned.tp} offset {item.record.offset}: {error!r}; the record is not committed",
-                {"topic": item.record.topic, "partition": item.record.partition, "offset": item.record.offset},
-            )
-            self._error.__cause__ = error
-        self._stopping.set()
+        if not isinstance(error, _Stopped):
+            self._stop_with_failure(item.record, error, "the record is not committed")
 
     def _report_progress(self) -> None:
         """Report the start time of the oldest running handler, for `max_poll_interval_ms` (O3)."""
@@ -568,14 +417,6 @@ async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None
     if failures:
         # Remove the exception from the list, which would otherwise form a reference cycle with its traceback.
         raise failures.pop()
-
-
-def _context_unchanged(context: Context) -> bool:
-    """Whether the context variables still have the values in `context`."""
-    try:
-        return copy_context() == context
-    except Exception:  # a replaced value could not be compared
-        return False
 
 
 class _Stopped(Exception):

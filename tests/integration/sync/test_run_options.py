@@ -42,7 +42,7 @@ def filled(client: sync.Client, topic: str) -> str:
     return topic
 
 
-@pytest.mark.parametrize(("case", "added"), [("large", 6), ("near the limit", 5), ("at the limit", 0), ("headers", 2)])
+@pytest.mark.parametrize(("case", "added"), [("large", 8), ("near the limit", 5), ("at the limit", 0), ("headers", 2)])
 def test_a_dead_letter_fits_where_the_record_did(client: sync.Client, address: str, case: str, added: int) -> None:
     topic = "dead-" + case.replace(" ", "-")
     value = bytes(5 << 20) if case == "large" else Random(1).randbytes(50_000)

@@ -35,6 +35,7 @@ class Group:
     """Plays the group, the log, the handler and the dead-letter topic, and collects violations."""
 
     membership = rebalance = None
+    group_id = b"g"
 
     def __init__(self, keys: str, ordering: str, concurrency: int, shutdown: float) -> None:
         self.log = [ConsumerRecord("t", 0, n, 0, key.upper().encode(), b"") for n, key in enumerate(keys)]
@@ -64,7 +65,9 @@ class Group:
         self.readable.set()
 
     def start(self) -> None:
-        cluster = SimpleNamespace(settings=SimpleNamespace(close_timeout_ms=60_000), events=Notifier(), random=self)
+        cluster = SimpleNamespace(
+            settings=SimpleNamespace(close_timeout_ms=60_000, client_id=""), events=Notifier(), random=self
+        )
         self.runner = Runner(cluster, self, self.poll, self.handle, self.settings)
         self.runner._dead_letters.send = self.dead_letter
         self.run = asyncio.create_task(self.runner.run())
