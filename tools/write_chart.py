@@ -135,7 +135,7 @@ def jobs() -> dict[str, Schema]:
     content = record(
         defaults=mapping(SCALAR),
         topics=named(partitions=integer(-1), replication_factor=integer(-1), configs=mapping(SCALAR)),
-        users=named(password_file=TEXT, password_env=TEXT),
+        users=named(password_file=TEXT, password_env=TEXT, password_overlap=TEXT),
         acls=array(acl),
         quotas=mapping(mapping(SCALAR)),
     )

@@ -24,7 +24,12 @@ from flyq.security.validation.isolation import Isolation
 from flyq.version import __version__
 
 _DAMAGE_POLL_SECONDS = 10.0
-_LOGIN_METHODS = {"ok": "by password", "token": "by token", "certificate": "by certificate"}
+_LOGIN_METHODS = {
+    "previous_password": "by previous password",
+    "ok": "by password",
+    "token": "by token",
+    "certificate": "by certificate",
+}
 
 
 class SecurityServices:
@@ -103,7 +108,7 @@ class SecurityServices:
         if outcome == "metrics":
             self.audit(Event(DENIED, name, remote, "metrics", "metrics require the describe permission on the cluster"))
             return
-        if outcome in ("ok", "refused", "paused"):
+        if outcome in ("ok", "previous_password", "refused", "paused"):
             self._metrics.login(outcome, remote, name)
         failed = outcome not in _LOGIN_METHODS
         self.audit(Event(LOGIN, name, remote, _LOGIN_METHODS.get(outcome, ""), outcome if failed else ""))

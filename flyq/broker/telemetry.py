@@ -43,7 +43,7 @@ class BrokerMetrics:
         self._validator_refusals = metrics.counter(*registration_args("flyq_validator_refusals_total"))
         self._audit_lost = metrics.counter(*registration_args("flyq_audit_lost_total")).cell()
         self.logins = metrics.counter(*registration_args("flyq_logins_total"))
-        for outcome in ("ok", "refused", "paused"):
+        for outcome in ("ok", "previous_password", "refused", "paused"):
             self.logins.cell(outcome)  # export 0 from the start, so that the first login shows as an increase
         self.corrupt_batches = metrics.counter(*registration_args("flyq_corrupt_batches_total")).cell()
         self.fetch_sessions = metrics.gauge(*registration_args("flyq_fetch_sessions")).cell()
@@ -111,7 +111,7 @@ class BrokerMetrics:
         self._forwarded.cell(api, str(error)).value += 1
 
     def login(self, outcome: str, remote: str, name: str) -> None:
-        """Count a login: `ok`, `refused`, or `paused` after too many failures."""
+        """Count a login: `ok`, `previous_password`, `refused`, or `paused` after too many failures."""
         self.logins.cell(outcome).value += 1
 
     def validator_refusal(self, topic: str, rule: str) -> None:

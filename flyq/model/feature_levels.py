@@ -37,6 +37,8 @@ TRANSACTIONS_LEVEL = 7
 """Transactional ids in the metadata, and transactional batches and markers in logs."""
 BACKUP_LEVEL = 8
 """The time of the last backup, and replacing a topic with a restored one."""
+PASSWORD_ROTATION_LEVEL = 9
+"""A user's previous password, which stays valid for a time after a rotation."""
 SCRAM_SALT_LEVEL = 9
 """SCRAM salts of fewer than 8 or more than 64 bytes."""
 TRANSACTION_HISTORY_LEVEL = 9

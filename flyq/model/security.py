@@ -28,6 +28,8 @@ SCRAM_ITERATIONS = 16_384
 MIN_SCRAM_ITERATIONS = 4_096
 MAX_SCRAM_ITERATIONS = 1_000_000
 """Clients refuse a higher count, because a malicious server could otherwise keep them busy indefinitely."""
+MAX_PASSWORD_OVERLAP_MS = 366 * 24 * 3_600_000
+"""How long the previous password may stay valid after a rotation."""
 
 _USER = re.compile(r"[A-Za-z0-9._@+-]+\Z")
 _ESCAPED = re.compile(r"(?:[!-)+-\[\]-~]|\\x[0-9a-f]{2})+\Z")
@@ -98,7 +100,7 @@ class User(msgspec.Struct, frozen=True):
     """A user. Without a SCRAM credential, it can authenticate only by certificate or token.
 
     `changed_index` is the Raft index of the last credential change. Connections that logged in with an earlier password
-    must log in again.
+    must log in again, unless that password is `previous`.
     """
 
     name: str
@@ -109,6 +111,13 @@ class User(msgspec.Struct, frozen=True):
     """Only for logins with SCRAM-SHA-512. All other password checks use `scram`."""
     separate_passwords: bool = False
     """The user has both credentials, and they were set by separate commands, so their passwords may differ."""
+    previous: User | None = None
+    """The user before its password was rotated. Its credentials have the same salts as the current ones."""
+    previous_expires_ms: int = 0
+
+    def valid_previous(self, now_ms: int) -> User | None:
+        """Return `previous` if its password is still valid."""
+        return self.previous if now_ms < self.previous_expires_ms else None
 
     def credential(self, algorithm: ScramHash) -> ScramCredential | None:
         return self.scram if algorithm is ScramHash.SHA_256 else self.scram_sha512

@@ -77,6 +77,8 @@ class Admin:
     remove_group_members = blocking(AsyncAdmin.remove_group_members)
     reset_group_offsets = blocking(AsyncAdmin.reset_group_offsets)
     restore_backup = blocking(AsyncAdmin.restore_backup)
+    revoke_previous_password = blocking(AsyncAdmin.revoke_previous_password)
+    rotate_password = blocking(AsyncAdmin.rotate_password)
     run_compaction = blocking(AsyncAdmin.run_compaction)
     transfer_raft = blocking(AsyncAdmin.transfer_raft)
     verify_backup = blocking(AsyncAdmin.verify_backup)

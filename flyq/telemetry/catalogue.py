@@ -82,7 +82,8 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
         Metric("flyq_validator_refusals_total", COUNTER, "Batches rejected by topic validators", ("topic", "rule"),
                "a producer sending invalid records"),
         Metric("flyq_audit_lost_total", COUNTER, "Events dropped from the audit log", (), "any increase"),
-        Metric("flyq_logins_total", COUNTER, "Logins: `ok` (by password), `refused`, `paused` (too many failures)",
+        Metric("flyq_logins_total", COUNTER,
+               "Logins: `ok` (by password), `previous_password`, `refused`, `paused` (too many failures)",
                ("outcome",)),
     ),
     "Cluster (from this broker's metadata)": (

@@ -67,6 +67,8 @@ from flyq.metadata.commands.security_commands import (
     CreateUser,
     DeleteToken,
     DeleteUser,
+    RevokePreviousPassword,
+    RotatePassword,
     Scram,
     ScramSha512,
     SwitchSecurity,
@@ -353,6 +355,25 @@ def history_machine() -> MetadataMachine:
 ALTER_MANAGED = AlterManaged(b"bbbbbbbbaaaaaaaa", b"cccccccc")
 
 
+ROTATION_COMMANDS: dict[str, Command] = {
+    "rotate_password": RotatePassword(
+        "ci", Scram(bytes(16), 4096, b"k" * 32, b"s" * 32), ScramSha512(bytes(16), 4096, b"k" * 64, b"s" * 64), 5, 900
+    ),
+    "revoke_previous_password": RevokePreviousPassword("ci"),
+}
+
+
+def rotation_machine() -> MetadataMachine:
+    """`history_machine` with a user who has two passwords."""
+    made = history_machine()
+    for command in (
+        CreateUser("ci", 1, Scram(bytes(16), 4096, bytes(32), bytes(32))),
+        ROTATION_COMMANDS["rotate_password"],
+    ):
+        made.apply(made.image.index + 10, encode_command(command)).reply.unwrap()
+    return made
+
+
 def managed_machine() -> MetadataMachine:
     """`history_machine` with two managed keys."""
     made = history_machine()
@@ -373,6 +394,8 @@ def files() -> dict[str, bytes]:
     found["command_alter_managed"] = encode_command(ALTER_MANAGED)
     found["metadata_snapshot_v9_managed"] = managed_machine().snapshot()
     found["metadata_snapshot_v9"] = history_machine().snapshot()
+    found |= {f"command_{name}": encode_command(command) for name, command in ROTATION_COMMANDS.items()}
+    found["metadata_snapshot_v9_rotation"] = rotation_machine().snapshot()
     found["metadata_snapshot_v8"] = backup_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()

@@ -93,7 +93,10 @@ def log_in(view: SecurityView, name: str, password: str) -> None:
         found = view.user(user)
         return None if found is None else found.scram
 
-    client, server = ScramClient(name, password, NONCE), ScramServer(credential, view.secret, NONCE)
+    client, server = (
+        ScramClient(name, password, NONCE),
+        ScramServer(lambda user: list(filter(None, [credential(user)])), view.secret, NONCE),
+    )
     client.check(server.final(client.final(server.first(client.first()))))
 
 

@@ -526,6 +526,10 @@ _DECLARED = (
         acl.ALTER_USERS, quotas.RATES, audit.USERS,
     ),
     ServiceOperation(
+        "rotate_password", s.RotatePasswordRequest, s.RotatePasswordResponse, lambda d: d.security.rotate_password,
+        acl.ROTATE_PASSWORD, quotas.RATES, audit.PASSWORD_ROTATION,
+    ),
+    ServiceOperation(
         "describe_tokens", s.DescribeTokensRequest, s.DescribeTokensResponse, lambda d: d.security.describe_tokens,
         acl.FILTERED_BY_HANDLER, quotas.RATES, audit.DENIALS_ONLY,
     ),

@@ -21,8 +21,10 @@ from flyq.cli.common.results import Results, catch_error
 from flyq.cli.common.runtime import Target, run_async
 from flyq.model.errors import UsageError
 from flyq.model.limits import KIB
+from flyq.model.security import MAX_PASSWORD_OVERLAP_MS
 from flyq.model.text import Utf8Transcoder, decode_text
 from flyq.model.times import format_time_ms
+from flyq.model.units import parse_duration_ms
 from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
 
 if TYPE_CHECKING:
@@ -60,15 +62,23 @@ async def list_users(client: Client, form: str) -> int:
     """List users."""
     descriptions = await client.admin.describe_users()
     rows = [
-        {"user": name, "password": user.password, "tokens": user.tokens, "created_ms": user.created_ms}
+        {
+            "user": name,
+            "password": user.password,
+            "tokens": user.tokens,
+            "created_ms": user.created_ms,
+            "previous_password_expires_ms": user.previous_password_expires_ms or None,
+        }
         for name, user in descriptions.items()
     ]
-    columns = (
+    columns = [
         Column("USER", "user"),
         Column("PASSWORD", "password", yes_no),
         Column("TOKENS", "tokens", number=True),
         Column("CREATED", "created_ms", format_time_ms),
-    )
+    ]
+    if any(user.previous_password_expires_ms for user in descriptions.values()):
+        columns.append(Column("PREVIOUS PASSWORD EXPIRES", "previous_password_expires_ms", format_time_ms))
     emit(form, {"users": rows}, rows, columns)
     return 0
 
@@ -109,7 +119,7 @@ def alter_user(
 ) -> int:
     """Change a user's password.
 
-    Connections that used the old password must reauthenticate.
+    Connections that used the old password are closed. To keep applications running, use `rotate-password`.
     """
     password = _password(password_file, no_password=no_password)
     return apply_change(
@@ -117,6 +127,50 @@ def alter_user(
         name,
         "changed",
         lambda client: client.admin.alter_user(name, password, validate_only=dry_run),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+@users.command("rotate-password", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@click.option("--overlap", default="7d", show_default=True, metavar="DURATION", help="How long both passwords work.")
+@password_option
+@dry_run_option
+@format_option
+@target_options
+def rotate_password(
+    target: Target, name: str, overlap: str, password_file: str | None, dry_run: bool, form: str
+) -> int:
+    """Change a password without closing connections.
+
+    The previous password works until the overlap ends, or until `revoke-previous-password`. Repeating the command
+    restarts the overlap.
+    """
+    overlap_ms, password = password_overlap_ms(overlap), new_password(password_file)
+    return apply_change(
+        target,
+        name,
+        "rotated",
+        lambda client: client.admin.rotate_password(name, password, overlap_ms=overlap_ms, validate_only=dry_run),
+        dry_run=dry_run,
+    ).finish(form)
+
+
+@users.command("revoke-previous-password", epilog=EXIT_CODES)
+@click.argument("name", metavar="USER")
+@dry_run_option
+@format_option
+@target_options
+def revoke_previous_password(target: Target, name: str, dry_run: bool, form: str) -> int:
+    """End a password rotation.
+
+    Connections that used the previous password are closed.
+    """
+    return apply_change(
+        target,
+        name,
+        "limited to the current password",
+        lambda client: client.admin.revoke_previous_password(name, validate_only=dry_run),
         dry_run=dry_run,
     ).finish(form)
 
@@ -153,6 +207,17 @@ def delete_user(target: Target, name: str, dry_run: bool, yes: bool, form: str) 
     return apply_change(
         target, name, "deleted", lambda client: client.admin.delete_user(name, validate_only=dry_run), dry_run=dry_run
     ).finish(form)
+
+
+def password_overlap_ms(text: str) -> int:
+    """Convert a duration to milliseconds. Raises `UsageError` or `ConfigError`.
+
+    The unit is required, because a number of days or seconds that was read as milliseconds would cut off clients.
+    """
+    overlap_ms = parse_duration_ms(text, could_mean_months=True)
+    if not text.strip()[-1:].isalpha() or not 0 < overlap_ms <= MAX_PASSWORD_OVERLAP_MS:
+        raise UsageError(f"the password overlap must be a duration of at most 366d, such as 12h, not {text[:50]!r}")
+    return overlap_ms
 
 
 def _password(path: str | None, *, no_password: bool) -> str | None:

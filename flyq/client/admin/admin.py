@@ -1040,7 +1040,7 @@ class Admin:
         await self._security.create_user(name, password, validate_only=validate_only)
 
     async def alter_user(self, name: str, password: str | None, *, validate_only: bool = False) -> None:
-        """Change a user's password. Clients that used the old one must authenticate again.
+        """Change a user's password, and close the connections that used the old one. See also `rotate_password`.
 
         Args:
             name: The user name.
@@ -1051,6 +1051,37 @@ class Admin:
             UnknownUser: The user does not exist.
         """
         await self._security.alter_user(name, password, validate_only=validate_only)
+
+    async def rotate_password(
+        self, name: str, password: str, *, overlap_ms: int = 7 * 86_400_000, validate_only: bool = False
+    ) -> None:
+        """Change a user's password, and keep the previous one and its connections valid for a time.
+
+        Repeating the call restarts that time. Passing the previous password exchanges the two.
+
+        Args:
+            name: The user name.
+            password: The new password.
+            overlap_ms: How long both passwords work, at most 366 days.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownUser: The user does not exist.
+            InvalidRequest: The user already has two other valid passwords.
+        """
+        await self._security.rotate_password(name, password, overlap_ms=overlap_ms, validate_only=validate_only)
+
+    async def revoke_previous_password(self, name: str, *, validate_only: bool = False) -> None:
+        """Revoke the password that `rotate_password` kept valid, if any, and close its connections.
+
+        Args:
+            name: The user name.
+            validate_only: Validate the request without applying it.
+
+        Raises:
+            UnknownUser: The user does not exist.
+        """
+        await self._security.revoke_previous_password(name, validate_only=validate_only)
 
     async def delete_user(self, name: str, *, validate_only: bool = False) -> None:
         """Delete a user with its tokens, ACLs and quotas.

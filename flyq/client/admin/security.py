@@ -14,13 +14,12 @@ from typing import Any
 from msgspec.structs import astuple
 
 from flyq.client.admin.executor import RequestExecutor
-from flyq.model.errors import FlyqError, UnknownToken, error_from_code
+from flyq.model.errors import FlyqError, UnknownToken, UsageError, error_from_code
 from flyq.model.messages import security as s
-from flyq.model.security import Acl, Operation
+from flyq.model.security import MAX_PASSWORD_OVERLAP_MS, SCRAM_ITERATIONS, Acl, Operation, ScramHash
 from flyq.protocol import apis
-from flyq.security.authn.scram import SASLPREP_WARNING, saslprep
+from flyq.security.authn.scram import SALT_BYTES, SASLPREP_WARNING, make_credential, saslprep
 from flyq.security.authn.tokens import ID_BYTES, SECRET_BYTES, secret_hash, token_text
-from flyq.security.authn.verifier import new_credentials
 
 TIMEOUT_MS = 30_000
 
@@ -44,6 +43,21 @@ class SecurityAdmin:
 
     async def alter_user(self, name: str, password: str | None, *, validate_only: bool) -> None:
         await self._change_user(s.UserChange(s.Change.ALTER, name, *await _scram_verifiers(password)), validate_only)
+
+    async def rotate_password(self, name: str, password: str, *, overlap_ms: int, validate_only: bool) -> None:
+        if not isinstance(password, str):
+            raise UsageError("the new password must be a string")
+        if type(overlap_ms) is not int or not 0 < overlap_ms <= MAX_PASSWORD_OVERLAP_MS:
+            raise UsageError(f"overlap_ms must be from 1 to {MAX_PASSWORD_OVERLAP_MS} (366 days), not {overlap_ms!r}")
+        salts = await self._rotate(s.RotatePasswordRequest(name, validate_only=True))
+        sha256, sha512 = await _scram_verifiers(password, salts.sha256, salts.sha512)
+        await self._rotate(s.RotatePasswordRequest(name, sha256, sha512, overlap_ms, TIMEOUT_MS, validate_only))
+
+    async def revoke_previous_password(self, name: str, *, validate_only: bool) -> None:
+        await self._rotate(s.RotatePasswordRequest(name, validate_only=validate_only))
+
+    async def _rotate(self, request: s.RotatePasswordRequest) -> s.RotatePasswordResponse:
+        return await self._executor.write(apis.ROTATE_PASSWORD, request, request.timeout_ms)
 
     async def delete_user(self, name: str, *, validate_only: bool) -> None:
         await self._change_user(s.UserChange(s.Change.DELETE, name), validate_only)
@@ -127,13 +141,20 @@ class SecurityAdmin:
                 return quotas
 
 
-async def _scram_verifiers(password: str | None) -> tuple[s.Scram | None, s.ScramSha512 | None]:
+async def _scram_verifiers(
+    password: str | None, sha256_salt: s.ScramSalt | None = None, sha512_salt: s.ScramSalt | None = None
+) -> tuple[s.Scram | None, s.ScramSha512 | None]:
     if password is None:
         return None, None
-    sha256, sha512 = await asyncio.to_thread(new_credentials, password)
+
+    async def derive(algorithm: ScramHash, salt: s.ScramSalt | None) -> tuple[Any, ...]:
+        salt = salt or s.ScramSalt(secrets.token_bytes(SALT_BYTES), SCRAM_ITERATIONS)
+        return astuple(await asyncio.to_thread(make_credential, password, salt.salt, salt.iterations, algorithm))
+
+    sha256, sha512 = await derive(ScramHash.SHA_256, sha256_salt), await derive(ScramHash.SHA_512, sha512_salt)
     if saslprep(password) != password:
         logging.getLogger("flyq.client").warning(SASLPREP_WARNING)
-    return s.Scram(*astuple(sha256)), s.ScramSha512(*astuple(sha512))
+    return s.Scram(*sha256), s.ScramSha512(*sha512)
 
 
 def _raise_first_error(results: Sequence[Any]) -> None:

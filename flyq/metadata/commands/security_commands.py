@@ -97,6 +97,22 @@ class AlterUser(msgspec.Struct, frozen=True, tag="alter-user", forbid_unknown_fi
     only: ScramHash | None = None
 
 
+class RotatePassword(msgspec.Struct, frozen=True, tag="rotate-password", forbid_unknown_fields=True):
+    """Set a user's password, and keep the replaced one valid until `expires_ms`. Requires feature level 9."""
+
+    name: UserName
+    scram: Scram
+    scram_sha512: ScramSha512
+    time_ms: TimeMs
+    expires_ms: TimeMs
+
+
+class RevokePreviousPassword(msgspec.Struct, frozen=True, tag="revoke-previous-password", forbid_unknown_fields=True):
+    """Remove the password that `RotatePassword` kept valid, if there is one. Requires feature level 9."""
+
+    name: UserName
+
+
 class DeleteUser(msgspec.Struct, frozen=True, tag="delete-user", forbid_unknown_fields=True):
     """Delete a user with its tokens, ACLs and quotas, so that a later user of that name inherits nothing."""
 
@@ -149,6 +165,8 @@ SecurityCommand: TypeAlias = (
     SwitchSecurity
     | CreateUser
     | AlterUser
+    | RotatePassword
+    | RevokePreviousPassword
     | DeleteUser
     | CreateToken
     | AlterToken

@@ -80,6 +80,8 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         security_commands.SwitchSecurity: security.switch_security,
         security_commands.CreateUser: security.create_user,
         security_commands.AlterUser: security.alter_user,
+        security_commands.RotatePassword: security.rotate_password,
+        security_commands.RevokePreviousPassword: security.revoke_previous_password,
         security_commands.DeleteUser: security.delete_user,
         security_commands.CreateToken: security.create_token,
         security_commands.AlterToken: security.alter_token,

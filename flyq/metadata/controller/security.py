@@ -26,6 +26,8 @@ from flyq.metadata.commands.security_commands import (
     CreateUser,
     DeleteToken,
     DeleteUser,
+    RevokePreviousPassword,
+    RotatePassword,
     Scram,
     ScramSha512,
     SwitchSecurity,
@@ -34,7 +36,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.image.records import SecurityChanged
 from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownToken, UnknownUser, UserExists
-from flyq.model.feature_levels import SCRAM_SALT_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
+from flyq.model.feature_levels import PASSWORD_ROTATION_LEVEL, SCRAM_SALT_LEVEL, SCRAM_SHA_512_LEVEL, SECURITY_LEVEL
 from flyq.model.limits import MAX_ACLS, MAX_QUOTAS, MAX_TOKENS, MAX_USERS
 from flyq.model.quota_subjects import join_subject
 from flyq.model.security import (
@@ -92,7 +94,7 @@ def create_user(image: MetadataImage, index: int, command: CreateUser) -> Decisi
 def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision:
     """Change a user's credentials. Raises `UnknownUser`.
 
-    Connections that authenticated with the old password must authenticate again.
+    Connections that authenticated with the old password, or with a previous one, must authenticate again.
     """
     view = _security_view(image)
     user = _require_user(view, command.name)
@@ -106,6 +108,59 @@ def alter_user(image: MetadataImage, index: int, command: AlterUser) -> Decision
     if command.only is not ScramHash.SHA_256:
         sha512 = _sha512(image, command.scram_sha512)
     user = User(user.name, scram, user.created_ms, index, sha512, bool(command.only and scram and sha512))
+    return _security_decision(view, index, users=_copy(view.users) | {user.name: user})
+
+
+def rotate_password(image: MetadataImage, index: int, command: RotatePassword) -> Decision:
+    """Set a password, and keep the replaced one valid. Raises `UnknownUser`, `InvalidRequest` or `MetadataConflict`.
+
+    Repeating the command only changes the expiry. Naming the previous password exchanges the two.
+    """
+    view = _security_view(image)
+    if image.feature_level < PASSWORD_ROTATION_LEVEL:
+        raise InvalidRequest(f"rotating a password needs feature level {PASSWORD_ROTATION_LEVEL}")
+    user = _require_user(view, command.name)
+    new = User(
+        user.name, _credential(image, command.scram), user.created_ms, index, _sha512(image, command.scram_sha512)
+    )
+    # A SCRAM server sends one salt before it can know which password the client has.
+    if any((a.salt, a.iterations) != (b.salt, b.iterations) for a, b in _common_credentials(user, new)):
+        raise MetadataConflict(f"the password of user {user.name} was changed during the rotation; try again")
+    current = msgspec.structs.replace(user, previous=None, previous_expires_ms=0)
+    previous = user.valid_previous(command.time_ms)
+    if _has_same_password(current, new):
+        new = current
+    elif previous is None:
+        previous = current if current.scram or current.scram_sha512 else None
+    elif _has_same_password(previous, new):
+        new, previous = msgspec.structs.replace(new, changed_index=previous.changed_index), current
+    else:
+        raise InvalidRequest(
+            f"user {user.name} already has two valid passwords; when no client uses the previous one, run "
+            f"`flyq admin users revoke-previous-password {user.name}`"
+        )
+    if previous is not None:
+        new = msgspec.structs.replace(new, previous=previous, previous_expires_ms=command.expires_ms)
+    return _security_decision(view, index, users=_copy(view.users) | {user.name: new})
+
+
+def _common_credentials(first: User, second: User) -> list[tuple[ScramCredential, ScramCredential]]:
+    pairs = ((first.credential(algorithm), second.credential(algorithm)) for algorithm in ScramHash)
+    return [(a, b) for a, b in pairs if a and b]
+
+
+def _has_same_password(first: User, second: User) -> bool:
+    pairs = _common_credentials(first, second)
+    return bool(pairs) and all(a == b for a, b in pairs)
+
+
+def revoke_previous_password(image: MetadataImage, index: int, command: RevokePreviousPassword) -> Decision:
+    """End a rotation. Connections that use the current password continue. Raises `UnknownUser`."""
+    view = _security_view(image)
+    user = _require_user(view, command.name)
+    if user.previous is None:
+        return (), Reply({})
+    user = msgspec.structs.replace(user, previous=None, previous_expires_ms=0)
     return _security_decision(view, index, users=_copy(view.users) | {user.name: user})
 
 

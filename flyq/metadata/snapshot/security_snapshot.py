@@ -9,7 +9,8 @@ quota    = [subject, {limit: number}]
 In `security`, `secret` is the cluster's random secret for SCRAM, and `index` is the Raft index of the last change.
 
 The fourth element of `user` is the SCRAM-SHA-256 credential. From snapshot version 6, a SCRAM-SHA-512 credential may
-follow it, and then `true` if the two credentials have separate passwords.
+follow it, and then `true` if the two credentials have separate passwords. From version 9, a user whose password was
+rotated has both of these fields, then the previous `user` and the time when its password expires.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ class UserRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     scram: ScramRow | None
     scram_sha512: ScramRow | None = None
     separate_passwords: bool = False
+    previous: UserRow | None = None
+    previous_expires_ms: int = 0
 
 
 class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -51,12 +54,7 @@ class SecurityRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 
 def security_fields(view: SecurityView) -> list[Any]:
     """Convert the security state to plain values for the snapshot."""
-    users = [
-        [u.name, u.created_ms, u.changed_index, None if u.scram is None else list(msgspec.structs.astuple(u.scram))]
-        + ([] if u.scram_sha512 is None else [list(msgspec.structs.astuple(u.scram_sha512))])
-        + ([True] if u.separate_passwords else [])
-        for _, u in sorted(view.users.items())
-    ]
+    users = [_user_fields(user) for _, user in sorted(view.users.items())]
     tokens = [
         [t.token_id, t.principal, t.hash, [str(s) for s in t.scopes], t.expires_ms, t.created_ms, t.note]
         for _, t in sorted(view.tokens.items())
@@ -68,13 +66,7 @@ def security_fields(view: SecurityView) -> list[Any]:
 
 def security_from(row: SecurityRow) -> SecurityView:
     """Build the security state from a decoded row. Raises `CorruptState` if the row is inconsistent."""
-    users = {
-        u.name: User(
-            u.name, _credential(u.scram), u.created_ms, u.changed_index, _credential(u.scram_sha512),
-            u.separate_passwords,
-        )
-        for u in row.users
-    }  # fmt: skip
+    users = {user.name: _user(user) for user in row.users}
     tokens = {item[0]: Token(*item[:3], tuple(item[3]), *item[4:]) for item in row.tokens}
     acls = tuple(Acl(*item) for item in row.acls)
     quotas = {subject: Quota(subject, MappingProxyType(limits)) for subject, limits in row.quotas}
@@ -92,6 +84,27 @@ def security_from(row: SecurityRow) -> SecurityView:
         acls,
         MappingProxyType(quotas),
         row.index,
+    )
+
+
+def _user_fields(user: User) -> list[Any]:
+    sha256, sha512 = (scram and list(msgspec.structs.astuple(scram)) for scram in (user.scram, user.scram_sha512))
+    fields = [user.name, user.created_ms, user.changed_index, sha256]
+    if user.previous is not None:
+        return [*fields, sha512, user.separate_passwords, _user_fields(user.previous), user.previous_expires_ms]
+    return [*fields, *([sha512] if sha512 else []), *([True] if user.separate_passwords else [])]
+
+
+def _user(row: UserRow) -> User:
+    return User(
+        row.name,
+        _credential(row.scram),
+        row.created_ms,
+        row.changed_index,
+        _credential(row.scram_sha512),
+        row.separate_passwords,
+        None if row.previous is None else _user(row.previous),
+        row.previous_expires_ms,
     )
 
 

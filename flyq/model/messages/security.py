@@ -9,7 +9,13 @@ from msgspec import Meta, field
 
 from flyq.model.limits import MAX_ACL_PATTERN, MAX_ACLS_PER_COMMAND, MAX_SCRAM_SALT
 from flyq.model.messages.core import Message, Millis, Name, Result
-from flyq.model.security import Operation, ResourceKind
+from flyq.model.security import (
+    MAX_PASSWORD_OVERLAP_MS,
+    MAX_SCRAM_ITERATIONS,
+    MIN_SCRAM_ITERATIONS,
+    Operation,
+    ResourceKind,
+)
 
 Time = Annotated[int, Meta(ge=0, le=2**62)]
 Sha256 = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -39,12 +45,16 @@ class DescribeUsersRequest(Message):
 
 
 class UserInfo(Message):
-    """A user. `password` is true if the user can log in with a password. `tokens` counts the user's tokens."""
+    """A user. `password` is true if the user can log in with a password. `tokens` counts the user's tokens.
+
+    During a password rotation, `previous_password_expires_ms` is when the previous password stops working; else 0.
+    """
 
     name: str
     password: bool = False
     created_ms: int = 0
     tokens: int = 0
+    previous_password_expires_ms: int = 0
 
 
 class DescribeUsersResponse(Message):
@@ -99,6 +109,38 @@ class AlterUsersResponse(Message):
     """One result per change, in request order."""
 
     users: list[UserResult] = field(default_factory=list)
+
+
+# -- rotate_password (68) ---------------------------------------------------------------------------------
+
+
+class RotatePasswordRequest(Message):
+    """Sets a user's password, and keeps the replaced one valid for `overlap_ms`.
+
+    The new credentials must have the salts and iterations of the current ones, which a request with `validate_only`
+    and no credentials returns. Without `validate_only`, a request with no credentials revokes the previous password.
+    """
+
+    name: Name
+    scram: Scram | None = None
+    scram_sha512: ScramSha512 | None = None
+    overlap_ms: Annotated[int, Meta(ge=0, le=MAX_PASSWORD_OVERLAP_MS)] = 0
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+
+
+class ScramSalt(Message):
+    """The part of a credential that every client gets when it logs in."""
+
+    salt: Annotated[bytes, Meta(max_length=MAX_SCRAM_SALT)]
+    iterations: Annotated[int, Meta(ge=MIN_SCRAM_ITERATIONS, le=MAX_SCRAM_ITERATIONS)]
+
+
+class RotatePasswordResponse(Message):
+    """The salts of the user's credentials."""
+
+    sha256: ScramSalt | None = None
+    sha512: ScramSalt | None = None
 
 
 # -- describe_tokens (42), alter_tokens (43) --------------------------------------------------------------

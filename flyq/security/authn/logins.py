@@ -1,6 +1,6 @@
 """Authenticate SCRAM passwords, tokens and client certificates for all listeners, without blocking.
 
-A session ends when its user is deleted, its password changes, or its token is deleted or expires. To detect a changed
+A session ends when its user is deleted, or its password or token is revoked or expires. To detect a changed
 credential, `Session.proof` holds a value from the time of login: the token's hash, the user's `changed_index` (for a
 password; it changes with the password), or the user's `created_ms` (for a certificate).
 """
@@ -28,6 +28,7 @@ from flyq.model.security import (
     SecurityView,
     Session,
     Token,
+    User,
     user_principal,
 )
 from flyq.security.authn.attempts import LoginBackoff
@@ -50,9 +51,9 @@ class Logins:
         nonce: Returns a fresh random string at each call.
         rules: The rules that map client certificates to users.
         session_ms: How long a password login lasts before the connection must reauthenticate.
-        observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password), `token`,
-            `certificate`, `refused` or `paused` (rate-limited). It is also called with the outcome `metrics` when a
-            request for metrics is denied.
+        observer: Called with each login's outcome, remote address and name. The outcome is `ok` (password),
+            `previous_password`, `token`, `certificate`, `refused` or `paused` (rate-limited). It is also called with
+            the outcome `metrics` when a request for metrics is denied.
         starting: Returns whether the security metadata may not be loaded yet.
         hide_metrics_while_starting: Hide metrics and health details from all clients while the broker is starting and
             access control appears disabled, because the metadata that enables it may not be loaded yet.
@@ -113,12 +114,19 @@ class Logins:
         """Create the server side of one SCRAM exchange."""
         view = self._view()
         return ScramServer(
-            lambda user: self._credential(user, algorithm), view.secret, self._nonce(), binding, algorithm
+            lambda user: self._credentials(user, algorithm), view.secret, self._nonce(), binding, algorithm
         )
 
-    def _credential(self, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential | None:
-        found = self._view().user(user)
-        return found.credential(algorithm) if found is not None else None
+    def _passwords(self, name: str) -> tuple[User, ...]:
+        """Return the user once for each valid password, the current one first."""
+        user = self._view().user(name)
+        if user is None:
+            return ()
+        previous = user.valid_previous(self._wall_ms())
+        return (user,) if previous is None else (user, previous)
+
+    def _credentials(self, name: str, algorithm: ScramHash = ScramHash.SHA_256) -> list[ScramCredential]:
+        return [credential for user in self._passwords(name) if (credential := user.credential(algorithm))]
 
     def check_login_backoff(self, remote: str, name: str) -> None:
         """Raise `BrokerBusy` if too many recent attempts have failed."""
@@ -140,11 +148,12 @@ class Logins:
 
         Raises `AuthenticationFailed` if the user was deleted or the password changed during the login.
         """
-        user = self._view().user(name)
-        if user is None or matched_credential is None or matched_credential not in (user.scram, user.scram_sha512):
+        passwords = self._passwords(name)
+        user = next((user for user in passwords if matched_credential in (user.scram, user.scram_sha512)), None)
+        if user is None or matched_credential is None:
             raise AuthenticationFailed("the user was deleted or the password changed during login")
         self._attempts.succeeded(remote, name)
-        self._observer("ok", remote, name)
+        self._observer("ok" if user is passwords[0] else "previous_password", remote, name)
         ends_ms = self._wall_ms() + self.session_ms
         return Session(user_principal(name), Credential.PASSWORD, name, user.changed_index, ends_ms=ends_ms)
 
@@ -153,8 +162,7 @@ class Logins:
 
         The password should have arrived over TLS or from this host. Takes milliseconds of CPU.
         """
-        credential = self._credential(name)
-        return credential if verify_password(credential, self._view().secret, name, password) else None
+        return verify_password(self._credentials(name), self._view().secret, name, password)
 
     # -- tokens and certificates --------------------------------------------------------------------------
 
@@ -197,17 +205,22 @@ class Logins:
         text, _, signature = value.rpartition(":")
         kind, name, ends_ms = (*text.split(":"), "", "", "")[:3]
         view = self._view()
-        token, user = view.token(name), view.user(name)
-        if kind == Credential.TOKEN and token is not None:
-            session = _token_session(token)
-        elif kind == Credential.PASSWORD and user is not None:
-            session = Session(user_principal(name), Credential.PASSWORD, name, user.changed_index)
+        if not view.secret:
+            return None
+        if kind == Credential.TOKEN and (token := view.token(name)) is not None:
+            sessions = [_token_session(token)]
+        elif kind == Credential.PASSWORD:
+            sessions = [
+                Session(user_principal(name), Credential.PASSWORD, name, user.changed_index)
+                for user in self._passwords(name)
+            ]
         else:
             return None
-        if not view.secret or not hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
-            return None
-        session = msgspec.structs.replace(session, ends_ms=int(ends_ms))
-        return None if self.end_reason(session) else session
+        for session in sessions:
+            if hmac.compare_digest(_bytes(signature), _bytes(self._sign(text, session))):
+                signed = msgspec.structs.replace(session, ends_ms=int(ends_ms))
+                return None if self.end_reason(signed) else signed
+        return None
 
     def _sign(self, text: str, session: Session) -> str:
         """Sign a cookie with the cluster secret. A change of the credential invalidates the signature."""
@@ -235,7 +248,11 @@ class Logins:
         if user is None:
             return "the user was deleted"
         current = user.changed_index if session.credential is Credential.PASSWORD else user.created_ms
-        return "" if current == session.proof else "the credential was changed"
+        if current == session.proof:
+            return ""
+        if session.credential is Credential.PASSWORD and user.previous and user.previous.changed_index == session.proof:
+            return "" if user.valid_previous(self._wall_ms()) else "the previous password has expired"
+        return "the credential was changed"
 
 
 def _truncate_name(name: str) -> str:

@@ -14,7 +14,7 @@ import hmac
 import re
 import stringprep as tables
 import unicodedata
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from flyq.model.errors import AuthenticationFailed, UsageError
@@ -75,17 +75,20 @@ def salted_credential(salted: bytes, salt: bytes, iterations: int, algorithm: Sc
     return ScramCredential(salt, iterations, stored, _mac(salted, b"Server Key", algorithm))
 
 
-def verify_password(credential: ScramCredential | None, secret: bytes, user: str, password: str) -> bool:
-    """Check a plaintext password, such as one from a login form. Takes milliseconds of CPU.
+def verify_password(
+    credentials: Sequence[ScramCredential], secret: bytes, user: str, password: str
+) -> ScramCredential | None:
+    """Return the credential that a plaintext password matches, or None. Takes milliseconds of CPU.
 
-    An unknown user (`credential` is None) costs the same, so timing does not reveal which users exist.
+    The credentials must have one salt. An unknown user (no credentials) costs the same, so timing does not reveal which
+    users exist.
     """
-    stored_credential = credential or _fake_credential(secret, user)
+    first = credentials[0] if credentials else _fake_credential(secret, user)
     try:
-        computed_key = make_credential(password, stored_credential.salt, stored_credential.iterations).stored_key
+        computed_key = make_credential(password, first.salt, first.iterations).stored_key
     except UsageError:
-        return False  # SASLprep forbids this password, so no user can have it
-    return hmac.compare_digest(computed_key, stored_credential.stored_key) and credential is not None
+        return None  # SASLprep forbids this password, so no user can have it
+    return next((stored for stored in credentials if hmac.compare_digest(computed_key, stored.stored_key)), None)
 
 
 class ScramClient:
@@ -138,20 +141,20 @@ class ScramServer:
     An unknown user and a wrong password get the same error message.
 
     Args:
-        credential: Returns a user's credential, or None if there is none.
+        credentials: Returns a user's valid credentials, which have one salt: two during a rotation, else one or none.
         secret: The cluster secret, from which the salts of unknown users are derived.
         binding: The TLS channel binding. Without one, SCRAM-SHA-256-PLUS is not offered.
     """
 
     def __init__(
         self,
-        credential: Callable[[str], ScramCredential | None],
+        credentials: Callable[[str], Sequence[ScramCredential]],
         secret: bytes,
         nonce: str,
         binding: ChannelBinding | None = None,
         algorithm: ScramHash = ScramHash.SHA_256,
     ) -> None:
-        self._credential = credential
+        self._credentials = credentials
         self._secret = secret
         self._algorithm = algorithm
         self._nonce = _checked_nonce(nonce)
@@ -160,7 +163,7 @@ class ScramServer:
         self._client_nonce = ""
         self._uses_binding = False
         self._auth_message = ""
-        self._stored_credential: ScramCredential | None = None
+        self._candidates: Sequence[ScramCredential] = ()
         self._user_exists = False
         self.user = ""
         """The user name: claimed after `first`, and authenticated only once `final` has returned."""
@@ -183,15 +186,10 @@ class ScramServer:
         self._header, self._uses_binding = header.encode(), binding is not None
         self.user = _unescaped(user)
         self._client_nonce, self._nonce = nonce, nonce + self._nonce
-        stored_credential, fake = (
-            self._credential(self.user),
-            _fake_credential(self._secret, self.user, self._algorithm),
-        )
-        self._user_exists = stored_credential is not None
-        self._stored_credential = stored_credential or fake
-        server_first = (
-            f"r={self._nonce},s={_encoded(self._stored_credential.salt)},i={self._stored_credential.iterations}"
-        )
+        stored, fake = self._credentials(self.user), _fake_credential(self._secret, self.user, self._algorithm)
+        self._user_exists = bool(stored)
+        self._candidates = (*stored, fake, fake)[:2]  # always two, so that every login takes the same work
+        server_first = f"r={self._nonce},s={_encoded(self._candidates[0].salt)},i={self._candidates[0].iterations}"
         self._auth_message = f"{client_first_bare},{server_first}"
         return server_first.encode()
 
@@ -208,8 +206,8 @@ class ScramServer:
 
         With `allow_doubled_nonce`, the nonce's client part may occur twice, as librdkafka before 2.6.1 sends it.
         """
-        stored_credential, self._stored_credential = self._stored_credential, None
-        if stored_credential is None:
+        candidates, self._candidates = self._candidates, ()
+        if not candidates:
             raise AuthenticationFailed("no login is in progress")
         text = _text(client_final)
         encoded_binding, nonce, proof_text = _fields(text, "c", "r", "p")
@@ -220,13 +218,16 @@ class ScramServer:
             raise AuthenticationFailed("the nonce does not match this login")
         auth_message = f"{self._auth_message},{text.rpartition(',p=')[0]}".encode()
         proof = _decoded(proof_text)
-        signature = _mac(stored_credential.stored_key, auth_message, self._algorithm)
-        key = _xor(proof, signature) if len(proof) == len(signature) else b""
-        is_valid = hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), stored_credential.stored_key)
-        if not is_valid or not self._user_exists:
+        matched = [candidate for candidate in candidates if self._proves(candidate, auth_message, proof)]
+        if not matched or not self._user_exists:
             raise AuthenticationFailed(_LOGIN_FAILURE_MESSAGES[self._algorithm])
-        self.matched_credential = stored_credential
-        return f"v={_encoded(_mac(stored_credential.server_key, auth_message, self._algorithm))}".encode()
+        self.matched_credential = matched[0]
+        return f"v={_encoded(_mac(matched[0].server_key, auth_message, self._algorithm))}".encode()
+
+    def _proves(self, credential: ScramCredential, auth_message: bytes, proof: bytes) -> bool:
+        signature = _mac(credential.stored_key, auth_message, self._algorithm)
+        key = _xor(proof, signature) if len(proof) == len(signature) else b""
+        return hmac.compare_digest(hashlib.new(self._algorithm, key).digest(), credential.stored_key)
 
 
 def _fake_credential(secret: bytes, user: str, algorithm: ScramHash = ScramHash.SHA_256) -> ScramCredential:

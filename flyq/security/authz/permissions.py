@@ -239,6 +239,7 @@ DESCRIBE_TRANSACTIONS = Permission(
 ALTER_USERS = Permission(
     each=PerItem("users", "users", _user_change_needs, lambda item, fields: s.UserResult(name=item.name, **fields))
 )
+ROTATE_PASSWORD = Permission(lambda message: ((Operation.ALTER, ResourceKind.USER, message.name),))
 ALTER_TOKENS = Permission(
     each=PerItem(
         "tokens", "tokens", _token_change_needs, lambda item, fields: s.TokenResult(token_id=item.token_id, **fields)

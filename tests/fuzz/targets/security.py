@@ -26,7 +26,7 @@ def _same_proof(data: bytes, proof: bytes) -> bool:
 
 def _scram(data: bytes) -> None:
     """The input is a client's first message, or its final message after a valid first one."""
-    server = ScramServer({"ann": _CREDENTIAL}.get, b"s", _NONCE)
+    server = ScramServer(lambda user: [_CREDENTIAL] if user == "ann" else [], b"s", _NONCE)
     if not data.startswith(b"c"):
         server.first(data)
         assert server.user
@@ -37,7 +37,7 @@ def _scram(data: bytes) -> None:
 
 def _login() -> tuple[list[bytes], list[bytes]]:
     """Return the client's and the server's messages of a successful login."""
-    server = ScramServer({"ann": _CREDENTIAL}.get, b"s", _NONCE)
+    server = ScramServer(lambda user: [_CREDENTIAL] if user == "ann" else [], b"s", _NONCE)
     client = ScramClient("ann", "secret", _NONCE)
     first = client.first()
     challenge = server.first(first)

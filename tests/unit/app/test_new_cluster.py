@@ -103,7 +103,7 @@ def test_each_broker_gets_only_its_own_files(tmp_path: Path) -> None:
     client = load_settings(str(directory / "client.toml"), {}, {}).section("client")
     user, credential = read_verifier((directory / "2/first-user").read_text())
     assert (client.user, client.authority) == (user, str(directory / "authority.pem"))
-    assert verify_password(credential, b"", user, client.password)
+    assert verify_password([credential], b"", user, client.password)
     assert client.password not in "".join(p.read_text() for p in (directory / "2").iterdir() if p.is_file())
     assert client.bootstrap_servers == "127.0.0.1:7171,127.0.0.1:7271,127.0.0.1:7371"
 

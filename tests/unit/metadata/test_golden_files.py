@@ -44,6 +44,7 @@ def golden(name: str) -> bytes:
 
 ALL_COMMANDS = WRITER.COMMANDS | WRITER.CLUSTER_COMMANDS | WRITER.GROUP_COMMANDS | WRITER.SECURITY_COMMANDS
 ALL_COMMANDS |= WRITER.LEVEL_6_COMMANDS | WRITER.LEVEL_7_COMMANDS | WRITER.LEVEL_8_COMMANDS | WRITER.LEVEL_9_COMMANDS
+ALL_COMMANDS |= WRITER.ROTATION_COMMANDS
 ALL_COMMANDS["alter_managed"] = WRITER.ALTER_MANAGED
 
 
@@ -60,6 +61,14 @@ def test_snapshot_version_9() -> None:
     history = image.transactions.history
     assert (history.first_topic_id, history.dropped.get(b"other")) == (7, (2, 1, -1, -1))
     assert [history.markers[3, 1].aborts_end(producer_id, 0) for producer_id in (1, 4)] == [(1, 7), (1, 9)]
+
+
+def test_snapshot_with_a_previous_password() -> None:
+    image = decode_image(golden("metadata_snapshot_v9_rotation"))
+    assert image == WRITER.rotation_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v9_rotation")
+    user = image.security.user("ci")
+    assert (user.valid_previous(899).scram.stored_key, user.valid_previous(900)) == (bytes(32), None)
 
 
 def test_snapshot_with_managed_keys() -> None:

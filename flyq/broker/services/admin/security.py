@@ -27,6 +27,8 @@ from flyq.metadata.commands.security_commands import (
     CreateUser,
     DeleteToken,
     DeleteUser,
+    RevokePreviousPassword,
+    RotatePassword,
     Scram,
     ScramSha512,
     SwitchSecurity,
@@ -36,6 +38,7 @@ from flyq.model.errors import FlyqError, InvalidRequest, NotAuthorized, UnknownT
 from flyq.model.feature_levels import (
     CLIENT_QUOTAS_LEVEL,
     KAFKA_LEVEL,
+    PASSWORD_ROTATION_LEVEL,
     SCRAM_SALT_LEVEL,
     SCRAM_SHA_512_LEVEL,
     SECURITY_LEVEL,
@@ -80,6 +83,7 @@ class SecurityHandlers:
     def __init__(self, context: ClusterContext, can_describe: CanDescribe) -> None:
         self._controller = SecurityController(context)
         self._metrics = context.metrics
+        self._wall_ms = context.wall_ms
         self._can_describe = can_describe
 
     def describe_users(self, request: ServiceRequest[s.DescribeUsersRequest]) -> Reply[s.DescribeUsersResponse]:
@@ -98,6 +102,7 @@ class SecurityHandlers:
                 bool(user.scram or user.scram_sha512),
                 user.created_ms,
                 counts.get(USER_PREFIX + user.name, 0),
+                user.previous_expires_ms if user.valid_previous(self._wall_ms()) else 0,
             )
             for user in page
         ]
@@ -112,6 +117,17 @@ class SecurityHandlers:
             s.UserResult(name=item.name, **_fields(error)) for item, error in zip(message.users, errors, strict=True)
         ]
         return Reply(s.AlterUsersResponse(results))
+
+    async def rotate_password(
+        self, request: ServiceRequest[s.RotatePasswordRequest]
+    ) -> Reply[s.RotatePasswordResponse]:
+        """Start or end a rotation, and return the user's salts."""
+        message = request.message
+        await self._controller.rotate_password(message, _deadline(message.timeout_ms))
+        user = self._controller.view.user(message.name)
+        credentials = () if user is None else (user.scram, user.scram_sha512)
+        salts = (None if scram is None else s.ScramSalt(scram.salt, scram.iterations) for scram in credentials)
+        return Reply(s.RotatePasswordResponse(*salts))
 
     def describe_tokens(self, request: ServiceRequest[s.DescribeTokensRequest]) -> Reply[s.DescribeTokensResponse]:
         """Return one page of the tokens whose users the client may describe."""
@@ -267,6 +283,21 @@ class SecurityController:
             )
         else:
             await self._propose(AlterUser(change.name, scram, sha512, only_mechanism), deadline, dry_run, level)
+
+    async def rotate_password(self, change: s.RotatePasswordRequest, deadline: float) -> None:
+        """Rotate a password or revoke the previous one. Raises `UnknownUser` or `InvalidRequest`."""
+        scram, sha512 = _scram(Scram, change.scram), _scram(ScramSha512, change.scram_sha512)
+        if scram and sha512:
+            now_ms = self._context.wall_ms()
+            command = RotatePassword(change.name, scram, sha512, now_ms, now_ms + change.overlap_ms)
+            await self._propose(command, deadline, change.validate_only, PASSWORD_ROTATION_LEVEL)
+        elif scram or sha512:
+            raise InvalidRequest("a rotation needs both the SHA-256 and the SHA-512 credential")
+        else:
+            await self._proposer.refresh(deadline)
+            # Below that level there is nothing to revoke, and older brokers could not decode the command.
+            dry_run = change.validate_only or self._context.image().feature_level < PASSWORD_ROTATION_LEVEL
+            await self._propose(RevokePreviousPassword(change.name), deadline, dry_run)
 
     async def change_token(self, change: s.TokenChange, deadline: float, *, dry_run: bool = False) -> None:
         """Create, alter or delete a token.

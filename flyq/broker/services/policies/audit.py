@@ -47,6 +47,11 @@ BROKER_CONFIGS = AuditPolicy(
     ]
 )
 USERS = AuditPolicy(lambda message, image: [f"{item.change} {item.name}" for item in message.users])
+PASSWORD_ROTATION = AuditPolicy(
+    lambda message, image: [
+        f"rotate the password of {message.name}" if message.scram else f"revoke the previous password of {message.name}"
+    ]
+)
 TOKENS = AuditPolicy(
     lambda message, image: [f"{item.change} {item.token_id} of {item.user}" for item in message.tokens]
 )

@@ -238,7 +238,8 @@ class _Planner:
                     plan.warnings.append(f"user {name} gets no password, and needs a certificate or token to log in")
             elif name in passwords and not _has_password(existing[name], passwords[name]):
                 plan.new_passwords.append(name)
-                plan.changes.append(Change(ALTER, "user", name, ("new password",)))
+                detail = "rotated password" if self._desired.users[name].overlap_ms else "new password"
+                plan.changes.append(Change(ALTER, "user", name, (detail,)))
                 if user_principal(name) == self._principal:
                     plan.warnings.append(f"this changes your own password; log in as {name} with the new one from now")
         unlisted = [n for n in existing if n not in self._desired.users and user_principal(n) != self._principal]

@@ -125,7 +125,12 @@ class Execution:
     async def _set_passwords(self, names: Sequence[str], passwords: Mapping[str, str]) -> None:
         for name in names:
             with self._entry(entry_name("users", name)):
-                await self._admin.alter_user(name, passwords[name], validate_only=self._dry_run)
+                if overlap_ms := self._desired.users[name].overlap_ms:
+                    await self._admin.rotate_password(
+                        name, passwords[name], overlap_ms=overlap_ms, validate_only=self._dry_run
+                    )
+                else:
+                    await self._admin.alter_user(name, passwords[name], validate_only=self._dry_run)
 
     async def _acls(self) -> None:
         plan = self._plan

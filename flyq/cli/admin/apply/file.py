@@ -13,6 +13,7 @@ from msgspec.structs import astuple
 
 from flyq.app.config import parse_toml_document
 from flyq.cli.admin.acls import OPERATIONS, Resource, build_acls, parse_resource
+from flyq.cli.admin.users import password_overlap_ms
 from flyq.cli.common.documents import integer, parse_json, table, wrong_type
 from flyq.cli.common.yaml_documents import YAML_SUFFIXES, parse_yaml
 from flyq.kafka.config_names import BROKER, FLYQ_KEYS
@@ -70,6 +71,8 @@ class UserEntry(NamedTuple):
 
     password_file: str = ""
     password_env: str = ""
+    overlap_ms: int = 0
+    """How long a replaced password stays valid."""
 
 
 @dataclass
@@ -196,7 +199,9 @@ def _read_topic(state: DesiredState, name: str, value: object) -> None:
 def _read_user(state: DesiredState, name: str, value: object) -> None:
     if "password" in table(value, "the entry"):
         raise UsageError("a password cannot be written in this file; use password_file or password_env")
-    entry = _entry(check_user_name(name), value, _PASSWORD_KEYS)
+    entry = dict(_entry(check_user_name(name), value, (*_PASSWORD_KEYS, "password_overlap")))
+    overlap = entry.pop("password_overlap", None)
+    overlap_ms = 0 if overlap is None else password_overlap_ms(_text(overlap, "password_overlap"))
     if len(entry) > 1:
         raise UsageError("password_file and password_env are mutually exclusive")
     for key, source in entry.items():
@@ -204,7 +209,7 @@ def _read_user(state: DesiredState, name: str, value: object) -> None:
             raise UsageError(f"{key} must be the name of a file or variable")
         if key == "password_env" and not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]*", source):
             raise UsageError("password_env must be the name of an environment variable, without $")
-    state.users[name] = UserEntry(**entry)
+    state.users[name] = UserEntry(**entry, overlap_ms=overlap_ms)
 
 
 def _read_quota(state: DesiredState, name: str, value: object) -> None:

@@ -132,6 +132,7 @@ CASES: dict[Api, Case] = {
     apis.VERIFY_INDEXES: Case(i.VerifyIndexesRequest(ORDERS, 0), (SEE,)),
     apis.REBUILD_INDEXES: Case(i.RebuildIndexesRequest([REF]), (ALTER,)),
     apis.DESCRIBE_HISTORY: Case(h.DescribeHistoryRequest(), on_cluster(OP.DESCRIBE)),
+    apis.ROTATE_PASSWORD: Case(s.RotatePasswordRequest("bob"), ((OP.ALTER, KIND.USER, "bob"),)),
     apis.ALTER_USERS: Case(
         s.AlterUsersRequest([s.UserChange(s.Change.DELETE, "bob")]), ((OP.DELETE, KIND.USER, "bob"),)
     ),

@@ -32,6 +32,10 @@ class Login:
         return self.server.user
 
 
+def lookup(users):
+    return lambda name: [users[name]] if name in users else []
+
+
 def login(
     user: str = "user",
     password: str = "pencil",
@@ -39,7 +43,8 @@ def login(
     at_server: ChannelBinding | None = None,
 ) -> Login:
     return Login(
-        ScramClient(user, password, CLIENT_NONCE, at_client), ScramServer(USERS.get, SECRET, SERVER_NONCE, at_server)
+        ScramClient(user, password, CLIENT_NONCE, at_client),
+        ScramServer(lookup(USERS), SECRET, SERVER_NONCE, at_server),
     )
 
 
@@ -69,7 +74,7 @@ def test_a_wrong_password_and_an_unknown_user_get_the_same_response() -> None:
 
 def test_the_salt_of_an_unknown_user_is_always_the_same_and_only_its_own() -> None:
     def salt(user: str, secret: bytes = SECRET) -> str:
-        response = ScramServer(USERS.get, secret, SERVER_NONCE).first(ScramClient(user, "x", CLIENT_NONCE).first())
+        response = ScramServer(lookup(USERS), secret, SERVER_NONCE).first(ScramClient(user, "x", CLIENT_NONCE).first())
         return response.decode().split(",")[1]
 
     assert salt("nobody") == salt("nobody")
@@ -107,7 +112,7 @@ def test_a_proof_is_good_for_one_login() -> None:
     both.server.final(proof)
     with pytest.raises(AuthenticationFailed, match="no login is in progress"):
         both.server.final(proof)
-    later = ScramServer(USERS.get, SECRET, "another-nonce-of-the-server")
+    later = ScramServer(lookup(USERS), SECRET, "another-nonce-of-the-server")
     later.first(FIRST)
     with pytest.raises(AuthenticationFailed, match="nonce"):
         later.final(proof)
@@ -183,7 +188,7 @@ def test_a_server_that_does_not_know_the_credential_is_found_out() -> None:
 
 def test_names_with_protocol_delimiters() -> None:
     users = {"a=b,c": USERS["user"]}
-    server = ScramServer(users.get, SECRET, SERVER_NONCE)
+    server = ScramServer(lookup(users), SECRET, SERVER_NONCE)
     assert Login(ScramClient("a=b,c", "pencil", CLIENT_NONCE), server).run() == "a=b,c"
 
 
