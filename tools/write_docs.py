@@ -27,6 +27,7 @@ from flyq.app.config_listeners import LISTENER_KEYS  # noqa: E402
 from flyq.cli.common.exit_codes import MEANINGS  # noqa: E402
 from flyq.cli.exporter import metrics as exporter  # noqa: E402
 from flyq.cli.root import root  # noqa: E402
+from flyq.cli.worker import status as worker  # noqa: E402
 from flyq.kafka.apis import APIS  # noqa: E402
 from flyq.model.topic_config import TOPIC_CONFIG_KEYS, TopicConfig, field_name  # noqa: E402
 from flyq.telemetry.catalogue import SECTIONS, Metric  # noqa: E402
@@ -188,6 +189,7 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
     "Kafka APIs": ("docs/guides/kafka.md", kafka_apis),
     "metrics": ("docs/reference/metrics.md", metrics),
+    "worker metrics": ("docs/reference/workers.md", lambda: metrics({"Metrics": worker.METRICS})),
     "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(exporter.SECTIONS)),
 }
 

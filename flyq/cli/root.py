@@ -22,6 +22,7 @@ COMMANDS = {
     "produce": ("flyq.cli.produce.command:produce", "Write records to a topic."),
     "consume": ("flyq.cli.consume.command:consume", "Read records from topics."),
     "tail": ("flyq.cli.consume.tail:tail", "Print the latest records, and optionally follow."),
+    "worker": ("flyq.cli.worker.command:worker", "Call a Python function for every record."),
     "top": ("flyq.cli.top.command:top", "Watch leaders, throughput and lag."),
     "doctor": ("flyq.cli.doctor.command:doctor", "Diagnose cluster problems and suggest fixes."),
     "exporter": ("flyq.cli.exporter.command:exporter", "Export consumer lag and partition health to Prometheus."),

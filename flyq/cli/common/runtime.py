@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from flyq.client.api import Client
-    from flyq.client.events import StateEvent
+    from flyq.client.events import OnState, StateEvent
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -78,11 +78,16 @@ class Target(NamedTuple):
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[Client]:
         """Yield a connected client. Raises `BrokerUnreachable` with the addresses that were tried."""
+        silence_client_log()
+        async with await self.client(_warn_of_event) as client:
+            yield client
+
+    async def client(self, on_state: OnState) -> Client:
+        """Return a client that is not started yet."""
         from flyq.client.api import connect
 
-        silence_client_log()
         settings = self.settings
-        async with connect(
+        return connect(
             settings.bootstrap_servers,
             client_id=settings.client_id,
             request_timeout_ms=settings.timeout_ms,
@@ -91,9 +96,8 @@ class Target(NamedTuple):
             user=settings.user,
             password=settings.password,
             token=settings.token,
-            on_state=_warn_of_event,
-        ) as client:
-            yield client
+            on_state=on_state,
+        )
 
     def run(self, function: Callable[Concatenate[Client, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Connect, await `function(client, *args, **kwargs)` on a new event loop, and disconnect."""

@@ -9,18 +9,16 @@ from typing import TYPE_CHECKING
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.http_server import Page, listen_address, serve_pages
 from flyq.cli.common.options import target_options, usage_errors
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import Target, run_async
 from flyq.cli.serving import SIGNALS
-from flyq.client.cluster.bootstrap import Address, parse_bootstrap
-from flyq.model.errors import FlyqError, UsageError
+from flyq.client.cluster.bootstrap import Address
+from flyq.model.errors import FlyqError
 from flyq.model.units import parse_duration_ms
-from flyq.net.listen import listen_addresses
 
 if TYPE_CHECKING:
-    from aiohttp import web
-
     from flyq.cli.exporter.snapshot import ClusterPoller
     from flyq.client.api import Client
 
@@ -61,15 +59,7 @@ def exporter(
     with usage_errors("--interval"):
         interval_seconds = max(_MIN_INTERVAL_MS, parse_duration_ms(interval)) / 1000
     poller = ClusterPoller(compile_name_filter(topics, exclude_topics, groups, exclude_groups))
-    run_async(_until_stopped(Exporter(target, poller, _address(listen), interval_seconds)))
-
-
-def _address(text: str) -> Address:
-    try:
-        [address] = parse_bootstrap(text)
-    except (UsageError, ValueError):
-        raise UsageError(f"--listen takes HOST:PORT, such as 0.0.0.0:9308, not {text!r}") from None
-    return address
+    run_async(_until_stopped(Exporter(target, poller, listen_address(listen), interval_seconds)))
 
 
 async def _until_stopped(exporter: Exporter) -> None:
@@ -97,7 +87,7 @@ class Exporter:
         self._poller = poller
         self._address = address
         self._interval_seconds = interval_seconds
-        self._page, self._content_type = b"", ""
+        self._page = Page(b"")
         self._client: Client | None = None
         self._client_stack = AsyncExitStack()
         self._last_error = ""
@@ -108,35 +98,14 @@ class Exporter:
         try:
             began = loop.time()
             await self._refresh()
-            async with AsyncExitStack() as server_stack:
-                await self._listen(server_stack)
+            async with serve_pages(self._address, {"/metrics": lambda: self._page}):
+                note(f"the exporter is ready at http://{self._address}/metrics")
                 while True:
                     await asyncio.sleep(max(0.0, began + self._interval_seconds - loop.time()))
                     began = loop.time()
                     await self._refresh()
         finally:
             await self._client_stack.aclose()
-
-    async def _listen(self, server_stack: AsyncExitStack) -> None:
-        from aiohttp import web
-
-        application = web.Application()
-        application.add_routes([web.get("/metrics", self._handle_metrics)])
-        runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=1.0)
-        await runner.setup()
-        server_stack.push_async_callback(runner.cleanup)
-        host, port = self._address
-        try:
-            for address in await listen_addresses(host):
-                await web.TCPSite(runner, address, port, reuse_address=True).start()
-        except OSError as error:
-            raise FlyqError(f"cannot listen on {self._address}: {error.strerror or error}") from None
-        note(f"the exporter is ready at http://{self._address}/metrics")
-
-    async def _handle_metrics(self, _: web.Request) -> web.Response:
-        from aiohttp import web
-
-        return web.Response(body=self._page, headers={"Content-Type": self._content_type, "Cache-Control": "no-store"})
 
     async def _refresh(self) -> None:
         """Poll the cluster and render the metrics page, even if no broker responds."""
@@ -155,7 +124,7 @@ class Exporter:
             note("the cluster is reachable again")
         self._last_error = message
         seconds = loop.time() - began
-        self._page, self._content_type = await asyncio.to_thread(lambda: render(snapshots(snapshot, seconds)))
+        self._page = await asyncio.to_thread(lambda: Page(*render(snapshots(snapshot, seconds))))
 
     async def _get_client(self) -> Client:
         """Return the client, reconnecting after a failed poll because the cluster may have been replaced.

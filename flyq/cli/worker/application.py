@@ -1,0 +1,133 @@
+"""Imports the handler, codecs and exception classes that the command line names."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from flyq import codecs
+from flyq.cli.worker.options import WorkerOptions
+from flyq.client.retry import Retry
+from flyq.client.serialization import Deserializer
+from flyq.model.errors import FlyqError, UsageError
+from flyq.model.nearest import did_you_mean
+
+_CODECS: dict[str, Callable[..., codecs.Codec[Any]]] = {"text": codecs.text, "json": codecs.json, "cbor": codecs.cbor}
+_TASKS = 64
+_THREADS = 8
+"""Each thread may hold a database connection, and PostgreSQL allows 100 by default."""
+
+
+class Application(NamedTuple):
+    handler: Callable[..., Any]
+    is_async: bool
+    takes_producer: bool
+    concurrency: int
+    retry: Retry
+    key_codec: Deserializer[Any] | None
+    value_codec: Deserializer[Any] | None
+
+
+def load_application(options: WorkerOptions) -> Application:
+    """Import the application. Call this outside an event loop, because modules may block. Raises `FlyqError`."""
+    sys.path.insert(0, os.getcwd())
+    django_settings = os.environ.get("DJANGO_SETTINGS_MODULE")
+    if django_settings:
+        with _importing(django_settings):
+            from flyq.cli.worker import django_support
+
+            django_support.set_up()
+    handler = _import_object("HANDLER", options.handler)
+    takes_producer = _check_handler(options.handler, handler)
+    is_async = _is_async(handler)
+    if takes_producer and not is_async:
+        raise UsageError("only an async handler can take `producer`; in a plain function, use a flyq.sync producer")
+    if options.transactional_id is not None and not takes_producer:
+        raise UsageError("--transactional-id needs a handler of the form `async def handle(record, producer)`")
+    if django_settings:
+        handler = django_support.wrap_async(handler) if is_async else django_support.wrap_plain(handler)
+    return Application(
+        handler,
+        is_async,
+        takes_producer,
+        options.concurrency or (_TASKS if is_async and not django_settings else _THREADS),
+        Retry(options.attempts, options.backoff, tuple(map(_exception_class, options.retry_on)) or (Exception,)),
+        _codec("--key-codec", options.key_codec),
+        _codec("--value-codec", options.value_codec),
+    )
+
+
+def _is_async(handler: Callable[..., Any]) -> bool:
+    return inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__)
+
+
+def _check_handler(name: str, handler: Any) -> bool:
+    """Refuse a handler that would fail or skip every record. Return whether it needs a `producer` argument."""
+    if not callable(handler) or inspect.isclass(handler):
+        raise UsageError(f"{name} is not a function")
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise UsageError(f"{name} is a generator function, so calling it would not run it; remove its `yield`")
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)  # a decorator may supply arguments
+    except ValueError:  # some built-in functions have no signature
+        return False
+    producer = inspect.signature(handler).parameters.get("producer")
+    takes_producer = producer is not None and producer.default is producer.empty
+    try:
+        signature.bind(None, **({"producer": None} if takes_producer else {}))
+    except TypeError as error:
+        raise UsageError(f"{name} must take one record as its argument: {error}") from None
+    return takes_producer
+
+
+@contextmanager
+def _importing(module: str) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if isinstance(error, ModuleNotFoundError) and f"{module}.".startswith(f"{error.name}."):
+            raise UsageError(f"there is no module {error.name!r} in {os.getcwd()} or on the Python path") from None
+        traceback.print_exc()
+        raise FlyqError(f"cannot import {module}: {type(error).__name__}: {error}") from None
+
+
+def _import_object(option: str, reference: str) -> Any:
+    module, _, path = reference.partition(":")
+    if not all(part.isidentifier() for part in f"{module}.{path}".split(".")):
+        raise UsageError(f"{option} must have the form package.module:name, not {reference!r}")
+    with _importing(module):
+        found: Any = import_module(module)
+    for name in path.split("."):
+        if not hasattr(found, name):
+            raise UsageError(f"{module} has no attribute {path!r}{did_you_mean(name, dir(found))}")
+        found = getattr(found, name)
+    return found
+
+
+def _exception_class(reference: str) -> type[Exception]:
+    found = _import_object("--retry-on", f"builtins:{reference}" if reference.isidentifier() else reference)
+    if not (isinstance(found, type) and issubclass(found, Exception)):
+        raise UsageError(f"--retry-on {reference} is not an exception class")
+    return found
+
+
+def _codec(option: str, reference: str | None) -> Deserializer[Any] | None:
+    if reference is None:
+        return None
+    if reference in _CODECS:
+        return _CODECS[reference]()
+    if ":" not in reference:
+        raise UsageError(f"{option} takes text, json, cbor or package.module:name, not {reference!r}")
+    found = _import_object(option, reference)
+    if isinstance(found, type):
+        return codecs.json(found)
+    if not (isinstance(found, codecs.Codec) or callable(found)):
+        raise UsageError(f"{option} {reference} is not a codec, a function or a model class")
+    codec: Deserializer[Any] = found
+    return codec

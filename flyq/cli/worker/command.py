@@ -1,0 +1,123 @@
+"""`flyq worker`: run an application's function on every record."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from importlib.util import find_spec
+from typing import Any
+
+import click
+
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.group_names import group_bytes
+from flyq.cli.common.http_server import listen_address, serve_pages
+from flyq.cli.common.options import target_options, usage_errors
+from flyq.cli.common.runtime import run_async
+from flyq.cli.worker.options import WorkerOptions, log
+from flyq.cli.worker.process import WorkerProcess
+from flyq.cli.worker.status import Status, pages
+from flyq.cli.worker.supervisor import Supervisor
+from flyq.client.cluster.bootstrap import Address
+from flyq.model.errors import UsageError
+from flyq.model.names import group_text
+from flyq.model.units import parse_duration_ms
+
+
+@click.command(epilog=EXIT_CODES, context_settings={"show_default": True})
+@click.argument("handler")
+@click.option("-t", "--topic", "topics", multiple=True, metavar="TOPIC", help="Topic to read. Repeatable.")
+@click.option("-g", "--group", required=True, metavar="GROUP", help="Group whose workers share the records.")
+@click.option("--processes", type=click.IntRange(1, 256), default=1, metavar="N", help="Number of processes.")
+@click.option(
+    "--concurrency",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Records in flight per process.  [default: 64; 8 for a plain function or with Django]",
+)
+@click.option(
+    "--ordering", type=click.Choice(("key", "partition")), help="Records that are handled in order.  [default: key]"
+)
+@click.option("--attempts", type=click.IntRange(1), default=5, metavar="N", help="Attempts per record.")
+@click.option("--backoff", default="1s..1m", metavar="FIRST..MAX", help="Delay between attempts.")
+@click.option("--retry-on", multiple=True, metavar="[MODULE:]CLASS", help="Retry only this exception. Repeatable.")
+@click.option(
+    "--dead-letter-topic",
+    metavar="TOPIC",
+    help="Topic for records whose last attempt failed. Without one, such a record stops the worker.",
+)
+@click.option(
+    "--value-codec",
+    metavar="CODEC",
+    help="text, json, cbor, or MODULE:NAME of a codec, a function or a JSON model class.  [default: bytes]",
+)
+@click.option("--key-codec", metavar="CODEC", help="The same for keys.")
+@click.option(
+    "--auto-offset-reset",
+    type=click.Choice(("earliest", "latest", "none")),
+    help="Where to start without a committed offset.  [default: earliest]",
+)
+@click.option("--wait-for-topics", is_flag=True, help="Wait for missing topics instead of failing.")
+@click.option("--transactional-id", metavar="ID", help="Write what the handler sends with `producer` exactly once.")
+@click.option("--handler-timeout", metavar="DURATION", help="When a handler counts as stuck.  [default: 5m]")
+@click.option("--shutdown-timeout", default="5s", metavar="DURATION", help="Time for handlers to finish on SIGTERM.")
+@click.option("--listen", metavar="HOST:PORT", help="Serve /livez, /readyz and /metrics.")
+@click.option("--reload", is_flag=True, help="Restart when a Python file under the current directory changes.")
+@click.option(
+    "--log-level", type=click.Choice(("debug", "info", "warning", "error")), default="info", help="Log level."
+)
+@target_options
+def worker(
+    group: str,
+    processes: int,
+    handler_timeout: str | None,
+    shutdown_timeout: str,
+    listen: str | None,
+    reload: bool,
+    **others: Any,
+) -> int | None:
+    """Call a Python function for every record.
+
+    HANDLER is package.module:function, an async or plain function that takes a record. If DJANGO_SETTINGS_MODULE is
+    set, Django is set up first. The worker waits for brokers that are not up yet. Stop it with SIGTERM or Ctrl-C.
+    """
+    options = WorkerOptions(
+        group=group_bytes(group),
+        handler_timeout_ms=_duration_ms("--handler-timeout", handler_timeout or "5m"),
+        shutdown_timeout_ms=_duration_ms("--shutdown-timeout", shutdown_timeout),
+        **others,
+    )
+    _check(options)
+    address = None if listen is None else listen_address(listen)
+    if reload and find_spec("watchfiles") is None:
+        raise UsageError("--reload needs the watchfiles package; install flyq[reload]")
+    if processes == 1 and not reload:
+        process = WorkerProcess(options, measured=address is not None)
+        return run_async(_serve(options, address, process.run, lambda: [process.status()]))
+    options.configure_logging()
+    supervisor = Supervisor(options, processes, measured=address is not None, reload=reload)
+    return run_async(_serve(options, address, supervisor.run, lambda: supervisor.statuses))
+
+
+def _duration_ms(option: str, text: str) -> int:
+    with usage_errors(option):
+        return parse_duration_ms(text)
+
+
+def _check(options: WorkerOptions) -> None:
+    if not options.topics:
+        raise UsageError("name at least one --topic")
+    if options.dead_letter_topic in options.topics:
+        raise UsageError("the worker must not read its own --dead-letter-topic: a failing record would repeat forever")
+
+
+async def _serve(
+    options: WorkerOptions,
+    address: Address | None,
+    run: Callable[[], Awaitable[int | None]],
+    statuses: Callable[[], Sequence[Status]],
+) -> int | None:
+    if address is None:
+        return await run()
+    async with serve_pages(address, pages(group_text(options.group), options.handler_timeout_ms / 1000, statuses)):
+        log.info("serving /livez, /readyz and /metrics at http://%s", address)
+        return await run()

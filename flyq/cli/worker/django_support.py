@@ -1,0 +1,46 @@
+"""Sets up Django, and manages its database connections around each handler call as it does around a request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import django
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django import db
+
+
+def set_up() -> None:
+    django.setup()
+
+
+def wrap_plain(handler: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a handler that keeps its thread's connections for `CONN_MAX_AGE`, while they work."""
+
+    def call(record: Any) -> Any:
+        db.reset_queries()
+        db.close_old_connections()
+        # After a database restart, every thread has a broken connection. Without this check, a record could use up its
+        # attempts on them.
+        for connection in db.connections.all(initialized_only=True):
+            if connection.connection is not None and not connection.is_usable():
+                connection.close()
+        try:
+            return handler(record)
+        finally:
+            db.close_old_connections()
+
+    return call
+
+
+def wrap_async(handler: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a handler whose queries have their own thread and connections, as those of an ASGI request do."""
+
+    async def call(record: Any, **arguments: Any) -> None:
+        async with ThreadSensitiveContext():  # type: ignore[no-untyped-call, unused-ignore]
+            try:
+                await handler(record, **arguments)
+            finally:
+                await sync_to_async(db.connections.close_all)()
+
+    return call

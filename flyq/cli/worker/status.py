@@ -1,0 +1,123 @@
+"""Measures a worker process, and renders the probes and metrics of one or more processes."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from flyq.cli.common.http_server import Page
+from flyq.host.clock import boot_time
+from flyq.telemetry.catalogue import COUNTER, GAUGE, HISTOGRAM, Metric
+from flyq.telemetry.exposition import Snapshot, render
+from flyq.telemetry.metrics import HistogramCell
+
+_BOUNDS = (0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0, 300.0, 3600.0)
+_PROCESS = ("group", "process")
+
+_CALLS = Metric(
+    "flyq_worker_handler_duration_seconds",
+    HISTOGRAM,
+    "Handler calls; `outcome` is `ok` or `error`",
+    (*_PROCESS, "topic", "outcome"),
+)
+_RUNNING = Metric("flyq_worker_handlers_running", GAUGE, "Handler calls in progress", _PROCESS, "at `--concurrency`")
+_OLDEST = Metric("flyq_worker_oldest_handler_seconds", GAUGE, "Duration of the longest call in progress", _PROCESS)
+_EVENTS = Metric(
+    "flyq_worker_events_total",
+    COUNTER,
+    "Client events, such as `record_retried` and `dead_letter`",
+    (*_PROCESS, "kind"),
+    "`dead_letter` increases",
+)
+_RESTARTS = Metric("flyq_worker_restarts_total", COUNTER, "Restarts after the process died", _PROCESS, "it increases")
+METRICS = (_CALLS, _RUNNING, _OLDEST, _EVENTS, _RESTARTS)
+
+
+class Status(NamedTuple):
+    """A process at one moment. Times are from `boot_time`, which all processes share."""
+
+    taken_at: float
+    ready: bool = False
+    running: int = 0
+    oldest_start: float | None = None
+    calls: Mapping[tuple[str, str], tuple[Sequence[float], Sequence[int], float]] = {}
+    events: Mapping[str, int] = {}
+    restarts: int = 0
+
+
+class CallMeter:
+    """Times handler calls, which may run in several threads."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._started: dict[object, float] = {}
+        self._calls: dict[tuple[str, str], HistogramCell] = {}
+
+    def wrap(self, handler: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
+        def call_plain(record: Any) -> Any:
+            call, outcome = self._begin(), "error"
+            try:
+                result, outcome = handler(record), "ok"
+                return result
+            finally:
+                self._end(call, record.topic, outcome)
+
+        async def call_async(record: Any) -> None:
+            call, outcome = self._begin(), "error"
+            try:
+                await handler(record)
+                outcome = "ok"
+            finally:
+                self._end(call, record.topic, outcome)
+
+        return call_async if is_async else call_plain
+
+    def _begin(self) -> object:
+        call = object()
+        with self._lock:
+            self._started[call] = boot_time()
+        return call
+
+    def _end(self, call: object, topic: str, outcome: str) -> None:
+        with self._lock:
+            if (topic, outcome) not in self._calls:
+                self._calls[topic, outcome] = HistogramCell(_BOUNDS)
+            self._calls[topic, outcome].observe(boot_time() - self._started.pop(call))
+
+    def status(self, ready: bool, events: Mapping[str, int]) -> Status:
+        with self._lock:
+            calls = {labels: (_BOUNDS, tuple(cell.counts), cell.total) for labels, cell in self._calls.items()}
+            oldest = next(iter(self._started.values()), None)
+            return Status(boot_time(), ready, len(self._started), oldest, calls, dict(events))
+
+
+def pages(group: str, timeout: float, statuses: Callable[[], Sequence[Status]]) -> dict[str, Callable[[], Page]]:
+    """Return the pages of `--listen`. `timeout` is the number of seconds after which a handler counts as stuck."""
+    return {
+        "/livez": lambda: liveness(statuses(), boot_time(), timeout),
+        "/readyz": lambda: Page(b"ok\n") if all(s.ready for s in statuses()) else Page(b"not ready\n", status=503),
+        "/metrics": lambda: _metrics(group, statuses(), boot_time()),
+    }
+
+
+def liveness(statuses: Sequence[Status], now: float, timeout: float) -> Page:
+    """Fail only for what a restart can fix, and so not for a broker outage."""
+    for number, status in enumerate(statuses):
+        if now - status.taken_at > timeout:
+            return Page(b"process %d has not responded for %d s\n" % (number, now - status.taken_at), status=503)
+        if status.oldest_start is not None and status.taken_at - status.oldest_start > timeout:
+            return Page(b"a handler of process %d has run for %d s\n" % (number, now - status.oldest_start), status=503)
+    return Page(b"ok\n")
+
+
+def _metrics(group: str, statuses: Sequence[Status], now: float) -> Page:
+    samples: dict[Metric, list[tuple[tuple[str, ...], Any]]] = {metric: [] for metric in METRICS}
+    for number, status in enumerate(statuses):
+        process = (group, str(number))
+        samples[_CALLS] += [((*process, *labels), cell) for labels, cell in status.calls.items()]
+        samples[_RUNNING].append((process, status.running))
+        samples[_OLDEST].append((process, 0 if status.oldest_start is None else now - status.oldest_start))
+        samples[_EVENTS] += [((*process, kind), count) for kind, count in status.events.items()]
+        samples[_RESTARTS].append((process, status.restarts))
+    return Page(*render(Snapshot(m.name, m.meaning, m.kind, m.labels, found) for m, found in samples.items()))

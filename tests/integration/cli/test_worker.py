@@ -1,0 +1,244 @@
+"""`flyq worker` as a process, with handlers in a temporary directory."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+
+from flyq.host.ports import free_ports
+from tests.support.commands import START_SECONDS, environment, read_line, start, stop
+
+HANDLERS = """
+import asyncio, dataclasses, os, time
+
+@dataclasses.dataclass
+class Order:
+    id: int
+
+def say(text):
+    os.write(1, f"{text}\\n".encode())
+
+def show(record):
+    say(record.value)
+
+async def pid(record):
+    say(os.getpid())
+
+def slow(record):
+    say("started")
+    while not os.path.exists(record.value):
+        time.sleep(0.02)
+    say("finished")
+
+async def forward(record, producer):
+    await producer.send(record.topic + ".out", record.value.upper())
+
+def fail(record):
+    raise KeyError("currency")
+
+def generator(record):
+    yield
+
+def two(record, other): ...
+"""
+
+
+@pytest.fixture
+def worker(tmp_path, address, topic):
+    (tmp_path / "jobs.py").write_text(HANDLERS)
+    processes = []
+
+    def command(handler, *arguments, source="--topic", **variables):
+        env = environment(FLYQ_BOOTSTRAP_SERVERS=address, **variables)
+        processes.append(start("worker", handler, source, topic, "-g", topic, *arguments, env=env, cwd=tmp_path))
+        return processes[-1]
+
+    yield command
+    for process in processes:
+        with process:
+            process.kill()
+
+
+def wait_for_log(process, text: str) -> None:
+    lines = []
+    while text not in (line := read_line(process.stderr).decode()):
+        assert line, "".join(lines)
+        lines.append(line)
+
+
+def wait_for_page(port: int, path: str, text: str, status: int = 200) -> None:
+    deadline = time.monotonic() + START_SECONDS
+    while True:
+        try:
+            response = urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=START_SECONDS)
+        except urllib.error.HTTPError as error:
+            response = error
+        with response:
+            if text in (body := response.read().decode()) and response.status == status:
+                return
+        assert time.monotonic() < deadline, body
+        time.sleep(0.05)
+
+
+def test_it_waits_for_the_broker_and_handles_earlier_records(flyq, spawn, worker, topic):
+    broker, port = free_ports(2)
+    at = ("-b", f"127.0.0.1:{broker}")
+    process = worker("jobs:show", *at, "--wait-for-topics", "--value-codec=jobs:Order", f"--listen=127.0.0.1:{port}")
+    wait_for_log(process, "waiting for the brokers")
+    wait_for_page(port, "/livez", "ok")
+    wait_for_page(port, "/readyz", "not ready", 503)
+    dev = spawn("dev", "--port", str(broker))
+    read_line(dev.stdout)
+    flyq("admin", "topics", "create", topic, *at)
+    flyq("produce", topic, '{"id": 7}', *at)
+    wait_for_log(process, f"assigned {topic}")
+    assert read_line(process.stdout) == b"Order(id=7)\n"
+    wait_for_page(port, "/readyz", "ok")
+    wait_for_page(port, "/metrics", f'_count{{group="{topic}",outcome="ok",process="0",topic="{topic}"}} 1.0')
+    assert stop(process)[0] == stop(dev)[0] == 0
+
+
+def test_sigterm_finishes_handlers_or_names_them(flyq, worker, topic, tmp_path):
+    flyq("produce", topic, "-p", 0, stdin=b"soon\nnever\n")
+    process = worker("jobs:slow", "--shutdown-timeout", "3s")
+    assert read_line(process.stdout) == read_line(process.stdout) == b"started\n"
+    process.terminate()
+    wait_for_log(process, "stopping")
+    (tmp_path / "soon").touch()
+    code, out, err = stop(process, signal.SIGTERM)
+    assert (code, out) == (0, b"finished\n")
+    assert f"{topic}-0 offset 1" in err.decode()
+    assert flyq("consume", topic, "-g", topic, "-e").out == b"never\n"
+
+
+def test_a_stuck_handler_fails_the_liveness_probe(flyq, worker, topic):
+    [port] = free_ports(1)
+    flyq("produce", topic, "never")
+    process = worker("jobs:slow", "--handler-timeout", "1s", "--listen", f"127.0.0.1:{port}")
+    assert read_line(process.stdout) == b"started\n"
+    wait_for_page(port, "/livez", "a handler of process 0 has run for", 503)
+
+
+def test_a_dead_process_is_replaced_and_none_outlives_the_parent(flyq, worker, topic):
+    [port] = free_ports(1)
+    flyq("produce", topic, "x")
+    process = worker("jobs:pid", "--processes", "2", "--listen", f"127.0.0.1:{port}")
+    os.kill(int(read_line(process.stdout)), signal.SIGKILL)
+    wait_for_log(process, "was killed by signal 9; starting another")
+    wait_for_page(port, "/readyz", "ok")
+    assert stop(process, signal.SIGKILL)[2].count(b"flyq.worker: stopped") == 2
+
+
+def test_a_failed_record_stops_all_processes(flyq, worker, topic):
+    flyq("produce", topic, "x")
+    process = worker("jobs:fail", "--processes", "2", "--retry-on", "OSError")
+    err = process.communicate(timeout=START_SECONDS)[1].decode()
+    assert process.returncode == 1
+    assert 'raise KeyError("currency")' in err
+    assert "use --dead-letter-topic" in err
+
+
+def test_reloading_survives_a_syntax_error(flyq, worker, topic, tmp_path):
+    process = worker("jobs:show", "--reload")
+    wait_for_log(process, "joined as")
+    (tmp_path / "jobs.py").write_text("def show(")
+    wait_for_log(process, "waiting for a file to change")
+    (tmp_path / "jobs.py").write_text("def show(record): print('new')")
+    flyq("produce", topic, "x")
+    assert read_line(process.stdout) == b"new\n"
+    assert stop(process)[0] == 0
+
+
+def test_exactly_once(flyq, spawn, address, worker, topic):
+    flyq("admin", "topics", "create", f"{topic}.out")
+    flyq("produce", topic, "x")
+    process = worker("jobs:forward", "--transactional-id", topic)
+    assert read_line(spawn("consume", f"{topic}.out", "-o", "start", "-b", address).stdout) == b"X\n"
+    assert stop(process)[0] == 0
+    assert flyq("admin", "transactions", "describe", topic).code == 0
+
+
+DJANGO_SETTINGS = """
+INSTALLED_APPS = ["django.contrib.contenttypes"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "CONN_MAX_AGE": None}}
+LOGGING = {"version": 1}
+"""
+DJANGO_HANDLERS = """
+import sqlite3
+from asgiref.sync import sync_to_async
+from django.contrib.contenttypes.models import ContentType
+from django.core.management import call_command
+from django.db import connection, connections
+
+call_command("migrate", verbosity=0)
+
+def is_usable(self):  # as in the backends of database servers
+    try:
+        return bool(self.connection.execute("SELECT 1"))
+    except sqlite3.Error:
+        return False
+
+type(connections["default"]).is_usable = is_usable
+
+def disconnect():
+    connection.connection.close()
+
+def plain(record):
+    print(ContentType.objects.count())
+    disconnect()
+
+async def coroutine(record):
+    print(await ContentType.objects.acount())
+    await sync_to_async(disconnect)()
+"""
+
+
+@pytest.mark.parametrize("handler", ["plain", "coroutine"])
+def test_django_models_and_broken_connections(flyq, worker, topic, tmp_path, handler):
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
+    (tmp_path / "shop.py").write_text(DJANGO_HANDLERS)
+    flyq("produce", topic, "x", "-n", 3)
+    process = worker(f"shop:{handler}", "--attempts=1", "--concurrency=1", DJANGO_SETTINGS_MODULE="settings")
+    wait_for_log(process, "joined as")
+    assert [read_line(process.stdout) for _ in range(3)] == [b"1\n"] * 3
+    assert stop(process)[0] == 0
+
+
+def test_a_missing_topic_is_an_error(worker):
+    process = worker("jobs:show", "--topic", "mistyped")
+    assert b"mistyped" in process.communicate(timeout=START_SECONDS)[1].splitlines()[-1]
+    assert process.returncode == 4
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("jobs.show -t t", "must have the form package.module:name"),
+        ("absent.jobs:show -t t", "there is no module 'absent'"),
+        ("jobs:shw -t t", "did you mean"),
+        ("jobs:Order -t t", "is not a function"),
+        ("jobs:generator -t t", "is a generator function"),
+        ("jobs:two -t t", "must take one record"),
+        ("jobs:show", "--topic"),
+        ("jobs:show -t t --value-codec yaml", "takes text, json, cbor"),
+        ("jobs:show -t t --retry-on int", "not an exception class"),
+        ("jobs:show -t t --backoff soon", "backoff must have the form"),
+        ("jobs:show -t t --dead-letter-topic t", "would repeat forever"),
+        ("jobs:show -t t --transactional-id x", "handle(record, producer)"),
+    ],
+)
+def test_mistakes_are_refused_before_any_record_is_read(flyq, tmp_path, monkeypatch, arguments, message):
+    (tmp_path / "jobs.py").write_text(HANDLERS)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    result = flyq("worker", *arguments.split(), "-g", "g")
+    sys.modules.pop("jobs", None)
+    assert result.code == 2
+    assert message in result.err
