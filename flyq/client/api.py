@@ -26,9 +26,8 @@ from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.listener import Listener
 from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
+from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.producer import Producer
-from flyq.client.producer.serializing import SerializingProducer
-from flyq.client.producer.transactional import TransactionalProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
 from flyq.client.settings import (
@@ -174,36 +173,26 @@ class Client:
             UnsupportedCodec: The compression codec is unknown.
             ClientClosed: The client is closed.
         """
-        settings = ProducerSettings(
+        settings = producer_settings(
             acks=acks,
             enable_idempotence=enable_idempotence,
-            linger_ms=linger_ms.total_seconds() * 1000 if isinstance(linger_ms, timedelta) else linger_ms or 0,
-            adaptive_batching=linger_ms is None,
+            linger_ms=linger_ms,
             batch_size=batch_size,
             buffer_memory=buffer_memory,
             max_in_flight=max_in_flight,
-            max_request_bytes=DEFAULT_REQUEST_BYTES if max_request_bytes is None else max_request_bytes,
-            max_record_bytes=MAX_PAYLOAD if max_request_bytes is None else max_request_bytes,
+            max_request_bytes=max_request_bytes,
             compression=compression,
-            delivery_timeout_ms=to_ms(delivery_timeout_ms),
+            delivery_timeout_ms=delivery_timeout_ms,
             partitioner=partitioner,
-            transactional_id=None if transactional_id is None else id_bytes("transactional_id", transactional_id),
-            transaction_timeout_ms=to_ms(transaction_timeout_ms),
+            transactional_id=transactional_id,
+            transaction_timeout_ms=transaction_timeout_ms,
         )
-        return self._producer(settings, RecordSerializer(key_serializer, value_serializer))
+        return self._producer(settings, RecordSerializer.of(key_serializer, value_serializer))
 
-    def _producer(self, settings: ProducerSettings, serializer: RecordSerializer) -> Producer[Any, Any]:
-        cluster = self._require_open_cluster()
-        producer: Producer[Any, Any]
-        if settings.transactional_id is None:
-            producer = Producer(cluster, settings)
-        else:
-            producer = TransactionalProducer(cluster, settings, serializer if serializer.is_active else None)
-        self._producers = [p for p in self._producers if not p._has_ended]
-        self._producers.append(producer)
-        if settings.transactional_id is not None or not serializer.is_active:
-            return producer
-        return SerializingProducer(producer, serializer)
+    def _producer(self, settings: ProducerSettings, serializer: RecordSerializer | None) -> Producer[Any, Any]:
+        producer: Producer[Any, Any] = Producer(self._require_open_cluster(), settings, serializer)
+        self._producers = [*(p for p in self._producers if not p._writer.has_ended), producer]
+        return producer
 
     @overload
     def consumer(
@@ -416,6 +405,31 @@ class Client:
             ssl=self._ssl,
             timeout=self.settings.connect_timeout_ms / 1000,
         )
+
+
+def producer_settings(
+    *,
+    linger_ms: float | timedelta | None,
+    max_request_bytes: int | None,
+    delivery_timeout_ms: int | timedelta,
+    transactional_id: str | bytes | None,
+    transaction_timeout_ms: int | timedelta,
+    **unchanged: Any,
+) -> ProducerSettings:
+    """Convert and validate the arguments of `Client.producer`, which needs no connection."""
+    settings = ProducerSettings(
+        linger_ms=linger_ms.total_seconds() * 1000 if isinstance(linger_ms, timedelta) else linger_ms or 0,
+        adaptive_batching=linger_ms is None,
+        max_request_bytes=DEFAULT_REQUEST_BYTES if max_request_bytes is None else max_request_bytes,
+        max_record_bytes=MAX_PAYLOAD if max_request_bytes is None else max_request_bytes,
+        delivery_timeout_ms=to_ms(delivery_timeout_ms),
+        transactional_id=None if transactional_id is None else id_bytes("transactional_id", transactional_id),
+        transaction_timeout_ms=to_ms(transaction_timeout_ms),
+        **unchanged,
+    )
+    if settings.partitioner:
+        PARTITIONERS.get(settings.partitioner)
+    return settings
 
 
 @checked

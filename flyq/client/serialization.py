@@ -6,18 +6,23 @@ A key or value of None is never passed to them, so a tombstone stays a tombstone
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any, TypeAlias, TypeVar
 
 from flyq.client.arguments import check_records, wrong_type
 from flyq.client.records import AnyRecord, ConsumerRecord
 from flyq.codecs import Codec
 from flyq.model.errors import InvalidRecord, UndecodableRecord, UsageError
-from flyq.records.message import Message
+from flyq.records.message import HeadersLike, Message
 
 T = TypeVar("T")
 Serializer: TypeAlias = Codec[T] | Callable[[T], bytes]
 Deserializer: TypeAlias = Codec[T] | Callable[[bytes], T]
+Record: TypeAlias = tuple[str, Any, Any, HeadersLike | None, int | None, int | datetime | None]
+"""The arguments of a send: topic, value, key, headers, partition and timestamp."""
+Prepare: TypeAlias = Callable[[Sequence[Any]], Sequence[Any]]
+"""Turns the argument of `send_many` into serialized records. The writer calls it, so an error fails a transaction."""
 
 _MAX_CAUSE_LENGTH = 500  # limits error messages, because a codec's exception may quote the whole value
 
@@ -63,14 +68,31 @@ def _serializer(name: str, codec_or_function: Serializer[Any] | None) -> Callabl
     return serialize
 
 
+def as_sequence(records: Iterable[Any]) -> Sequence[Any]:
+    """The `Prepare` function for records that need no serializer."""
+    if isinstance(records, (list, tuple)):
+        return records
+    check_records(records)
+    return list(records)
+
+
 class RecordSerializer:
     """Holds the serializing functions `key` and `value`, which return bytes or None, or raise `InvalidRecord`."""
 
     def __init__(self, key: Serializer[Any] | None, value: Serializer[Any] | None) -> None:
         self.key = _serializer("key_serializer", key)
         self.value = _serializer("value_serializer", value)
-        self.is_active = key is not None or value is not None
         self._has_typed_values = value is not None
+
+    @classmethod
+    def of(cls, key: Serializer[Any] | None, value: Serializer[Any] | None) -> RecordSerializer | None:
+        """Return a `RecordSerializer`, or None if there is neither a key nor a value serializer."""
+        return None if key is None and value is None else cls(key, value)
+
+    def serialize(self, record: Record) -> Record:
+        topic, value, key, headers, partition, timestamp = record
+        key = self.key(key)
+        return topic, self.value(value), key, headers, partition, timestamp
 
     def serialize_many(self, records: Iterable[Any]) -> list[Any]:
         """Serialize the records of `Producer.send_many`. A record that fails is replaced by its error."""

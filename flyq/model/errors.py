@@ -429,7 +429,7 @@ class DeliveryUnknown(ClientError, code=127):
 
 
 class ClientForked(ClientError, code=128):
-    """The process forked after the client connected; create a new client in the child."""
+    """A forked child used its parent's consumer, transactional producer or pending delivery."""
 
 
 class CommitFailed(ClientError, code=129):

@@ -7,7 +7,7 @@ filled as records arrive, so encoding takes only a few C calls. A CBOR head is t
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import repeat
@@ -210,7 +210,10 @@ def build_batch(messages: Iterable[Message], *, now_ms: int, codec: int = NONE) 
     builder = BatchBuilder()
     for message in messages:
         timestamp = now_ms if message.timestamp is None else check_timestamp(message.timestamp)
-        headers = copy_headers(message.headers) if isinstance(message.headers, Mapping) else message.headers
+        try:
+            headers = copy_headers(message.headers) if message.headers else None
+        except (TypeError, ValueError):
+            raise InvalidRecord("headers must be (name, value) pairs; any str must be valid Unicode") from None
         builder.append(message.key, message.value, headers, timestamp)
     return builder.build(codec)
 

@@ -12,13 +12,14 @@ from flyq.records.type_variables import K, V
 
 Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
 """Header names may repeat; order is kept."""
-HeadersLike: TypeAlias = Headers | Mapping[str, bytes | None]
-"""Headers as a producer accepts them."""
+HeadersLike: TypeAlias = Sequence[tuple[str, bytes | str | None]] | Mapping[str, bytes | str | None]
+"""Headers as a producer accepts them. A `str` value is sent as UTF-8."""
 
 
 def copy_headers(headers: HeadersLike) -> Headers:
-    """Return an immutable copy of the headers, as pairs."""
-    return tuple([(name, value) for name, value in (headers.items() if isinstance(headers, Mapping) else headers)])
+    """Return an immutable copy of the headers, as pairs with encoded values."""
+    pairs = headers.items() if isinstance(headers, Mapping) else headers
+    return tuple([(name, value.encode() if isinstance(value, str) else value) for name, value in pairs])
 
 
 class Message(msgspec.Struct, Generic[K, V], gc=False):

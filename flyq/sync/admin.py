@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Coroutine
+from typing import Any
+
 from flyq.client.admin.admin import Admin as AsyncAdmin
 from flyq.sync.background import Background
 from flyq.sync.wrappers import blocking
@@ -10,9 +13,17 @@ from flyq.sync.wrappers import blocking
 class Admin:
     """The methods of `flyq.Admin` as blocking calls. Get one from `client.admin`."""
 
-    def __init__(self, background: Background, inner: AsyncAdmin) -> None:
-        self._run = background.run
-        self._inner = inner
+    def __init__(self, connect: Callable[[], Background], get_inner: Callable[[], AsyncAdmin]) -> None:
+        # Both are called for each request, because the client reconnects after a fork.
+        self._connect = connect
+        self._get_inner = get_inner
+
+    @property
+    def _inner(self) -> AsyncAdmin:
+        return self._get_inner()
+
+    def _run(self, call: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        return self._connect().run(call)
 
     abort_transaction = blocking(AsyncAdmin.abort_transaction)
     acknowledge_loss = blocking(AsyncAdmin.acknowledge_loss)

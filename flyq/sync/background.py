@@ -1,7 +1,7 @@
 """The event loop thread that a process's synchronous clients share, with its fork and exit handling.
 
 Callers submit a coroutine function and wait on a lock; only the loop touches asyncio objects. A forked child has no
-loop thread: clients connected before the fork raise `ClientForked`, and a new client starts a new thread.
+loop thread: its clients reconnect on a new one. Under gevent, the thread is a greenlet; see `host/green_loop.py`.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ class Background:
             raise ClientClosed("the interpreter is shutting down")
         if self.forked:
             raise ClientForked(
-                "this client was connected before the process forked, and its connections belong to the parent; create "
-                "a new client in the child (only an unused client or producer can be inherited)"
+                "consumers, transactions and pending deliveries belong to the process that created them; create new "
+                "ones after the fork"
             )
         if _get_running_loop() is not None:
             raise_blocking_in_loop()
@@ -145,10 +145,8 @@ process still runs them."""
 
 
 def current() -> Background:
-    """Return the process's background loop, starting it on first use. Raises `UsageError` inside an event loop."""
+    """Return the process's background loop, starting it on first use."""
     global _current
-    if _get_running_loop() is not None:
-        raise_blocking_in_loop()
     with _start_lock:
         if _current is None:
             _current = Background()

@@ -6,11 +6,12 @@ It wraps an asyncio client, which runs on an event loop in a background thread.
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 import re
-import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextvars import Context
 from datetime import timedelta
 from functools import partial
 from ssl import SSLContext
@@ -25,8 +26,8 @@ from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLev
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
-from flyq.client.settings import ClientSettings
-from flyq.model.errors import ClientClosed
+from flyq.client.settings import ClientSettings, ProducerSettings
+from flyq.model.errors import ClientClosed, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.records.type_variables import K, V
@@ -35,8 +36,6 @@ from flyq.sync.background import Background, current, raise_blocking_in_loop
 from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
-from flyq.sync.serializing import SerializingProducer
-from flyq.sync.transactional import TransactionalProducer
 from flyq.sync.wrappers import same_doc
 
 _RECORDS_PER_CALL = 500
@@ -46,16 +45,15 @@ _RECORDS_PER_CALL = 500
 class Client:
     """A thread-safe cluster client. Create it with `connect` and use it in a `with` statement.
 
-    It connects on first use. A client that has not connected yet can be used in forked child processes.
+    It connects on first use, and again on first use in a forked child process.
     """
 
     def __init__(self, factory: Callable[[], api.Client]) -> None:
         self._factory = factory
         self._inner = factory()
         self._background: Background | None = None
-        self._child_client: Client | None = None
         self._closer: ClientCloser | None = None
-        self._start_lock = threading.Lock()
+        self._connecting: asyncio.Task[Exception | None] | None = None
         self._closed = False
         _clients.add(self)
 
@@ -76,7 +74,7 @@ class Client:
     @property
     def events(self) -> Notifier:
         """The source of the events passed to `on_state`. Its `counts` holds the number of events of each kind."""
-        return (self._child_client or self)._inner.events
+        return self._inner.events
 
     def start(self) -> None:
         """Connect to the cluster, unless already connected. A failed attempt can be repeated.
@@ -89,51 +87,61 @@ class Client:
 
     def _ensure_connected(self) -> Background:
         background = self._background
-        if background is None:
-            background = self._start()
-        else:
+        if background is not None:
             background.check()
         if self._closed:
             raise ClientClosed("the client is closed")
+        if background is None:
+            background = current()
+            background.run(self._connect, background)
         return background
 
-    def _start(self) -> Background:
-        background = current()
-        with self._start_lock:
-            if self._closed:
-                raise ClientClosed("the client is closed")
-            if self._background is None:
-                # An asyncio client can be started only once, so keep a fresh one in case this attempt fails.
-                inner, self._inner = self._inner, self._factory()
-                background.run(inner.start)
-                self._inner = inner
-                self._closer = ClientCloser(self, inner, background)
-                background.open_clients.add(self._closer)
-                weakref.finalize(self, _close_after_collection, background, self._closer).atexit = False
-                self._background = background
-            return self._background
+    async def _connect(self, background: Background) -> None:
+        """Connect, unless connected. Concurrent callers share one attempt, which continues if they time out."""
+        if self._connecting is None:
+            self._connecting = background.loop.create_task(self._try_to_connect(background), context=Context())
+        if (error := await asyncio.shield(self._connecting)) is not None:
+            raise copy.copy(error).with_traceback(error.__traceback__) from error.__cause__
+
+    async def _try_to_connect(self, background: Background) -> Exception | None:
+        try:
+            await self._inner.start()
+        except Exception as error:
+            self._inner, self._connecting = self._factory(), None  # an asyncio client can be started only once
+            return error
+        self._closer = ClientCloser(self, self._inner, background)
+        background.open_clients.add(self._closer)
+        weakref.finalize(self, _close_after_collection, background, self._closer).atexit = False
+        self._background = background
+        if self._closed:  # by another thread, during the attempt
+            await self._closer.finish()
+            return ClientClosed("the client is closed")
+        return None
+
+    def _forget_connection(self) -> None:
+        """In a forked child, leave the connections and the undelivered records to the parent."""
+        if self._connecting is not None:
+            _inherited.append((self._inner, self._connecting))
+            if self._closer is not None:
+                self._closer.disable_fast_paths()
+            self._inner = self._factory()
+            self._background = self._closer = self._connecting = None
 
     def close(self) -> None:
         """Flush and close producers, close consumers, then disconnect. Each step may take `close_timeout_ms`.
 
         A forked child closes only the connections that it opened.
         """
-        background = self._background
-        if background is None:
+        if self._background is None:
             self._closed = True
-        elif background.forked:
-            self._closed = True
-            if self._child_client is not None:
-                self._child_client.close()
-        elif self._closer is not None:
-            background.run(self._closer.finish)
-            self._closed = True
+        if self._background is not None and self._closer is not None:  # an attempt may just have succeeded
+            self._background.run(self._closer.finish)
 
     @property
     def admin(self) -> Admin:
         """The admin client."""
-        background = self._ensure_connected()
-        return Admin(background, self._inner.admin)
+        self._ensure_connected()
+        return Admin(self._ensure_connected, lambda: self._inner.admin)
 
     @same_doc(api.Client.producer)
     @checked
@@ -155,8 +163,7 @@ class Client:
         key_serializer: Serializer[K] | None = None,
         value_serializer: Serializer[V] | None = None,
     ) -> Producer[K, V]:
-        factory = partial(
-            api.Client.producer,
+        settings = api.producer_settings(
             acks=acks,
             enable_idempotence=enable_idempotence,
             linger_ms=linger_ms,
@@ -170,27 +177,23 @@ class Client:
             transactional_id=transactional_id,
             transaction_timeout_ms=transaction_timeout_ms,
         )
-        if transactional_id is not None:
-            return TransactionalProducer(self, factory, RecordSerializer(key_serializer, value_serializer))
-        if key_serializer is None and value_serializer is None:
-            return Producer(self, factory)
-        return SerializingProducer(self, factory, RecordSerializer(key_serializer, value_serializer))
-
-    def _open_producer(self, factory: Callable[[api.Client], AsyncProducer]) -> tuple[AsyncProducer, Inbox]:
-        background = self._ensure_connected()
-        inner = background.run_function(factory, self._inner)
-        inbox = Inbox(background, inner, self.settings.close_timeout_ms)
-        assert self._closer is not None
-        self._closer.add(inbox)
-        return inner, inbox
-
-    def _for_child(self) -> Client:
-        """Return the client for producers that this process inherited by a fork. The caller holds `_start_lock`."""
         if self._closed:
             raise ClientClosed("the client is closed")
-        if self._child_client is None:
-            self._child_client = Client(self._factory)
-        return self._child_client
+        producer: Producer[K, V] = Producer(self, settings, RecordSerializer.of(key_serializer, value_serializer))
+        if self._background is not None:
+            self._background.run_function(producer._open)  # so that not even the first `send_nowait` blocks
+        return producer
+
+    def _open_producer(self, settings: ProducerSettings) -> tuple[AsyncProducer, Inbox]:
+        """Runs in the background loop."""
+        if self._closed:
+            raise ClientClosed("the client is closed")
+        if self._background is None or self._closer is None:
+            raise UsageError("a callback cannot connect a client; call client.start() first")
+        inner = self._inner._producer(settings, None)
+        inbox = Inbox(self._background, inner._writer, self.settings.close_timeout_ms)
+        self._closer.add(inbox)
+        return inner, inbox
 
     @same_doc(api.Client.consumer)
     @checked
@@ -312,6 +315,12 @@ class ClientCloser:
         """Register a new producer's inbox (its queue of records), and drop the inboxes that have closed."""
         self._inboxes = [*(existing for existing in self._inboxes if not existing.has_ended), inbox]
 
+    def disable_fast_paths(self) -> None:
+        """Make each producer's next send take the Python path, which notices a fork."""
+        for inbox in self._inboxes:
+            if inbox.handoff is not None:
+                inbox.handoff.now_ms = None
+
     @property
     def close_seconds(self) -> float:
         """The time to allow at exit: one `close_timeout_ms` to close all producers, then another for all consumers.
@@ -338,13 +347,13 @@ def _close_after_collection(background: Background, closer: ClientCloser) -> Non
 
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
+_inherited: list[object] = []
+"""The parent's asyncio objects, whose finalizers must not run in a forked child."""
 
 
 def _after_fork() -> None:
-    """Reset the clients' locks in a forked child, where the threads that held them do not exist."""
     for client in list(_clients):
-        client._start_lock = threading.Lock()
-        client._child_client = None
+        client._forget_connection()
 
 
 if hasattr(os, "register_at_fork"):

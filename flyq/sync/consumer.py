@@ -29,9 +29,9 @@ from flyq.model.errors import ClientClosed, FlyqError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.records.type_variables import K, V
 from flyq.sync.background import Background
+from flyq.sync.deadline import seconds_left
 from flyq.sync.executor import DaemonExecutor
 from flyq.sync.producer import Producer
-from flyq.sync.transactional import TransactionalProducer
 from flyq.sync.wrappers import blocking, in_loop, same_doc
 
 P = ParamSpec("P")
@@ -85,10 +85,16 @@ class Consumer(Generic[K, V]):
             RequestTimedOut: A start position could not be resolved in time.
         """
         self._background.check()
-        with self._start_lock:
+        if self._started:
+            return
+        if not self._start_lock.acquire(timeout=seconds_left()):
+            raise TimeoutError("the call exceeded its flyq.sync.timeout")
+        try:
             if not self._started:
                 self._background.run(self._inner.start)
                 self._started = True
+        finally:
+            self._start_lock.release()
 
     def close(self) -> None:
         """Stop reading. A group consumer makes its final automatic commit and leaves within `close_timeout_ms`.
@@ -284,7 +290,9 @@ class Consumer(Generic[K, V]):
         if type(concurrency) is not int or concurrency < 1:
             raise UsageError(f"concurrency must be a positive integer, not {concurrency!r}")
         require_plain_function(handler, "handler of run()")
-        if exactly_once is not None and not isinstance(exactly_once, TransactionalProducer):
+        if exactly_once is not None and not (
+            isinstance(exactly_once, Producer) and exactly_once.settings.transactional_id
+        ):
             raise UsageError(f"exactly_once: {NOT_TRANSACTIONAL}")
         pool = DaemonExecutor(concurrency, "flyq-handler")
         try:
@@ -299,7 +307,7 @@ class Consumer(Generic[K, V]):
                     shutdown_timeout_ms=shutdown_timeout_ms,
                     handle_sigterm=False,
                     executor=pool if executor is None else executor,
-                    exactly_once=None if exactly_once is None else exactly_once._claim(),
+                    exactly_once=None if exactly_once is None else exactly_once._transactional().claim(),
                 )
         finally:
             pool.shutdown()

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from flyq.client.arguments import to_seconds, wrong_type
 from flyq.client.producer import batch
-from flyq.client.producer.producer import Producer as AsyncProducer
+from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
 from flyq.host import accelerator
 from flyq.model.errors import BufferFull, ClientClosed, FlyqError, UsageError
@@ -195,12 +196,12 @@ class Delivery:
         """Whether the record is still waiting in the inbox."""
         return self._inner is None and self._error is None
 
-    def _pass_to_producer(self, producer: AsyncProducer) -> None:
+    def _pass_to_producer(self, writer: Writer | TransactionalWriter) -> None:
         """Pass the record to the producer. Raises only `BufferFull`; any other error fails the delivery."""
         if self._error is not None:
             return  # the sender has withdrawn the record
         try:
-            inner = producer._send_or_defer(
+            inner = writer.send_or_defer(
                 self._topic,
                 self._value,
                 self._key,
@@ -279,12 +280,12 @@ class Inbox:
     """Queues records for one producer. Any thread may call `put` and `has_room`; other methods run in the loop."""
 
     __slots__ = (
-        "_awake", "_close_task", "_close_timeout_ms", "_entries", "_max_bytes", "_producer", "_put_bytes",
+        "_awake", "_close_task", "_close_timeout_ms", "_entries", "_max_bytes", "_put_bytes",
         "_space_waiter", "_taken_bytes", "_transfer_callbacks", "background", "closed", "handoff", "lock",
-        "transfer_lock", "used",
+        "transfer_lock", "writer",
     )  # fmt: skip
 
-    def __init__(self, background: Background, producer: AsyncProducer, close_timeout_ms: int) -> None:
+    def __init__(self, background: Background, writer: Writer | TransactionalWriter, close_timeout_ms: int) -> None:
         self.background = background
         self.lock = threading.Lock()
         # Locked while the loop passes a record to the producer, if the sending thread may still withdraw that record.
@@ -292,18 +293,17 @@ class Inbox:
         self._put_bytes = 0  # written by threads
         self._taken_bytes = 0  # written by the loop
         self.closed = False
-        self.used = False  # whether any record was sent; if so, a forked child cannot use the producer
-        self._producer = producer
+        self.writer = writer
         self._close_timeout_ms = close_timeout_ms
-        self._max_bytes = producer.settings.buffer_memory
+        self._max_bytes = writer.settings.buffer_memory
         self._entries: deque[Entry] = deque()
         self._awake = False  # whether the loop is processing entries, or is scheduled to
         self._space_waiter: asyncio.Task[None] | None = None
         self._close_task: asyncio.Task[None] | None = None
         self._transfer_callbacks: dict[Delivery, Callable[[], None]] = {}
         # The compiled fast path for adding and transferring records, if the accelerator is enabled.
-        self.handoff = None if producer._appender is None else _records.Handoff(self, Delivery, producer._appender)
-        producer._sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
+        self.handoff = None if writer.appender is None else _records.Handoff(self, Delivery, writer.appender)
+        writer.sender.load_check_interval = _SEND_RATE_CHECK_SECONDS
 
     @property
     def waiting_bytes(self) -> int:
@@ -313,13 +313,13 @@ class Inbox:
 
     def expedite(self, delivery: batch.Delivery) -> None:
         """Send a record without waiting for its batch to fill."""
-        accumulator = self._producer._accumulator
+        accumulator = self.writer.accumulator
         accumulator.expedite(delivery._batch, self.background.loop.time())
-        self._producer._sender.schedule_send(accumulator.wake_at)
+        self.writer.sender.schedule_send(accumulator.wake_at)
 
     def has_room(self, size: int) -> bool:
         """Whether a record of this size fits now. The result is approximate while other threads are sending."""
-        buffered = self.waiting_bytes + self._producer.buffered_bytes
+        buffered = self.waiting_bytes + self.writer.buffered_bytes
         return buffered + size <= self._max_bytes or not buffered
 
     def put(self, delivery: Delivery) -> None:
@@ -327,7 +327,6 @@ class Inbox:
         with self.lock:
             if self.closed:
                 raise ClientClosed("the producer is closed")
-            self.used = True
             if self.handoff is not None:
                 self.handoff.push_delivery(delivery)
             else:
@@ -381,7 +380,7 @@ class Inbox:
             pass
         finally:
             self._fail(ClientClosed("the producer closed while the record was waiting for buffer space"))
-            await self._producer.aclose(max(0, round((deadline - loop.time()) * 1000)))
+            await self.writer.aclose(max(0, round((deadline - loop.time()) * 1000)))
 
     def _fail(self, error: FlyqError) -> None:
         """Fail all records that are still in the inbox."""
@@ -416,7 +415,7 @@ class Inbox:
 
     def _transfer(self, count: int) -> Delivery | None:
         """Give `count` entries to the producer. Stops at a record that does not fit, and returns it."""
-        handoff = None if self._producer.is_closed else self.handoff
+        handoff = None if self.writer.is_closed else self.handoff
         while count:
             if handoff is not None:
                 count -= handoff.take(count)
@@ -427,10 +426,10 @@ class Inbox:
                 try:
                     # Only a record with completion callbacks can be withdrawn by another thread, and needs the lock.
                     if entry._tell is None:
-                        entry._pass_to_producer(self._producer)
+                        entry._pass_to_producer(self.writer)
                     else:
                         with self.transfer_lock:
-                            entry._pass_to_producer(self._producer)
+                            entry._pass_to_producer(self.writer)
                 except BufferFull:
                     return entry
                 self._taken_bytes += entry._size
@@ -446,7 +445,7 @@ class Inbox:
 
     async def _wait_for_room(self, entry: Delivery) -> None:
         with suppress(ClientClosed):  # `_transfer` will fail the record with the same error
-            await self._producer.room(entry._size)
+            await self.writer.room(entry._size)
         self._space_waiter = None
         # Call this directly instead of scheduling it, because the space is reserved only until another task runs.
         self._process_entries()

@@ -1,92 +1,143 @@
-"""The synchronous producer.
-
-It passes records through a thread-safe queue, the `Inbox`, to an asyncio producer that runs in a background thread.
-"""
+"""The synchronous producer API, over a writer that each process opens on first use."""
 
 from __future__ import annotations
 
 import asyncio
-import threading
-import time
+import weakref
 from asyncio import _get_running_loop
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Protocol
+from typing import TYPE_CHECKING, Any, Generic, Protocol
 
-from flyq.client.api import Client as AsyncClient
 from flyq.client.arguments import checked, to_ms
-from flyq.client.producer.batch import EMPTY_SIZE
-from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.producer import NOT_TRANSACTIONAL
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
+from flyq.client.producer.send_tracing import SendTracing
 from flyq.client.records import RecordMetadata
-from flyq.client.settings import ProducerSettings
-from flyq.host.clock import SystemClock
-from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError, UsageError
-from flyq.model.limits import MIB
-from flyq.records.builder import check_timestamp, record_size
+from flyq.client.serialization import RecordSerializer, as_sequence
+from flyq.client.settings import ClientSettings, ProducerSettings
+from flyq.model.errors import ClientClosed, ClientForked, DeliveryTimeout, FlyqError, UsageError
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
-from flyq.sync.deadline import seconds_left
+from flyq.sync.background import Background, current
+from flyq.sync.call import Call
 from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.transaction import Transaction
+from flyq.sync.transactional import BlockingTransactionalWriter
 from flyq.sync.wrappers import same_doc
+from flyq.sync.writer import BlockingWriter
 
-_wall_ms = SystemClock().wall_ms
-_INBOX_THROTTLE_BYTES = MIB
-"""Above this many bytes in the inbox, `send` sleeps briefly once per millisecond to release the GIL. Otherwise the
-event loop's thread would wait 5 ms for the GIL after each system call."""
-_PAUSE_SECONDS = 0.00005
+if TYPE_CHECKING:
+    from flyq.client.producer import _records
 
 
 class ProducerOwner(Protocol):
-    """The part of the client that a producer uses to connect, and to reconnect after a fork."""
+    """The part of the client that a producer uses to connect."""
 
-    _start_lock: threading.Lock
+    _closed: bool
 
-    def _open_producer(
-        self, factory: Callable[[AsyncClient], AsyncProducer]
-    ) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
+    @property
+    def settings(self) -> ClientSettings: ...
 
-    def _for_child(self) -> ProducerOwner: ...
+    async def _connect(self, background: Background) -> None: ...
+
+    def _open_producer(self, settings: ProducerSettings) -> tuple[AsyncProducer[Any, Any], Inbox]: ...
 
 
 class Producer(Generic[K, V]):
-    """A thread-safe producer. Create it with `client.producer(...)` and use it in `with`.
+    """A thread-safe producer. Create it with `client.producer(...)`.
 
-    Each thread's records reach a partition in call order. A producer that has sent nothing can be used in forked
-    children.
+    Each thread's records reach a partition in call order. If the client is not connected in this process, the first
+    send connects it, and may raise the errors of `Client.start`. Records sent before a fork belong to the parent.
     """
 
-    def __init__(self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer]) -> None:
+    def __init__(self, client: ProducerOwner, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         self._client = client  # keeps the client alive, because a garbage-collected client is closed
-        self._factory = factory
-        self._inner, self._inbox = client._open_producer(factory)
-        self._background = self._inbox.background
+        self._settings = settings
+        self._serializer = serializer
+        self._prepare = as_sequence if serializer is None else serializer.serialize_many
+        # The reference is weak, so that an unreferenced client closes without waiting for the cycle collector.
+        producer = weakref.proxy(self)
+        self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_handoff", None))
+        self._writer: BlockingWriter | None = None
+        # The inbox's compiled fast path, for records that need no serializer, transaction or span.
+        self._handoff: _records.Handoff[Delivery] | None = None
+        self._closed = False
 
-    def _reopen(self) -> None:
-        """Connect again in a forked child. Raises `ClientForked` if the parent has sent records with this producer."""
-        with self._client._start_lock:
-            if not self._background.forked:
-                return  # another thread has already reconnected
-            if self._inbox.used:
-                self._background.check()  # raises `ClientForked`
-            if self._inbox.closed:
-                raise ClientClosed("the producer is closed")
-            self._inner, self._inbox = self._client._for_child()._open_producer(self._factory)
-            self._background = self._inbox.background  # set this last, because other threads read it without the lock
+    @property
+    def _own_writer(self) -> BlockingWriter | None:
+        """The writer, if this process has opened one."""
+        writer = self._writer
+        return None if writer is None or writer.background.forked else writer
+
+    def _connected(self, *, in_any_loop: bool = False) -> BlockingWriter:
+        """Return this process's writer. With `in_any_loop`, connecting may block the application's event loop."""
+        writer = self._writer
+        if writer is not None and not writer.background.forked:
+            return writer
+        if self.is_closed:
+            raise ClientClosed("the producer is closed")
+        if isinstance(writer, BlockingTransactionalWriter) and writer.is_claimed:
+            raise ClientForked(
+                "the parent process has used this transactional producer, and the child would fence it; create a "
+                "producer with another transactional_id in the child"
+            )
+        background = current()
+        if _get_running_loop() is background.loop:  # in a callback
+            return self._open()
+        if not in_any_loop:
+            background.check()
+        call = Call(partial(self._connect, background))
+        background.call_soon(call.begin)
+        return call.wait(background.call_soon)
+
+    async def _connect(self, background: Background) -> BlockingWriter:
+        limit_ms = self._settings.delivery_timeout_ms
+        try:
+            async with asyncio.timeout(limit_ms / 1000):
+                await self._client._connect(background)
+        except FlyqError:
+            raise
+        except TimeoutError:
+            raise DeliveryTimeout(
+                f"no broker responded within delivery_timeout_ms={limit_ms}; nothing was sent",
+                {"outcome": "not written", "attempts": 0},
+            ) from None
+        return self._open()
+
+    def _open(self) -> BlockingWriter:
+        """Create this process's writer. Only the background loop calls this, so concurrent callers get the same one."""
+        if (writer := self._own_writer) is None:
+            inner, inbox = self._client._open_producer(self._settings)
+            if self._settings.transactional_id is None:
+                writer = BlockingWriter(inbox, self._serializer)
+            else:
+                writer = BlockingTransactionalWriter(inbox, self._serializer, inner)
+            self._handoff = inbox.handoff if self._serializer is None else None
+            self._writer = writer
+            if self._closed:  # by another thread, while this was connecting
+                inbox.closed = True
+        return writer
+
+    def _transactional(self) -> BlockingTransactionalWriter:
+        writer = None if self._settings.transactional_id is None else self._connected()
+        if not isinstance(writer, BlockingTransactionalWriter):
+            raise UsageError(NOT_TRANSACTIONAL)
+        return writer
 
     @property
     def settings(self) -> ProducerSettings:
         """The effective settings."""
-        return self._inner.settings
+        return self._settings
 
     def __enter__(self) -> Producer[K, V]:
-        if self._background.forked:
-            self._reopen()
-        self._background.check()
+        writer = self._connected()
+        writer.background.check()
+        if isinstance(writer, BlockingTransactionalWriter):
+            writer.background.run(writer.claim().__aenter__)
         return self
 
     def __exit__(
@@ -108,9 +159,7 @@ class Producer(Generic[K, V]):
             UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
             TimeoutError: An enclosing `flyq.sync.timeout` expired. The transaction's `state` gives the outcome.
         """
-        raise UsageError(NOT_TRANSACTIONAL)
-
-    # -- one record ---------------------------------------------------------------------------------------
+        return self._transactional().transaction()
 
     def send_nowait(
         self,
@@ -122,13 +171,13 @@ class Producer(Generic[K, V]):
         partition: int | None = None,
         timestamp: int | datetime | None = None,
     ) -> Delivery:
-        """Enqueue a record without blocking.
+        """Enqueue a record. This blocks only to connect, if the client is not connected in this process yet.
 
         Args:
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: A dict or `(name, value)` pairs.
+            headers: A dict or `(name, value)` pairs. A `str` value is sent as UTF-8.
             partition: A partition number, or `None` to use the partitioner.
             timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
@@ -140,24 +189,16 @@ class Producer(Generic[K, V]):
             InvalidRecord: A field has an invalid type or value.
             ClientClosed: The producer is closed.
         """
-        if self._background.forked:
-            self._reopen()
-        # `handoff` is the compiled fast path. Its `put` returns None if the Python code below must handle the record,
-        # which is always the case once the clock has moved past the millisecond `handoff.now_ms`.
-        handoff = self._inbox.handoff
+        handoff = self._handoff
         if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-            handoff.now_ms = _wall_ms()
-        delivery = self._delivery(topic, value, key, headers, partition, timestamp)
-        if not self._inbox.has_room(delivery._size):
-            raise BufferFull(
-                f"{self.buffered_bytes} of buffer_memory={self.settings.buffer_memory} bytes are in use, with no "
-                f"room for {delivery._size} more; use send() or room() to wait, or increase buffer_memory"
-            )
-        self._inbox.put(delivery)
-        return delivery
+        record = (topic, value, key, headers, partition, timestamp)
+        writer = self._connected(in_any_loop=True)
+        if (trace := self._tracing.start()) is not None:
+            return trace.call(writer.send_nowait, trace.add_to(record))
+        return writer.send_nowait(record)
 
     def send(
         self,
@@ -175,7 +216,7 @@ class Producer(Generic[K, V]):
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: A dict or `(name, value)` pairs.
+            headers: A dict or `(name, value)` pairs. A `str` value is sent as UTF-8.
             partition: A partition number, or `None` to use the partitioner.
             timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
@@ -188,24 +229,16 @@ class Producer(Generic[K, V]):
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent,
                 unless the error message says that it may still be delivered.
         """
-        if self._background.forked:
-            self._reopen()
-        # `handoff` is the compiled fast path; see `send_nowait`.
-        handoff = self._inbox.handoff
+        handoff = self._handoff
         if handoff is not None and _get_running_loop() is None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-            if _wall_ms() != handoff.now_ms and self._inbox.waiting_bytes > _INBOX_THROTTLE_BYTES:
-                time.sleep(_PAUSE_SECONDS)
-            handoff.now_ms = _wall_ms()
-        self._background.check()
-        delivery = self._delivery(topic, value, key, headers, partition, timestamp)
-        if self._inbox.has_room(delivery._size):
-            self._inbox.put(delivery)
-        else:
-            delivery._put_and_wait()
-        return delivery
+        record = (topic, value, key, headers, partition, timestamp)
+        writer = self._connected()
+        if (trace := self._tracing.start()) is not None:
+            return trace.call(writer.send, trace.add_to(record))
+        return writer.send(record)
 
     def send_and_wait(
         self,
@@ -223,7 +256,7 @@ class Producer(Generic[K, V]):
             topic: The topic name.
             value: The value, or `None` for a tombstone.
             key: The key.
-            headers: A dict or `(name, value)` pairs.
+            headers: A dict or `(name, value)` pairs. A `str` value is sent as UTF-8.
             partition: A partition number, or `None` to use the partitioner.
             timestamp: A `datetime`, milliseconds since the epoch, or `None` for the current time.
 
@@ -234,36 +267,11 @@ class Producer(Generic[K, V]):
             FlyqError: The record is invalid or its delivery failed.
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired.
         """
-        if self._background.forked:
-            self._reopen()
-        self._background.check()
-        delivery = self._delivery(topic, value, key, headers, partition, timestamp)
-        done = threading.Lock()
-        done.acquire()
-        delivery._set_waiter(done.release)
-        self._inbox.put(delivery)
-        limit = seconds_left()
-        if not done.acquire(timeout=limit):
-            self._background.call_soon(delivery._withdraw)
-            raise TimeoutError(f"the record for {topic} was not acknowledged within {limit:g} s; it may be in the log")
-        return delivery.result()
-
-    def _delivery(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Delivery:
-        # `EMPTY_SIZE` is the size of a batch without records: the record may need a batch of its own.
-        size = record_size(key, value, None) + EMPTY_SIZE
-        encoded, header_size = encode_headers(headers) if headers else (b"", 0)
-        stamp = _wall_ms() if timestamp is None else check_timestamp(timestamp)
-        return Delivery(self._inbox, size + header_size, topic, value, key, encoded, partition, stamp)
-
-    # -- many records -------------------------------------------------------------------------------------
+        record = (topic, value, key, headers, partition, timestamp)
+        writer = self._connected()
+        if (trace := self._tracing.start()) is not None:
+            return trace.call(writer.send_and_wait, trace.add_to(record))
+        return writer.send_and_wait(record)
 
     @same_doc(AsyncProducer.send_many)
     def send_many(
@@ -275,50 +283,20 @@ class Producer(Generic[K, V]):
         *,
         partition: int | None = None,
     ) -> SendResults:
-
-        async def send() -> SendResults:
-            await self._inbox.drain()
-            return await self._inner.send_many(topic, records, partition=partition)
-
-        self._check_open()
-        self._inbox.used = True
-        try:
-            return self._background.run(send)
-        except TimeoutError as error:
-            if isinstance(error, FlyqError):
-                raise
-            raise TimeoutError(f"{error}; some of the records for {topic} may still be delivered") from None
-
-    # -- buffer space, flush, close -----------------------------------------------------------------------
+        writer = self._connected()
+        if (trace := self._tracing.start()) is not None:
+            return trace.call(writer.send_many, topic, records, partition, trace.add_after(self._prepare, topic))
+        return writer.send_many(topic, records, partition, self._prepare)
 
     @same_doc(AsyncProducer.room)
     def room(self, size: int = 1) -> None:
-
-        async def wait() -> None:
-            await self._inbox.drain()
-            await self._inner.room(size)
-
-        self._check_open()
-        self._background.run(wait)
+        self._connected().room(size)
 
     @same_doc(AsyncProducer.flush)
     @checked
     def flush(self, timeout_ms: int | timedelta | None = None) -> None:
-        if self._background.forked and not self._inbox.used:
-            return
-        self._background.run(self._flush, to_ms(timeout_ms))
-
-    async def _flush(self, timeout_ms: int | None) -> None:
-        deadline = None if timeout_ms is None else self._background.loop.time() + timeout_ms / 1000
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._inbox.drain()
-        except TimeoutError:
-            raise DeliveryTimeout(
-                f"{self.buffered_bytes} bytes were still not delivered after {timeout_ms} ms"
-            ) from None
-        remaining_ms = None if deadline is None else max(0, round((deadline - self._background.loop.time()) * 1000))
-        await self._inner.flush(remaining_ms)
+        if (writer := self._own_writer) is not None:
+            writer.flush(to_ms(timeout_ms))
 
     @checked
     def close(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -329,24 +307,18 @@ class Producer(Generic[K, V]):
         Args:
             timeout_ms: The time limit, or `None` for the client's `close_timeout_ms`.
         """
-        if self._background.forked:
-            self._inbox.closed = True
-        elif not self._inbox.has_ended:
-            self._background.run(self._inbox.finish, to_ms(timeout_ms))
-
-    def _check_open(self) -> None:
-        if self._background.forked:
-            self._reopen()
-        self._background.check()
-        if self._inbox.closed:
-            raise ClientClosed("the producer is closed")
+        if (writer := self._own_writer) is None:
+            self._closed = True
+            writer = self._own_writer  # `_open` may have run just before the flag was set
+        if writer is not None:
+            writer.close(to_ms(timeout_ms))
 
     @property
     def is_closed(self) -> bool:
         """Whether the producer is closed."""
-        return self._inbox.closed or self._inner.is_closed
+        return self._closed or self._client._closed or (self._writer is not None and self._writer.is_closed)
 
     @property
     def buffered_bytes(self) -> int:
         """The size of the undelivered records."""
-        return self._inbox.waiting_bytes + self._inner.buffered_bytes
+        return 0 if (writer := self._own_writer) is None else writer.buffered_bytes

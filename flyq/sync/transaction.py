@@ -176,4 +176,4 @@ class Transaction:
         self._background.call_soon(function)
         self._background.call_soon(called.set)
         if asyncio._get_running_loop() is not self._background.loop:
-            called.wait(self._inner._owner._cluster.settings.close_timeout_ms / 1000)
+            called.wait(self._inner._owner.cluster.settings.close_timeout_ms / 1000)

@@ -1,140 +1,73 @@
-"""A synchronous producer with a transactional id."""
+"""Writes the records of a synchronous producer with a transactional id."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from typing import Any, TypeVar
 
-from flyq.client.api import Client as AsyncClient
 from flyq.client.producer.producer import Producer as AsyncProducer
 from flyq.client.producer.results import SendResults
-from flyq.client.producer.transactional import TransactionalProducer as AsyncTransactionalProducer
+from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import RecordSerializer
-from flyq.model.errors import ClientClosed, FlyqError
-from flyq.records.message import HeadersLike
-from flyq.sync.delivery import Delivery
-from flyq.sync.producer import Producer, ProducerOwner
+from flyq.client.serialization import Prepare, Record, RecordSerializer
+from flyq.model.errors import ClientClosed
+from flyq.sync.delivery import Delivery, Inbox
 from flyq.sync.transaction import SendGate, Transaction
+from flyq.sync.writer import BlockingWriter
 
 T = TypeVar("T")
 
 
-class TransactionalProducer(Producer[Any, Any]):
+class BlockingTransactionalWriter(BlockingWriter):
     """Sends records in the open transaction.
 
     Records that a handler sends under `consumer.run(exactly_once=...)` are buffered until that handler call succeeds.
     """
 
-    def __init__(
-        self, client: ProducerOwner, factory: Callable[[AsyncClient], AsyncProducer], serializer: RecordSerializer
-    ) -> None:
-        super().__init__(client, factory)
-        self._serializer = serializer
-        self._gate = SendGate(lambda: self._transactional._refuse_send())
+    _inner: TransactionalWriter
 
-    def _claim(self) -> AsyncTransactionalProducer:
+    def __init__(self, inbox: Inbox, serializer: RecordSerializer | None, producer: AsyncProducer) -> None:
+        super().__init__(inbox, serializer)
+        self.is_claimed = False
+        self._producer = producer
+        self._gate = SendGate(self._inner.refuse_send)
+
+    def claim(self) -> AsyncProducer:
         """Return the asyncio producer and mark it as used, so that a forked child cannot reconnect and fence it."""
         self._check_open()
-        self._inbox.used = True
-        return self._transactional
-
-    @property
-    def _transactional(self) -> AsyncTransactionalProducer:
-        assert isinstance(self._inner, AsyncTransactionalProducer)
-        return self._inner
-
-    def __enter__(self) -> Producer[Any, Any]:
-        inner = self._claim()
-        self._background.run(inner.__aenter__)
-        return self
+        self.is_claimed = True
+        return self._producer
 
     def transaction(self) -> Transaction:
-        return Transaction(self._claim().transaction(), self._inbox, self._gate)
+        return Transaction(self.claim().transaction(), self._inbox, self._gate)
 
-    def send_nowait(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> Delivery:
-        record = (topic, value, key, headers, partition, timestamp)
-        return self._hold(*record) or self._send(super().send_nowait, *record)
+    def send_nowait(self, record: Record) -> Delivery:
+        return self._hold(record) or self._send(super().send_nowait, record)
 
-    def send(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> Delivery:
-        record = (topic, value, key, headers, partition, timestamp)
-        return self._hold(*record) or self._send(super().send, *record)
+    def send(self, record: Record) -> Delivery:
+        return self._hold(record) or self._send(super().send, record)
 
-    def send_and_wait(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> RecordMetadata:
-        record = (topic, value, key, headers, partition, timestamp)
-        held = self._hold(*record)
-        return self._send(super().send_and_wait, *record) if held is None else held.result()
+    def send_and_wait(self, record: Record) -> RecordMetadata:
+        held = self._hold(record)
+        return self._send(super().send_and_wait, record) if held is None else held.result()
 
-    def send_many(self, topic: str, records: Sequence[Any], *, partition: int | None = None) -> SendResults:
-        serialize = self._serializer.serialize_many if self._serializer.is_active else lambda records: records
-        if (attempt := self._transactional._attempt()) is not None:
-            try:
-                return self._transactional._hold_many(attempt, topic, serialize(records), partition)
-            except FlyqError as error:
-                attempt.error = attempt.error or error
-                raise
+    def send_many(self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare) -> SendResults:
+        if (attempt := self._inner.attempt()) is not None:
+            return self._inner.hold_many(attempt, topic, records, partition, prepare)
         self._check_open()
         with self._gate:
-            return super().send_many(topic, serialize(records), partition=partition)
+            return super().send_many(topic, records, partition, prepare)
 
-    def _send(
-        self,
-        send: Callable[..., T],
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> T:
+    def _send(self, send: Callable[[Record], T], record: Record) -> T:
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")
         with self._gate:
-            key, value = self._serializer.key(key), self._serializer.value(value)
-            return send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+            return send(record)
 
-    def _hold(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Delivery | None:
+    def _hold(self, record: Record) -> Delivery | None:
         """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""
-        inner = self._transactional
-        if (attempt := inner._attempt()) is None:
+        if (attempt := self._inner.attempt()) is None:
             return None
-        delivery = Delivery(self._inbox, 0, topic, None, None, b"", partition, 0)
-        serializer = self._serializer if self._serializer.is_active else None
-        delivery._inner = inner._holder.hold(attempt, topic, value, key, headers, partition, timestamp, serializer)
+        delivery = Delivery(self._inbox, 0, record[0], None, None, b"", None, 0)
+        delivery._inner = self._inner.holder.hold(attempt, record, self._serializer)
         return delivery

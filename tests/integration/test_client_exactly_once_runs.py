@@ -115,11 +115,11 @@ async def test_a_slow_record_holds_back_only_its_partition(
 async def test_an_abort_rewinds_and_the_run_continues(
     flyq_broker: FlyqBroker, client: Client, producer: flyq.Producer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    flush, failures = producer._flush_transaction, [e.DeliveryTimeout(), e.DeliveryUnknown()]  # type: ignore[attr-defined]
+    flush, failures = producer._writer.flush_transaction, [e.DeliveryTimeout(), e.DeliveryUnknown()]  # type: ignore[attr-defined]
 
     async def flush_and_fail() -> None:
         await flush()
-        if failures and producer._has_written:  # type: ignore[attr-defined]
+        if failures and producer._writer.has_written:  # type: ignore[attr-defined]
             raise failures.pop()
 
     async def handle(record: ConsumerRecord) -> None:
@@ -127,7 +127,7 @@ async def test_an_abort_rewinds_and_the_run_continues(
         if record.value == b"100":  # this handler is still running during both aborts
             await until(lambda: not failures)
 
-    monkeypatch.setattr(producer, "_flush_transaction", flush_and_fail)
+    monkeypatch.setattr(producer._writer, "flush_transaction", flush_and_fail)
     async with running(client, producer, handle):
         await assert_exact(flyq_broker)
     assert client.events.counts["commit_failed"] >= 2

@@ -147,7 +147,7 @@ async def test_a_timeout_in_the_moment_when_a_send_is_done(client: Client) -> No
     async with client.producer() as producer:
         await producer.send_and_wait("t", b"first")
         for waits in (True, False):
-            producer._yield_at = 0.0
+            producer._writer._yield_at = 0.0
             with pytest.raises(TimeoutError) if waits else contextlib.nullcontext():
                 async with asyncio.timeout(None) as limit:
                     limit.reschedule(loop.time())
@@ -188,7 +188,7 @@ async def test_send_many_gives_one_result_or_error_each(broker: FakeBroker, clie
     records: list[Any] = [(b"k%d" % i, b"v%d" % i) for i in range(50)]
     records[7] = 5
     records[9] = (b"k", bytes(5000))
-    records[11] = Message(b"v", headers=[("h", "text")])  # type: ignore[list-item]
+    records[11] = Message(b"v", headers=[("h", 1)])  # type: ignore[list-item]
     async with client.producer() as producer:
         results = await producer.send_many("keys", records)
         assert await producer.send_many("keys", []) == []
@@ -430,7 +430,7 @@ async def test_a_temporarily_missing_topic_keeps_its_sequence_numbers(
         await producer.send_and_wait("other", b"v")
         broker._info = visible  # type: ignore[method-assign]
         assert [(await producer.send_and_wait("t", value)).offset for value in (b"d", b"e")] == [3, 4]
-        assert len(producer._sender.topics._all) == 2
+        assert len(producer._writer.sender.topics._all) == 2
     assert [r.value for r in stored(broker)] == [b"a", b"b", b"c", b"d", b"e"]
     assert len(broker.seen(apis.INIT_PRODUCER_ID)) == (1 if many > 1 else 2)
 
@@ -447,7 +447,7 @@ async def test_deleted_topics_are_forgotten(
             await producer.send_and_wait(name, b"v")
             del broker.topics[name]
             await client._cluster.refresh([name])
-        assert len(producer._sender.topics._all) <= 5 and len(producer._topics) <= 5
+        assert len(producer._writer.sender.topics._all) <= 5 and len(producer._writer._topics) <= 5
         assert (await producer.send_and_wait("t", b"w")).offset == 1
 
 
@@ -665,7 +665,7 @@ async def test_closing_ends_a_send_many_that_is_in_progress(
     broker: FakeBroker, client: Client, monkeypatch: pytest.MonkeyPatch, plain: bool
 ) -> None:
     """It appended to the closed producer, and waited for ever."""
-    monkeypatch.setattr("flyq.client.producer.producer._BULK_CHUNK", 10)
+    monkeypatch.setattr("flyq.client.producer.writer._BULK_CHUNK", 10)
     records: list[Any] = [b"v" if plain else Message(b"v", headers=[("n", b"1")])] * 25
     producer = client.producer()
     await producer.send_and_wait("t", b"first")
@@ -731,7 +731,7 @@ async def test_closing_the_client_waits_for_a_producer_that_is_closing(broker: F
         elif again == "cancelled":
             closing.cancel()
         asyncio.get_running_loop().call_later(0.02, response.set)
-    assert (first.result().offset, second.result().offset) == (0, 1) and producer._has_ended
+    assert (first.result().offset, second.result().offset) == (0, 1) and producer._writer.has_ended
 
 
 async def test_a_cancelled_block_ends_in_the_stated_time(broker: FakeBroker) -> None:

@@ -270,7 +270,7 @@ async def test_a_producer_continues_after_a_timeout(flyq_broker: FlyqBroker, cli
                     await producer.send_and_wait("out", b"lost")
         assert raised.value.details["cause"] == "timeout"
         # Raise the timeout, which a slow machine would exceed again. That needs the epoch from after the abort.
-        driver = producer._driver  # type: ignore[attr-defined]
+        driver = producer._writer.driver  # type: ignore[attr-defined]
         await driver.ready(HANG_SECONDS)
         driver._transaction_timeout_ms, driver.state.request = LONG_MS, "init"
         await commit(producer, b"next")
@@ -424,7 +424,7 @@ async def test_a_transaction_that_cannot_begin_rewinds_too(
         async with producer.transaction() as transaction:
             transaction.add_offsets(consumer)
         record = await consumer.getone()
-        monkeypatch.setattr(producer._driver, "ready", time_out)  # type: ignore[attr-defined]
+        monkeypatch.setattr(producer._writer.driver, "ready", time_out)  # type: ignore[attr-defined]
         with pytest.raises(e.RequestTimedOut):
             await commit(producer, b"v")
         assert (await consumer.getone()).offset == record.offset

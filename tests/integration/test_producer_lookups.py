@@ -50,7 +50,7 @@ async def test_refused_records_do_not_stall_later_ones(broker: FakeBroker, clien
     async with asyncio.timeout(TIMEOUT):
         results = await producer.send_many("t", [bytes(20_000)] * 20 + [b"v"])
         assert [type(result) for result in results] == [e.RecordTooLarge] * 20 + [flyq.RecordMetadata]
-        producer._sender.topics.close("t")  # as after an idle period
+        producer._writer.sender.topics.close("t")  # as after an idle period
         await producer.send_and_wait("t", b"v")
 
 
@@ -66,7 +66,7 @@ async def test_an_idle_producer_sends_while_another_broker_is_paused(
         await producer.send_and_wait("t", b"v", key=b"k")
         other.pause()
         for offset in (1, 2, 3):
-            producer._sender.topics.close("t")
+            producer._writer.sender.topics.close("t")
             assert (await asyncio.wait_for(producer.send_and_wait("t", b"v", key=b"k"), TIMEOUT)).offset == offset
 
 
@@ -91,7 +91,7 @@ async def test_an_idle_producer_buffers_about_as_much_as_a_busy_one(client: Clie
         return len(deliveries)
 
     busy = await fill()
-    producer._sender.topics.close("t")
+    producer._writer.sender.topics.close("t")
     assert await fill() > 0.9 * busy
 
 

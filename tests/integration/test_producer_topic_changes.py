@@ -64,7 +64,7 @@ async def until_idle(producer: Producer) -> None:
     async with asyncio.timeout(20):
         while True:
             await asyncio.sleep(0.02)
-            if not producer._topics:
+            if not producer._writer._topics:
                 return
 
 

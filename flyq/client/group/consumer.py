@@ -41,7 +41,7 @@ from flyq.client.group.transaction_offsets import TransactionOffsets
 from flyq.client.options import Ordering
 from flyq.client.producer.misuse import misuse
 from flyq.client.producer.producer import NOT_TRANSACTIONAL, Producer
-from flyq.client.producer.transactional import TransactionalProducer
+from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.records import AnyRecord, ConsumerBatch, ConsumerRecord, Handler, OffsetAndMetadata, Offsets
 from flyq.client.retry import Retry
 from flyq.client.serialization import RecordDeserializer
@@ -358,10 +358,11 @@ class GroupConsumer(Consumer[K, V]):
     def _new_runner(self, handler: Handler[K, V], settings: RunSettings, producer: Producer[Any, Any] | None) -> Runner:
         if producer is None:
             return Runner(self._cluster, self._session, self._poll, handler, settings)
-        if not isinstance(producer, TransactionalProducer):
+        writer = producer._writer if isinstance(producer, Producer) else None
+        if not isinstance(writer, TransactionalWriter):
             raise UsageError(f"exactly_once: {NOT_TRANSACTIONAL}")
-        offsets = self._offset_source(producer._cluster)
-        return ExactlyOnceRunner(self._cluster, self._session, self._poll, handler, settings, producer, offsets)
+        offsets = self._offset_source(writer.cluster)
+        return ExactlyOnceRunner(self._cluster, self._session, self._poll, handler, settings, writer, offsets)
 
     def _offset_source(self, cluster: Cluster) -> TransactionOffsets:
         self._require_fetcher()

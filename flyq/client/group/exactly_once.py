@@ -31,7 +31,7 @@ from flyq.client.group.transaction_offsets import OffsetCommit, TransactionOffse
 from flyq.client.producer.attempt import OUTPUT_TOPIC, Attempt, current_attempt
 from flyq.client.producer.misuse import NOT_AWAITED, misuse, with_causes
 from flyq.client.producer.transaction import Transaction, is_temporary_cause
-from flyq.client.producer.transactional import TransactionalProducer
+from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.records import ConsumerRecord, Handler, RecordMetadata
 from flyq.model import errors
 from flyq.model.errors import FlyqError, OutcomeUnknown, TransactionAborted, UsageError
@@ -62,26 +62,26 @@ class ExactlyOnceRunner(Runner):
         poll: Callable[[int], Awaitable[dict[AssignedPartition, list[ConsumerRecord]]]],
         handler: Handler[Any, Any],
         settings: RunSettings,
-        producer: TransactionalProducer,
+        producer: TransactionalWriter,
         offsets: TransactionOffsets,
     ) -> None:
         if isinstance(settings.executor, ProcessPoolExecutor):
             raise UsageError("exactly_once cannot be used with a process pool, whose handlers cannot use the producer")
-        if producer._stop_run is not None:
+        if producer.stop_run is not None:
             raise UsageError("the producer is in use by another run(); each run needs its own transactional_id")
         if session.undecided is not None:
             raise OutcomeUnknown(session.undecided.message, session.undecided.details)
-        producer._check_idle()
+        producer.check_idle()
         if settings.executor is not None:
             settings = settings._replace(executor=_ContextExecutor(settings.executor))
         super().__init__(cluster, session, poll, handler, settings)
         self._producer = producer
-        self._holder = producer._holder
+        self._holder = producer.holder
         self._offsets = offsets
         self._outputs = Outputs(session.assignments)
         self._max_output_bytes = producer.settings.buffer_memory
         timeouts = producer.settings.transaction_timeout_ms, producer.settings.delivery_timeout_ms
-        self._pacing = Pacing(min(*timeouts, producer._cluster.settings.request_timeout_ms) / 1000)
+        self._pacing = Pacing(min(*timeouts, producer.cluster.settings.request_timeout_ms) / 1000)
         self._is_writing = False
         self._rejections = Rejections()
         self._has_dead_letters = False
@@ -180,7 +180,7 @@ class ExactlyOnceRunner(Runner):
 
         async def hold(topic: str, value: Any, *, key: Any, headers: HeadersLike) -> RecordMetadata:
             attempt = Attempt(self._holder)
-            delivery = self._holder.hold(attempt, topic, value, key, headers, None, None)
+            delivery = self._holder.hold(attempt, (topic, value, key, headers, None, None))
             await self._holder.check(attempt)
             entry.sends, entry.size, entry.record = tuple(attempt.sends or ()), attempt.size, None
             return delivery.result()
@@ -200,8 +200,8 @@ class ExactlyOnceRunner(Runner):
     # -- commits ---------------------------------------------------------------------------------------------
 
     def _begin_run(self) -> None:
-        self._producer._stop_run = self.stop
-        self._producer._on_stray_send = partial(self._call_in_loop, self._on_stray_send)
+        self._producer.stop_run = self.stop
+        self._producer.on_stray_send = partial(self._call_in_loop, self._on_stray_send)
         self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000, self._has_work)
         self._set_auto_commits(True)  # so that a commit is requested before a revoked partition is released
         self._session.committer.redirect = self._commit_now
@@ -265,7 +265,7 @@ class ExactlyOnceRunner(Runner):
                     await self._commit_due.wait()
 
     def _connections(self) -> list[Connection]:
-        return list(filter(None, map(self._producer._cluster.ready_connection, self._producer._cluster.cache.brokers)))
+        return list(filter(None, map(self._producer.cluster.ready_connection, self._producer.cluster.cache.brokers)))
 
     def _writable_at(self) -> float:
         """Return when the quota allows the next write. A commit does not wait for its output's throttle time."""
@@ -277,7 +277,7 @@ class ExactlyOnceRunner(Runner):
             try:
                 return await Transaction(self._producer).__aenter__()
             except (errors.RequestTimedOut, OutcomeUnknown) as error:
-                if self._producer._driver.state.fatal is not None:
+                if self._producer.driver.state.fatal is not None:
                     raise
                 self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
 
@@ -323,8 +323,8 @@ class ExactlyOnceRunner(Runner):
             if (first := self._rejections.first_of_too_many(output)) is not None:
                 self._stop_at(*first, "too many records in a row were rejected, so no dead letter is written")
                 raise _TooManyRejections
-            await self._producer._write(output.sends[written:])
-            await self._producer._flush_transaction()
+            await self._producer.write(output.sends[written:])
+            await self._producer.flush_transaction()
             if not more_fits or transaction._error is not None or self._loop.time() >= deadline:
                 return
 
@@ -336,7 +336,7 @@ class ExactlyOnceRunner(Runner):
             )
         except OutcomeUnknown as error:
             self._cluster.events.emit("commit_failed", error.message, error=type(error).__name__)
-            await self._producer._driver.wait(None)
+            await self._producer.driver.wait(None)
         except TransactionAborted:
             pass
 
@@ -364,7 +364,7 @@ class ExactlyOnceRunner(Runner):
         return True
 
     async def _on_rejection(self, output: Output, error: FlyqError) -> None:
-        topic, letters = self._producer._failed_topic, output.rejected()
+        topic, letters = self._producer.failed_topic, output.rejected()
         if letters and topic == self._settings.dead_letter_topic:
             self._stop_at(*letters[0], f"a dead letter was rejected too: {error.message}")
             return
@@ -440,17 +440,17 @@ class ExactlyOnceRunner(Runner):
         await asyncio.wait([self._commit_task])
         transaction = self._transaction
         if transaction is not None and transaction._outcome is None:
-            self._error = self._error or self._producer._driver.unconfirmed()
+            self._error = self._error or self._producer.driver.unconfirmed()
             self._offsets.suspend()
             transaction._on_outcome = self._restore_consumer
         else:
             self._restore_consumer()
-        self._session.committer.redirect = self._producer._stop_run = self._producer._on_stray_send = None
+        self._session.committer.redirect = self._producer.stop_run = self._producer.on_stray_send = None
         self._session.share_connections(self._producer.settings.transaction_timeout_ms / 1000)
         self._set_auto_commits(self._auto_committed)
 
     def _restore_consumer(self) -> None:
-        fatal = self._producer._driver.state.fatal
+        fatal = self._producer.driver.state.fatal
         if self._transaction is not None and self._transaction._outcome == "unknown" and fatal is not None:
             self._offsets.give_up(fatal)
         else:

@@ -157,7 +157,9 @@ class TransactionOffsets:
 
     def _open_transactions(self) -> list[Transaction]:
         """Return the open transactions of the producers that have had this consumer in a transaction."""
-        return [found for owner in self._producers if (found := owner._transaction) is not None and found._is_open]
+        return [
+            found for owner in self._producers if (found := owner.latest_transaction) is not None and found._is_open
+        ]
 
     def check_plain_commit(self, offsets: ChosenOffsets | None) -> None:
         """Raise `UsageError` if a commit would survive the abort of a transaction that may have its records' output."""

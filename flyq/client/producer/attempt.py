@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from datetime import datetime
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from flyq.client.arguments import check_destination, wrong_type
 from flyq.client.cluster.cluster import Cluster
@@ -17,7 +16,7 @@ from flyq.client.cluster.metadata import TopicView
 from flyq.client.producer.accumulator import PER_RECORD
 from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery
 from flyq.client.producer.columns import size_of
-from flyq.client.serialization import RecordSerializer
+from flyq.client.serialization import Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
 from flyq.model.errors import FlyqError, RecordTooLarge, UsageError
 from flyq.model.limits import MAX_HEADERS_PER_RECORD
@@ -110,21 +109,12 @@ class SendHolder:
         """Discard the cached topic limits, so that they are read from the client's metadata again."""
         self._topics = {}
 
-    def hold(
-        self,
-        attempt: Attempt,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-        serializer: RecordSerializer | None = None,
-    ) -> Delivery:
+    def hold(self, attempt: Attempt, record: Record, serializer: RecordSerializer | None = None) -> Delivery:
         """Add a record to the attempt, and return a `Delivery` that is already done.
 
         The record is written only after the handler returns, so a handler that waited for the write would deadlock.
         """
+        topic, value, key, headers, partition, timestamp = record
         sends = attempt.sends
         if sends is None:
             message = "the handler that started this task has returned; await its sends before it returns"

@@ -243,7 +243,7 @@ class Batch:
         return list(map(RecordMetadata, repeat(self.topic), repeat(self.partition), offsets, timestamps))
 
 
-class Delivery(msgspec.Struct, gc=False):
+class Delivery(msgspec.Struct, gc=False, eq=False):  # `asyncio.gather` needs a hash, and the fields change
     """The pending result of a send. Await it to get the `RecordMetadata` or raise the delivery error.
 
     It can be awaited repeatedly and by several tasks. Cancelling a wait does not cancel the send.

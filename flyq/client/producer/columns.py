@@ -53,11 +53,15 @@ def encode_headers(headers: HeadersLike) -> tuple[bytes, int]:
             elif value is None:
                 parts += (start, NULL, b"")
                 size += name_size
+            elif isinstance(value, str):
+                data = value.encode()
+                parts += (start, BYTES_HEADS[len(data)], data)
+                size += name_size + len(data)
             else:
-                raise InvalidRecord(f"a value in headers must be bytes or None, not {type(value).__name__}")
+                raise InvalidRecord(f"a value in headers must be bytes, str or None, not {type(value).__name__}")
     except (TypeError, ValueError):
         raise InvalidRecord(
-            "headers must be a dict or a sequence of (name, value) pairs; names must be valid text"
+            "headers must be a dict or a sequence of (name, value) pairs; any str must be valid Unicode"
         ) from None
     if len(parts) != 1 + 3 * count:
         raise InvalidRecord("headers changed size during the call")

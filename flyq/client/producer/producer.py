@@ -1,67 +1,46 @@
-"""The producer API. Records are batched by an `Accumulator` and sent to partition leaders by a `Sender`.
-
-Sending and response handling run in callbacks: there is no task per record, batch or request.
-Keys and values are always bytes here; `SerializingProducer` provides the other types.
-"""
+"""The producer API, over a `Writer` or a `TransactionalWriter`."""
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
-from collections.abc import Iterable, Sequence
+import inspect
+import sys
+from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from flyq.client.arguments import check_destination, check_records, checked, to_ms, wrong_type
+from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
-from flyq.client.partitioner import PARTITIONERS, KeyHash, StickyKeyHash
-from flyq.client.producer import bulk
-from flyq.client.producer.accumulator import Accumulator
-from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
-from flyq.client.producer.columns import decode_headers, size_of
-from flyq.client.producer.queues import PartitionQueue, TopicQueues
-from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
-from flyq.client.producer.sender import Sender
-from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.batch import Delivery
+from flyq.client.producer.results import SendResults
+from flyq.client.producer.send_tracing import SendTracing
 from flyq.client.producer.transaction import Transaction
-from flyq.client.producer.unrouted import Unrouted
+from flyq.client.producer.transactional import TransactionalWriter
+from flyq.client.producer.writer import Writer
 from flyq.client.records import RecordMetadata
+from flyq.client.serialization import RecordSerializer, as_sequence
 from flyq.client.settings import ProducerSettings
-from flyq.host import accelerator
-from flyq.host.clock import Clock, SystemClock
 from flyq.model.errors import (
-    BufferFull,
-    ClientClosed,
-    DeliveryTimeout,
-    FlyqError,
-    InvalidRecord,
-    RecordTooLarge,
     UsageError,
 )
-from flyq.records.builder import check_timestamp
-from flyq.records.formats.compression import codec_number
 from flyq.records.message import HeadersLike, Message
 from flyq.records.type_variables import K, V
 
-if TYPE_CHECKING or accelerator.ENABLED:
+if TYPE_CHECKING:
     from flyq.client.producer import _records
 
-_BULK_CHUNK = 10_000
-"""The number of records that `send_many` appends between checks for buffer space."""
-
-_YIELD_INTERVAL = 0.0005
-"""Seconds after which `send` yields to the event loop. The compiled fast path checks this only once a millisecond."""
-
-_MAX_EXPEDITED_BATCHES = 32
-"""With adaptive batching, `send_many` skips the linger time if its records are in at most this many batches.
-Otherwise all those batches linger, so that other calls can fill them."""
-
-_STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
-"""Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 NOT_TRANSACTIONAL = "the producer has no transactional id; pass transactional_id to client.producer()"
+
+
+def _marked_as_coroutine_function(function: F) -> F:
+    """Make `inspect.iscoroutinefunction` true, which retry decorators and `unittest.mock` rely on."""
+    if sys.version_info >= (3, 12):
+        return inspect.markcoroutinefunction(function)
+    # In Python 3.11, the flag does not affect a call: an instruction of the function creates the coroutine.
+    function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
+    return function
 
 
 class Producer(Generic[K, V]):
@@ -71,51 +50,61 @@ class Producer(Generic[K, V]):
     """
 
     def __init__(
-        self,
-        cluster: Cluster,
-        settings: ProducerSettings,
-        *,
-        clock: Clock | None = None,
-        sequencer: Sequencer | None = None,
+        self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None = None
     ) -> None:
         self.settings = settings
-        self._cluster = cluster
-        self._wall_ms = (clock or SystemClock()).wall_ms
-        self._accumulator = Accumulator(
-            batch_size=min(settings.batch_size, settings.max_request_bytes),
-            linger=None if settings.adaptive_batching else settings.linger_ms / 1000,
-            buffer_memory=settings.buffer_memory,
-            max_request_bytes=settings.max_record_bytes,
-            delivery_timeout=settings.delivery_timeout_ms / 1000,
-            backoff=cluster.backoff,
-            codec=codec_number(settings.compression),
-            sequencer=sequencer or (Sequencer() if settings.idempotent else None),
-        )
-        if settings.partitioner:
-            PARTITIONERS.get(settings.partitioner)
-        self._sender = Sender(cluster, self._accumulator, settings, self._grant_buffer_space)
-        self._loop = asyncio.get_running_loop()
-        self._owner = LoopOwner()
-        self._time = self._loop.time
-        self._topics = self._sender.topics.open
-        self._unrouted = Unrouted(
-            cluster, self._accumulator, self._sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
-        )
-        self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
-        self._closing = False
-        self._close_task: asyncio.Task[None] | None = None
-        self._yield = CooperativeYield()
-        self._yield_at = 0.0
+        self._prepare = as_sequence if serializer is None else serializer.serialize_many
+        self._tracing = SendTracing(cluster.settings.client_id, self._disable_fast_path)
+        # The writer's compiled fast paths, for records that need no serializer, transaction or span.
         self._appender: _records.Appender | None = None
-        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`,
-        # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
-        # `send` has its own appender, which is also disabled while other callers wait for buffer space.
         self._send_appender: _records.Appender | None = None
-        if accelerator.ENABLED and clock is None:
-            self._appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
-            self._send_appender = _records.Appender(self._accumulator, self._topics, self._open_batch)
+        self._writer: Writer | TransactionalWriter
+        if settings.transactional_id is not None:
+            self._writer = TransactionalWriter(cluster, settings, serializer)
+            self._report_calls_at_once()
+            return
+        self._writer = writer = Writer(cluster, settings, serializer)
+        self._owner = writer.owner
+        if serializer is None:
+            self._appender, self._send_appender = writer.appender, writer.send_appender
+            writer.replaced_send_nowait = self._replaced_send_nowait
+
+    def _disable_fast_path(self) -> None:
+        self._appender = self._send_appender = None
+
+    def _replaced_send_nowait(self) -> Callable[..., Delivery] | None:
+        method = self.send_nowait
+        return None if getattr(method, "__func__", None) is _SEND_NOWAIT else method
+
+    def _report_calls_at_once(self) -> None:
+        """Make the send methods reach the writer when they are called, instead of when they are awaited.
+
+        A transaction can then refuse to commit if a send was never awaited. Other producers avoid the extra call.
+        """
+
+        def method(write: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
+            def send(
+                topic: str,
+                value: Any = None,
+                *,
+                key: Any = None,
+                headers: Any = None,
+                partition: Any = None,
+                timestamp: Any = None,
+            ) -> Coroutine[Any, Any, Any]:
+                record = (topic, value, key, headers, partition, timestamp)
+                trace = self._tracing.start()
+                return write(record) if trace is None else trace.watch(write(trace.add_to(record)))
+
+            return _marked_as_coroutine_function(send)
+
+        self.send = method(self._writer.send)  # type: ignore[method-assign]
+        self.send_and_wait = method(self._writer.send_and_wait)  # type: ignore[method-assign]
+        self.send_many = self._send_many  # type: ignore[method-assign]
 
     async def __aenter__(self) -> Producer[K, V]:
+        if isinstance(self._writer, TransactionalWriter):
+            await self._writer.start()
         return self
 
     async def __aexit__(
@@ -136,9 +125,9 @@ class Producer(Generic[K, V]):
             RequestTimedOut: No transaction could begin within `request_timeout_ms`. The consumers were rewound.
             UsageError: The producer has no `transactional_id`, a transaction is open, or the brokers are too old.
         """
-        raise UsageError(NOT_TRANSACTIONAL)
-
-    # -- one record ---------------------------------------------------------------------------------------
+        if not isinstance(self._writer, TransactionalWriter):
+            raise UsageError(NOT_TRANSACTIONAL)
+        return self._writer.transaction()
 
     def send_nowait(
         self,
@@ -156,7 +145,7 @@ class Producer(Generic[K, V]):
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs, which are copied. A `str` value is sent as UTF-8.
             partition: A partition number that overrides the partitioner.
             timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
@@ -167,100 +156,15 @@ class Producer(Generic[K, V]):
             BufferFull: The buffer has no space for the record.
             FlyqError: See `send`.
         """
-        # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
-        if not self._owner.verified and not self._closing:
-            self._owner.check()
-        if timestamp is not None and type(timestamp) is not int:
-            timestamp = check_timestamp(timestamp)
         appender = self._appender
-        if appender is not None:
+        if appender is not None and self._owner.verified:
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
-            if delivery is None:
-                appender.now_ms = self._wall_ms()
-                delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-        timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
-        try:
-            queues = self._topics.get(topic)
-        except TypeError:
-            queues = None
-        if queues is None:
-            return self._buffer_unrouted(topic, Message(value, key, headers, timestamp), partition)
-        accumulator = self._accumulator
-        if key is None and partition is None and headers is None:
-            open_batch = accumulator.append_value(queues, value, timestamp)  # type: ignore[arg-type]
-            if open_batch is not None:
-                return Delivery(open_batch, len(open_batch.values) - 1)
-        try:
-            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())  # type: ignore[arg-type]
-        except _STALE_METADATA_ERRORS:
-            self._sender.topics.recheck(topic)
-            raise
-        if accumulator.wake_at < self._sender.next_send_at:
-            self._sender.schedule_send(accumulator.wake_at)
-        return Delivery(batch, len(batch.values) - 1)
-
-    def _open_batch(self, queue: PartitionQueue) -> Batch:
-        batch = self._accumulator.open_batch(queue, self._time())
-        if self._accumulator.wake_at < self._sender.next_send_at:
-            self._sender.schedule_send(self._accumulator.wake_at)
-        return batch
-
-    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
-        """Buffer a record until its topic's metadata has been looked up."""
-        if type(topic) is not str:
-            check_destination(topic, partition)
-        if self._closing:
-            raise ClientClosed("the producer is closed")
-        queues = self._sender.topics.cached(topic)
-        if queues is not None:  # validate against cached metadata now, as for a topic that is in active use
-            try:
-                self._accumulator.check(queues, message.key, message.value, message.headers)
-                if partition is not None:
-                    self._accumulator.queue(queues, partition)
-            except _STALE_METADATA_ERRORS:
-                self._sender.topics.recheck(topic)
-                raise
-        return self._unrouted.add(topic, message, partition)
-
-    def _send_or_defer(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        encoded: bytes,
-        size: int,
-        partition: int | None,
-        timestamp: int,
-    ) -> Delivery:
-        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
-
-        `encoded` holds the record's encoded headers.
-        """
-        queues = self._topics.get(topic)
-        if queues is not None:
-            try:
-                batch = self._accumulator.append_encoded(
-                    queues, key, value, encoded, size, timestamp, partition, self._time()
-                )
-            except _STALE_METADATA_ERRORS:
-                pass
-            else:
-                self._sender.schedule_send(self._accumulator.wake_at)
-                return Delivery(batch, len(batch.values) - 1)
-        headers = decode_headers(encoded)
-        try:
-            return self.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-        except _STALE_METADATA_ERRORS:
-            return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
-
-    async def _refresh_metadata(self, topic: str) -> None:
-        """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
-        check_loop(self._loop)
-        if self._sender.topics.cached(topic) is not None:
-            self._sender.topics.recheck(topic)
-            await self._sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
+        record = (topic, value, key, headers, partition, timestamp)
+        if (trace := self._tracing.start()) is not None:
+            return trace.call(self._writer.send_nowait, trace.add_to(record))
+        return self._writer.send_nowait(record)
 
     async def send(
         self,
@@ -278,7 +182,7 @@ class Producer(Generic[K, V]):
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs, which are copied. A `str` value is sent as UTF-8.
             partition: A partition number that overrides the partitioner.
             timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
@@ -296,57 +200,10 @@ class Producer(Generic[K, V]):
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
             if delivery is not None:
                 return delivery
-        return await self._send(topic, value, key, headers, partition, timestamp)
-
-    async def _send(
-        self,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Delivery:
-        # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
-        if self._yield.deferred:
-            await self._yield.deliver_cancellation()
-        if self._space_waiters:
-            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
-        refreshed = False
-        while True:
-            try:
-                delivery = self.send_nowait(
-                    topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
-                )
-                break
-            except BufferFull:
-                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
-            except _STALE_METADATA_ERRORS:
-                if refreshed:
-                    raise
-                refreshed = True
-                await self._refresh_metadata(topic)
-        if self._yield_at <= self._time():
-            await self._yield_to_loop()
-        if self._send_appender is not None:
-            self._send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
-        return delivery
-
-    def _can_append_directly(self) -> bool:
-        """Whether `send` may skip `_send` for the rest of this millisecond."""
-        if not self._owner.verified or self._space_waiters or self._yield.deferred or self._yield_at <= self._time():
-            return False
-        # A subclass or a mock that replaces `send_nowait` must see every record.
-        return getattr(self.send_nowait, "__func__", None) is _SEND_NOWAIT
-
-    async def _yield_to_loop(self) -> None:
-        """Yield once, so that a send loop does not starve the sender and other tasks."""
-        yield_at, verified = self._yield_at, self._owner.verified
-        await self._yield.yield_once()
-        if self._yield_at == yield_at:  # otherwise a concurrent `send` has already started the next interval
-            self._yield_at = self._time() + _YIELD_INTERVAL
-            if verified and asyncio.get_running_loop() is self._loop:
-                self._owner.verify()
+        record = (topic, value, key, headers, partition, timestamp)
+        if (trace := self._tracing.start()) is not None:
+            return await trace.watch(self._writer.send(trace.add_to(record)))
+        return await self._writer.send(record)
 
     async def send_and_wait(
         self,
@@ -364,7 +221,7 @@ class Producer(Generic[K, V]):
             topic: The topic name.
             value: The value, or None for a tombstone.
             key: The key, from which the partitioner chooses the partition.
-            headers: A dict or `(name, value)` pairs. The object may be reused once the call returns.
+            headers: A dict or `(name, value)` pairs, which are copied. A `str` value is sent as UTF-8.
             partition: A partition number that overrides the partitioner.
             timestamp: A `datetime`, or milliseconds since the Unix epoch. The default is the current time.
 
@@ -376,30 +233,10 @@ class Producer(Generic[K, V]):
             DeliveryUnknown: The record may have been written and cannot be retried safely.
             FlyqError: The broker rejected the record, or `send` failed.
         """
-        if self._space_waiters:
-            await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
-        refreshed = False
-        while True:
-            try:
-                delivery = self.send_nowait(
-                    topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
-                )
-                break
-            except BufferFull:
-                await self.room(size_of(key, value, headers) + EMPTY_SIZE)  # type: ignore[arg-type]
-            except _STALE_METADATA_ERRORS:
-                if refreshed:
-                    raise
-                refreshed = True
-                await self._refresh_metadata(topic)
-        self._expedite(delivery._batch)
-        return await delivery
-
-    def _expedite(self, batch: Batch) -> None:
-        self._accumulator.expedite(batch, self._time())
-        self._sender.send_if_due()
-
-    # -- many records -------------------------------------------------------------------------------------
+        record = (topic, value, key, headers, partition, timestamp)
+        if (trace := self._tracing.start()) is not None:
+            return await trace.watch(self._writer.send_and_wait(trace.add_to(record)))
+        return await self._writer.send_and_wait(record)
 
     async def send_many(
         self,
@@ -427,148 +264,15 @@ class Producer(Generic[K, V]):
             ClientClosed: The producer is closed.
             TimeoutError: Only in `flyq.sync`: its `timeout` expired. Some records may still be delivered.
         """
-        if not isinstance(records, (list, tuple)):
-            check_records(records)
-            records = list(records)
-        check_destination(topic, partition)
-        if self._closing:
-            raise ClientClosed("the producer is closed")
-        check_loop(self._loop)
-        queues = self._topics.get(topic) or await self._queues(topic)
-        queues.pending_calls += 1
-        try:
-            return await self._send_all(queues, records, partition)
-        finally:
-            queues.pending_calls -= 1
+        return await self._send_many(topic, records, partition=partition)
 
-    async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
-        if partition is not None and not 0 <= partition < queues.count:
-            await self._refresh_metadata(queues.name)
-            self._accumulator.queue(queues, partition)
-        parts: list[Part] = []
-        for start in range(0, len(records), _BULK_CHUNK):
-            chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
-            await self._add_chunk(queues, chunk, range(start, start + len(chunk)), partition, parts)
-            if start + len(chunk) < len(records):
-                self._sender.send_if_due()  # send full batches while the remaining records are appended
-                await asyncio.sleep(0)
-        batches = batches_of(parts)
-        if self._accumulator.adaptive is None or len(batches) <= _MAX_EXPEDITED_BATCHES:
-            now = self._time()
-            for batch in batches:
-                batch.ready_at = min(batch.ready_at, now)
-            self._accumulator.wake_at = min(self._accumulator.wake_at, now)
-            self._sender.send_if_due()
-        await wait_all(batches)
-        return SendResults(len(records), parts)
-
-    async def _add_chunk(
-        self, queues: TopicQueues, chunk: Sequence[Any], positions: range, partition: int | None, parts: list[Part]
-    ) -> None:
-        """Append a chunk of records. `positions` are their indexes in the input of `send_many`.
-
-        The outcome is added to `parts`, as pairs of such indexes and either the records' batches or an error.
-        """
-        accumulator = self._accumulator
-        columns = bulk.as_columns(chunk)
-        if columns is None or not bulk.all_fit(columns, queues.record_limit):
-            await self._add_each(queues, chunk, positions, partition, parts)
-            return
-        room = bulk.buffer_space_needed(columns, queues)
-        if room > accumulator.buffer_memory // 2 and len(chunk) > 1:
-            half = len(chunk) // 2
-            await self._add_chunk(queues, chunk[:half], positions[:half], partition, parts)
-            await self._add_chunk(queues, chunk[half:], positions[half:], partition, parts)
-            return
-        if self._space_waiters or self._closing or not accumulator.has_room(room):
-            try:
-                await self.room(min(room, accumulator.buffer_memory))
-            except ClientClosed as error:
-                parts.append((positions, error))
-                return
-        # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
-        if partition is not None and partition >= queues.count:
-            await self._add_each(queues, chunk, positions, partition, parts)
-            return
-        if (
-            self._appender is not None
-            and columns.keys
-            and partition is None
-            and type(queues.partitioner) in (StickyKeyHash, KeyHash)
-        ):
-            # For keyed records, the compiled appender is faster than splitting the columns by partition.
-            locations = RecordLocations([], [])
-            self._appender.extend(queues, chunk, None, self._wall_ms(), *locations)
-            appended = len(locations.batches)
-            parts.append((positions[:appended], locations))
-            if appended < len(chunk):
-                await self._add_each(queues, chunk[appended:], positions[appended:], None, parts)
-            return
-        timestamp, now = self._wall_ms(), self._time()
-        groups = bulk.group_by_partition(queues, columns, partition)
-        if groups is None:
-            parts.append((positions, bulk.extend_sticky(accumulator, queues, columns, timestamp, now)))
-        else:
-            for number, indices in groups.items():
-                subset, subset_positions = columns, positions
-                if indices is not None:
-                    subset = bulk.pick(columns, indices)
-                    subset_positions = [positions.start + i for i in indices]  # type: ignore[assignment]
-                spans = bulk.extend(accumulator, queues.queues[number], subset, timestamp, now)
-                parts.append((subset_positions, spans))
-                if partition is not None:
-                    for span in spans:
-                        # `explicit` lists the batch's index ranges of records whose partition the caller chose.
-                        span.batch.explicit += (span.start, span.start + span.length)
-        if accumulator.wake_at < self._sender.next_send_at:
-            self._sender.schedule_send(accumulator.wake_at)
-
-    async def _add_each(
-        self,
-        queues: TopicQueues,
-        chunk: Sequence[Any],
-        positions: range,
-        partition: int | None,
-        parts: list[Part],
-    ) -> None:
-        """Append records of any form one by one. An invalid record gets a failed batch of its own."""
-        batches, indexes = locations = RecordLocations([], [])
-        parts.append((positions, locations))
-        chunk = tuple(chunk)  # the caller's list may change while this waits
-        while len(batches) < len(chunk):
-            if self._appender is not None and not self._space_waiters:
-                self._appender.extend(queues, chunk, partition, self._wall_ms(), batches, indexes)
-                if len(batches) == len(chunk):
-                    break
-            try:
-                batch = await self._add_one(queues, chunk[len(batches)], partition)
-            except FlyqError as error:
-                batch = Batch(queues.name, -1, 0.0, 0.0)
-                batch.finish(-1, error)
-            batches.append(batch)
-            indexes.append(len(batch.values) - 1)
-            if self._accumulator.wake_at < self._sender.next_send_at:
-                self._sender.schedule_send(self._accumulator.wake_at)
-
-    async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
-        """Append a record, waiting for space, and return the batch in which it is now the last record."""
-        message = as_message(record)
-        key, value, headers = message.key, message.value, message.headers
-        timestamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
-        if not self._space_waiters and not self._closing:
-            try:
-                return self._accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
-            except (BufferFull, RecordTooLarge):
-                pass
-        try:
-            size = self._accumulator.check(queues, key, value, headers)
-        except RecordTooLarge:
-            await self._refresh_metadata(queues.name)
-            size = self._accumulator.check(queues, key, value, headers)
-        await self.room(size)
-        return self._accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
-
-    # -- buffer space, flush, close -----------------------------------------------------------------------
+    @_marked_as_coroutine_function
+    def _send_many(
+        self, topic: str, records: Sequence[Any], *, partition: int | None = None
+    ) -> Coroutine[Any, Any, SendResults]:
+        if (trace := self._tracing.start()) is not None:
+            return trace.watch(self._writer.send_many(topic, records, partition, trace.add_after(self._prepare, topic)))
+        return self._writer.send_many(topic, records, partition, self._prepare)
 
     async def room(self, size: int = 1) -> None:
         """Wait for buffer space, in FIFO order with other callers.
@@ -579,39 +283,7 @@ class Producer(Generic[K, V]):
         Raises:
             ClientClosed: The producer is closed.
         """
-        if self._closing:
-            raise ClientClosed("the producer is closed")
-        check_loop(self._loop)
-        try:
-            size = min(size, self._accumulator.buffer_memory)
-        except TypeError:
-            raise wrong_type("size", "int", size) from None
-        if not self._space_waiters and self._accumulator.has_room(size):
-            return
-        self._sender.send_if_due()
-        entry = (size, self._loop.create_future())
-        self._space_waiters.append(entry)
-        if self._send_appender is not None:
-            self._send_appender.now_ms = None  # later calls must not overtake this one
-        try:
-            await entry[1]
-        finally:
-            if entry in self._space_waiters:  # the wait was cancelled before space was granted
-                self._space_waiters.remove(entry)
-            elif not entry[1].cancelled() and entry[1].exception() is None:
-                # Release the reservation. The caller uses the space before any other task can run.
-                self._accumulator.buffered -= size
-            self._loop.call_soon(self._grant_buffer_space)
-        if self._closing:  # the producer was closed after the space was granted
-            raise ClientClosed("the producer is closed")
-
-    def _grant_buffer_space(self) -> None:
-        """Grant free buffer space to waiters in FIFO order. The space stays reserved until each waiter runs."""
-        while self._space_waiters and self._accumulator.has_room(self._space_waiters[0][0]):
-            size, future = self._space_waiters.popleft()
-            if not future.done():
-                self._accumulator.buffered += size
-                future.set_result(None)
+        await self._writer.room(size)
 
     @checked
     async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -623,25 +295,7 @@ class Producer(Generic[K, V]):
         Raises:
             DeliveryTimeout: The timeout expired. Delivery continues in the background.
         """
-        timeout_ms = to_ms(timeout_ms)
-        if not self._has_ended:
-            check_loop(self._loop)
-        try:
-            async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
-                lookups = self._unrouted.lookups()
-                while lookups:  # a slow lookup must not hold back the records of other topics
-                    self._accumulator.skip_linger(self._time())
-                    self._sender.send_if_due()
-                    _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
-                batches = self._accumulator.skip_linger(self._time())
-                self._sender.send_if_due()
-                await wait_all(batches)
-                # With acks=0 there is no response, so also wait until the brokers have read the requests.
-                await self._sender.wait_until_read()
-        except TimeoutError:
-            raise DeliveryTimeout(
-                f"flush timed out with {self._accumulator.buffered} bytes undelivered after {timeout_ms} ms"
-            ) from None
+        await self._writer.flush(to_ms(timeout_ms))
 
     @checked
     async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
@@ -653,93 +307,17 @@ class Producer(Generic[K, V]):
         Args:
             timeout_ms: The maximum wait in milliseconds. The default is the client's `close_timeout_ms`.
         """
-        if self._has_ended:
-            return
-        check_loop(self._loop)
-        if self._close_task is None:
-            self._refuse_sends()
-            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
-            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
-        await asyncio.wait([self._close_task])
-
-    def _refuse_sends(self) -> None:
-        self._closing = True
-        self._topics = {}
-        self._appender = self._send_appender = None
-        for _, future in self._space_waiters:
-            if not future.done():
-                future.set_exception(ClientClosed("the producer is closed"))
-        self._space_waiters.clear()
-
-    def _discard(self, error: FlyqError) -> None:
-        """Close at once, and fail the undelivered records with `error`."""
-        self._refuse_sends()
-        self._unrouted.stop(error)
-        self._sender.stop(error)
-
-    async def _close(self, limit: int) -> None:
-        try:
-            await self.flush(limit)
-        except DeliveryTimeout:
-            pass
-        finally:
-            self._stop()
-
-    def _stop(self) -> None:
-        self._unrouted.stop()
-        self._sender.stop(
-            ClientClosed("the producer closed before the acknowledgement; the records may or may not be in the log")
-        )
+        await self._writer.aclose(to_ms(timeout_ms))
 
     @property
     def is_closed(self) -> bool:
         """Whether the producer is closing or closed."""
-        return self._closing
-
-    @property
-    def _has_ended(self) -> bool:
-        """Whether closing has finished, so that every delivery has completed."""
-        return self._close_task is not None and self._close_task.done()
+        return self._writer.is_closed
 
     @property
     def buffered_bytes(self) -> int:
         """The size in bytes of the records that await delivery."""
-        return self._accumulator.buffered
-
-    # -- topics -------------------------------------------------------------------------------------------
-
-    async def _queues(self, topic: str) -> TopicQueues:
-        """Look up a topic. The caller resumes in call order relative to other sends to that topic."""
-        self._cluster.check_open()
-        found = await self._unrouted.queues(topic)
-        if isinstance(found, FlyqError):
-            raise found
-        if self._closing:
-            raise ClientClosed("the producer is closed")
-        return found
+        return self._writer.buffered_bytes
 
 
 _SEND_NOWAIT = Producer.send_nowait
-
-
-async def wait_all(batches: Iterable[Batch]) -> None:
-    """Wait until all these batches are done."""
-    for batch in batches:
-        if not batch.done:
-            await wait_for(batch)
-
-
-def as_message(record: Any) -> Message:
-    """Convert a record in any accepted form to a `Message`. Raises `InvalidRecord`."""
-    if isinstance(record, Message):
-        return record
-    if record is None or type(record) is bytes:
-        return Message(record)
-    if isinstance(record, tuple) and len(record) in (2, 3):
-        return Message(record[1], record[0], record[2] if len(record) == 3 else None)
-    if isinstance(record, InvalidRecord):  # stands for a record whose serializer failed
-        raise record
-    raise InvalidRecord(
-        "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "
-        f"{type(record).__name__}"
-    )

@@ -97,20 +97,20 @@ class TransactionalConsumer(Protocol):
 class TransactionOwner(Protocol):
     """The part of a transactional producer that its transactions use."""
 
-    _cluster: Cluster
-    _driver: TransactionDriver
-    _transaction: Transaction | None
+    cluster: Cluster
+    driver: TransactionDriver
+    latest_transaction: Transaction | None
     settings: ProducerSettings
 
-    async def _begin(self, transaction: Transaction) -> None: ...
-    async def _flush_transaction(self) -> None: ...
-    def _discard_records(self, error: FlyqError) -> None: ...
-    def _add_consumer(self, source: OffsetSource) -> bool: ...
-    def _release(self, *, aborted: bool) -> None: ...
+    async def begin(self, transaction: Transaction) -> None: ...
+    async def flush_transaction(self) -> None: ...
+    def discard_records(self, error: FlyqError) -> None: ...
+    def add_consumer(self, source: OffsetSource) -> bool: ...
+    def release(self, *, aborted: bool) -> None: ...
     @property
-    def _has_written(self) -> bool: ...
+    def has_written(self) -> bool: ...
     @property
-    def _written_count(self) -> int: ...
+    def written_count(self) -> int: ...
     @property
     def buffered_bytes(self) -> int: ...
 
@@ -124,7 +124,7 @@ class Transaction:
 
     def __init__(self, owner: TransactionOwner) -> None:
         self._owner = owner
-        self._driver = owner._driver
+        self._driver = owner.driver
         self._phase: Literal["new", "open", "flushing", "ended"] = "new"
         self._outcome: Outcome | None = None
         self._error: Exception | None = None
@@ -156,12 +156,12 @@ class Transaction:
             UsageError: The transaction is not open, or the consumer has no group, commits automatically, is in `run`
                 or another open transaction, or belongs to another cluster.
         """
-        self._owner._cluster.check_loop()
+        self._owner.cluster.check_loop()
         if self._phase != "open":
             raise misuse("add_offsets() must be called inside the transaction's `with` block")
         if not hasattr(consumer, "_offset_source"):
             raise wrong_type("consumer", "a flyq.Consumer", consumer)
-        source = consumer._offset_source(self._owner._cluster)
+        source = consumer._offset_source(self._owner.cluster)
         source.check(offsets)
         if source not in self._sources and len(self._sources) >= MAX_GROUPS_PER_TRANSACTION:
             raise UsageError(f"a transaction can commit the offsets of at most {MAX_GROUPS_PER_TRANSACTION} consumers")
@@ -173,7 +173,7 @@ class Transaction:
             del self._sources[source]
             self._fail(error)
             raise
-        if self._owner._add_consumer(source) and source.rewind():
+        if self._owner.add_consumer(source) and source.rewind():
             reason = "an earlier transaction aborted before its add_offsets(), so the consumer was rewound only now"
             self._fail(TransactionAborted(reason, {"retriable": True}))
 
@@ -189,7 +189,7 @@ class Transaction:
         Raises:
             UsageError: The block has not been entered, or the transaction has committed or is committing.
         """
-        self._owner._cluster.check_loop()
+        self._owner.cluster.check_loop()
         if self._phase == "new" or (self._phase == "ended" and self._outcome != "aborted"):
             raise misuse("abort() must be called inside the transaction's `with` block")
         self._abort_requested = True
@@ -203,7 +203,7 @@ class Transaction:
     async def __aenter__(self) -> Transaction:
         if self._phase != "new":
             raise UsageError("a transaction can be entered only once; call producer.transaction() again")
-        await self._owner._begin(self)
+        await self._owner.begin(self)
         self._phase = "open"
         enclosing_transactions.set((*self._of_other_producers(), self))
         return self
@@ -214,7 +214,7 @@ class Transaction:
     def _not_begun(self) -> None:
         """Rewind the consumers as an abort does, because the block will not handle the records they have returned."""
         if self._phase == "new":
-            self._owner._release(aborted=True)
+            self._owner.release(aborted=True)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -235,7 +235,7 @@ class Transaction:
 
     async def _check_not_split(self, error: BaseException | None) -> None:
         """Raise if this transaction has the output of records that the previous one has committed."""
-        if self._owner._has_written or self._owner.buffered_bytes or self._error is not None:
+        if self._owner.has_written or self._owner.buffered_bytes or self._error is not None:
             for source, chosen in self._sources.items():
                 if chosen is None and source.is_split():
                     self._abort(UsageError("the records of one poll were divided among transactions"))
@@ -259,7 +259,7 @@ class Transaction:
 
     def _discard_records(self) -> None:
         if self._phase != "ended":
-            self._owner._discard_records(self._abort_error())
+            self._owner.discard_records(self._abort_error())
 
     def _call_ended(self) -> None:
         self._calls -= 1
@@ -274,7 +274,7 @@ class Transaction:
             await self._flush()
             pending = [] if offsets is None else [offsets()]
             for source, chosen in self._sources.items():
-                pending.append(await source.prepare(chosen, sends=self._owner._written_count))
+                pending.append(await source.prepare(chosen, sends=self._owner.written_count))
                 self._suspended.append(source)
             if self._error is not None:
                 raise self._error
@@ -289,7 +289,7 @@ class Transaction:
                 raise
             raise self._abort_error() from self._error
         self._end(commit=True, offsets=pending)
-        await self._driver.wait(self._owner._cluster.settings.request_timeout_ms / 1000)
+        await self._driver.wait(self._owner.cluster.settings.request_timeout_ms / 1000)
         if self._outcome is None:
             raise self._driver.unconfirmed()
         if self._outcome != "committed":
@@ -305,7 +305,7 @@ class Transaction:
             self._calls_ended = asyncio.Event()
             await self._calls_ended.wait()
         if self._error is None:
-            await self._owner._flush_transaction()
+            await self._owner.flush_transaction()
         if self._error is not None:
             raise self._error
 
@@ -318,7 +318,7 @@ class Transaction:
 
     def _end(self, *, commit: bool, offsets: list[PendingOffsets]) -> None:
         self._phase = "ended"
-        if self._owner._has_written or any(pending.request() is not None for pending in offsets):
+        if self._owner.has_written or any(pending.request() is not None for pending in offsets):
             self._driver.end(commit=commit, offsets=offsets, on_outcome=self._decided)
             return
         for pending in offsets:
@@ -339,7 +339,7 @@ class Transaction:
                 source.give_up(fatal)
         else:
             self._resume_consumers()
-        self._owner._release(aborted=outcome == "aborted")
+        self._owner.release(aborted=outcome == "aborted")
         if self._on_outcome is not None:
             self._on_outcome()
 
@@ -348,7 +348,7 @@ class Transaction:
             self._suspended.pop().resume()
 
     async def _wait_for_abort(self) -> None:
-        await self._driver.wait(self._owner._cluster.settings.close_timeout_ms / 1000)
+        await self._driver.wait(self._owner.cluster.settings.close_timeout_ms / 1000)
 
     def _abort_error(self) -> FlyqError:
         """Return the error for an uncommitted transaction: the producer's fatal error, or else `TransactionAborted`."""
@@ -356,7 +356,7 @@ class Transaction:
         if state.fatal is not None:
             return type(state.fatal)(state.fatal.message, state.fatal.details)
         # The brokers' reason, such as a timeout, explains a failed send better than that send's own error.
-        cause = state.cause if self._phase == "ended" and self._owner._has_written and state.cause else self._error
+        cause = state.cause if self._phase == "ended" and self._owner.has_written and state.cause else self._error
         reason = cause.message if isinstance(cause, FlyqError) else repr(cause)
         details = cause.details if isinstance(cause, FlyqError) else {}
         kind = TransactionAbortedByUnknownTopic if isinstance(self._error, UnknownTopic) else TransactionAborted

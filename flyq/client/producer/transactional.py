@@ -1,167 +1,151 @@
-"""A producer with a transactional id. It is a separate class so that other producers need no extra check.
+"""Writes the records of a producer with a transactional id.
 
-An ordinary producer, the *writer*, sends the records. A commit flushes the writer, and an abort replaces it with a new
-one, so that a batch of one transaction is never sent in the next transaction.
+An ordinary `Writer` sends the records. A commit flushes that writer, and an abort replaces it with a new one, so that a
+batch of one transaction is never sent in the next transaction.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import sys
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
-from flyq.client.arguments import check_records, checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.attempt import Attempt, Send, SendHolder, current_attempt
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.misuse import ALREADY_OPEN, NO_TRANSACTION, misuse, stop_current_run
-from flyq.client.producer.producer import Producer, as_message
 from flyq.client.producer.queues import Span
 from flyq.client.producer.results import Part, SendResults
 from flyq.client.producer.sequences import Identity, TransactionSequencer
 from flyq.client.producer.transaction import OffsetSource, Transaction, enclosing_transactions
 from flyq.client.producer.transaction_driver import TransactionDriver
+from flyq.client.producer.writer import Writer, as_message
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import RecordSerializer
+from flyq.client.serialization import Prepare, Record, RecordSerializer
 from flyq.client.settings import ProducerSettings
-from flyq.model.errors import BufferFull, ClientClosed, FlyqError, RecordTooLarge, TransactionAborted, UsageError
-from flyq.records.message import HeadersLike
-
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+from flyq.model.errors import BufferFull, ClientClosed, FlyqError, TransactionAborted, UsageError
 
 _RECORDS_PER_STEP = 5_000
 """How many records of an exactly-once run are passed to the writer before yielding to the event loop."""
 
 
-def _marked_as_coroutine_function(function: F) -> F:
-    """Make `inspect.iscoroutinefunction` true, which retry decorators and `unittest.mock` rely on."""
-    if sys.version_info >= (3, 12):
-        return inspect.markcoroutinefunction(function)
-    # In Python 3.11, the flag does not affect a call: an instruction of the function creates the coroutine.
-    function.__code__ = function.__code__.replace(co_flags=function.__code__.co_flags | inspect.CO_COROUTINE)
-    return function
-
-
-class TransactionalProducer(Producer[Any, Any]):
+class TransactionalWriter:
     """Adds records to the open transaction, or buffers them in the handler's `Attempt` in an exactly-once run."""
 
     def __init__(self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         assert settings.transactional_id is not None
         self.settings = settings
-        self._cluster = cluster
+        self.cluster = cluster
         self._loop = asyncio.get_running_loop()
         self._serializer = serializer
-        self._driver = TransactionDriver(cluster, settings.transactional_id, settings.transaction_timeout_ms)
-        self._appender = None
+        self.driver = TransactionDriver(cluster, settings.transactional_id, settings.transaction_timeout_ms)
+        self.appender = None  # no fast path, because each record must be checked against the transaction
         self._closing = False
-        self._close_task = None
-        self._transaction: Transaction | None = None
-        self._failed_topic: str | None = None
+        self._close_task: asyncio.Task[None] | None = None
+        self.latest_transaction: Transaction | None = None
+        self.failed_topic: str | None = None
         """The topic of the record that failed the latest transaction, if known."""
         self._has_written_before_discard = False
         self._consumers: weakref.WeakSet[OffsetSource] = weakref.WeakSet()
         self._aborted_at = float("-inf")
-        self._stop_run: Callable[[float], Awaitable[None]] | None = None
+        self.stop_run: Callable[[float], Awaitable[None]] | None = None
         """Set while `consumer.run` owns this producer."""
-        self._on_stray_send: Callable[[FlyqError], None] | None = None
+        self.on_stray_send: Callable[[FlyqError], None] | None = None
         """Tells that run of a send that belongs to none of its handlers. Thread-safe."""
         self._new_writer()
-        self._holder = SendHolder(cluster, settings, self._accumulator.check_size)
+        self.holder = SendHolder(cluster, settings, self.accumulator.check_size)
 
     def _new_writer(self) -> None:
         self._sequencer = TransactionSequencer()
-        self._writer: Producer[Any, Any] = Producer(self._cluster, self.settings, sequencer=self._sequencer)
-        self._accumulator, self._sender = self._writer._accumulator, self._writer._sender
+        self._writer = Writer(self.cluster, self.settings, self._serializer, self._sequencer)
+        self.accumulator, self.sender = self._writer.accumulator, self._writer.sender
 
-    async def __aenter__(self) -> Producer[Any, Any]:
+    async def start(self) -> None:
+        """Fence earlier producers with this id. A failure closes the writer."""
         try:
             await self._ready()
         except BaseException:
             await self.aclose(0)
             raise
-        return self
 
     # -- transactions -------------------------------------------------------------------------------------
 
     def transaction(self) -> Transaction:
-        if self._stop_run is not None:
+        if self.stop_run is not None:
             raise misuse("consumer.run(exactly_once=producer) is active and begins this producer's transactions")
         return Transaction(self)
 
     async def _ready(self) -> Identity:
         if self._closing:
             raise ClientClosed("the producer is closed")
-        self._cluster.check_open()
-        return await self._driver.ready(self._cluster.settings.request_timeout_ms / 1000)
+        self.cluster.check_open()
+        return await self.driver.ready(self.cluster.settings.request_timeout_ms / 1000)
 
-    async def _begin(self, transaction: Transaction) -> None:
-        self._check_idle()
-        self._transaction = transaction
+    async def begin(self, transaction: Transaction) -> None:
+        self.check_idle()
+        self.latest_transaction = transaction
         try:
             identity = await self._ready()
             if self._closing:
                 raise ClientClosed("the producer is closed")
         except BaseException:
-            self._transaction = None
+            self.latest_transaction = None
             transaction._not_begun()
             raise
         self._sequencer.begin(identity)
         self._has_written_before_discard = False
-        self._sender.on_failure = self._on_send_failure
-        self._failed_topic = None
+        self.sender.on_failure = self._on_send_failure
+        self.failed_topic = None
 
     def _on_send_failure(self, error: Exception, topic: str) -> None:
-        assert self._transaction is not None
-        if self._transaction._error is None:
-            self._failed_topic = topic
-        self._transaction._fail(error)
+        assert self.latest_transaction is not None
+        if self.latest_transaction._error is None:
+            self.failed_topic = topic
+        self.latest_transaction._fail(error)
 
-    def _check_idle(self) -> None:
-        if self._transaction is not None and self._transaction._phase != "ended":
+    def check_idle(self) -> None:
+        if self.latest_transaction is not None and self.latest_transaction._phase != "ended":
             raise misuse(ALREADY_OPEN)
 
     @property
-    def _has_written(self) -> bool:
+    def has_written(self) -> bool:
         """Whether a batch of the latest transaction may have reached a broker."""
         return self._has_written_before_discard or self._sequencer.has_numbered
 
     @property
-    def _written_count(self) -> int:
+    def written_count(self) -> int:
         """The number of records in the open transaction, once it is flushed."""
         return self._sequencer.numbered_records
 
-    async def _flush_transaction(self) -> None:
+    async def flush_transaction(self) -> None:
         await self._writer.flush()
 
-    def _discard_records(self, error: FlyqError) -> None:
+    def discard_records(self, error: FlyqError) -> None:
         """Fail the undelivered records with `error`, and continue with a new writer."""
         writer = self._writer
-        self._has_written_before_discard = self._has_written
-        writer._sender.on_failure = None
+        self._has_written_before_discard = self.has_written
+        writer.sender.on_failure = None
         self._new_writer()
-        self._sender.load_check_interval = writer._sender.load_check_interval
-        writer._discard(error)
+        self.sender.load_check_interval = writer.sender.load_check_interval
+        writer.discard(error)
 
-    def _add_consumer(self, source: OffsetSource) -> bool:
+    def add_consumer(self, source: OffsetSource) -> bool:
         """Register a consumer to be rewound after every abort. Return whether it has already missed an abort."""
         missed = source not in self._consumers and source.started_at <= self._aborted_at
         self._consumers.add(source)
         return missed
 
-    def _release(self, *, aborted: bool) -> None:
+    def release(self, *, aborted: bool) -> None:
         # Rewind the consumers of earlier transactions too, because a block can fail before it calls `add_offsets`.
-        if aborted and self._stop_run is None:
+        if aborted and self.stop_run is None:
             self._aborted_at = self._loop.time()
             for source in list(self._consumers):
                 source.rewind()
 
     def _open_transaction(self) -> Transaction:
         """Return the transaction that a send joins."""
-        transaction = self._transaction
+        transaction = self.latest_transaction
         if self._closing:
             raise ClientClosed("the producer is closed")
         for enclosing in enclosing_transactions.get():
@@ -169,8 +153,8 @@ class TransactionalProducer(Producer[Any, Any]):
             is_over = enclosing is not transaction or enclosing._abort_requested
             if is_over and enclosing._owner is self and enclosing._outcome == "aborted":
                 raise TransactionAborted("the caller belongs to a transaction that was aborted, so it cannot send")
-        if transaction is None or transaction._phase != "open" or self._stop_run is not None:
-            error = self._refuse_send()
+        if transaction is None or transaction._phase != "open" or self.stop_run is not None:
+            error = self.refuse_send()
             if transaction in enclosing_transactions.get() and asyncio._get_running_loop() is self._loop:
                 assert transaction is not None
                 transaction._fail(error)  # a task of the block is too late, so the commit would lack its record
@@ -179,38 +163,25 @@ class TransactionalProducer(Producer[Any, Any]):
             raise transaction._abort_error()
         return transaction
 
-    def _refuse_send(self) -> UsageError:
+    def refuse_send(self) -> UsageError:
         """Return the error for a send outside a transaction, and stop a run that would commit without the record.
 
         The caller may never report the error. Any thread may call this.
         """
-        stop = stop_current_run.get() or self._on_stray_send
+        stop = stop_current_run.get() or self.on_stray_send
         if stop is not None:
             stop(misuse(f"the run was stopped because a record was not sent: {NO_TRANSACTION}"))
         return misuse(NO_TRANSACTION)
 
     # -- sending ------------------------------------------------------------------------------------------
 
-    def send_nowait(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> Delivery:
+    def send_nowait(self, record: Record) -> Delivery:
         attempt = current_attempt.get()
-        if attempt is not None and attempt.holder is self._holder:
-            return self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
+        if attempt is not None and attempt.holder is self.holder:
+            return self.holder.hold(attempt, record, self._serializer)
         transaction = self._open_transaction()
         try:
-            if self._serializer is not None:
-                key, value = self._serializer.key(key), self._serializer.value(value)
-            return self._writer.send_nowait(
-                topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp
-            )
+            return self._writer.send_nowait(record)
         except BufferFull:
             raise
         except Exception as error:
@@ -220,53 +191,32 @@ class TransactionalProducer(Producer[Any, Any]):
 
     # These three are not `async def`, so that they can notice a call whose coroutine is never awaited.
 
-    @_marked_as_coroutine_function
-    def send(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> Coroutine[Any, Any, Delivery]:
+    def send(self, record: Record) -> Coroutine[Any, Any, Delivery]:
         attempt = current_attempt.get()
-        if attempt is None or attempt.holder is not self._holder:
-            return self._send_one(self._expect(), False, topic, value, key, headers, partition, timestamp)
+        if attempt is None or attempt.holder is not self.holder:
+            return self._send_one(self._expect(), False, record)
         attempt.unstarted.append(None)
-        return self._hold_one(attempt, topic, value, key, headers, partition, timestamp)
+        return self._hold_one(attempt, record)
 
-    @_marked_as_coroutine_function
-    def send_and_wait(
-        self,
-        topic: str,
-        value: Any = None,
-        *,
-        key: Any = None,
-        headers: HeadersLike | None = None,
-        partition: int | None = None,
-        timestamp: int | datetime | None = None,
-    ) -> Coroutine[Any, Any, RecordMetadata]:
-        if (attempt := self._attempt()) is None:
-            return self._send_one(self._expect(), True, topic, value, key, headers, partition, timestamp)
+    def send_and_wait(self, record: Record) -> Coroutine[Any, Any, RecordMetadata]:
+        if (attempt := self.attempt()) is None:
+            return self._send_one(self._expect(), True, record)
 
         async def hold() -> RecordMetadata:
-            return (await self._hold_one(attempt, topic, value, key, headers, partition, timestamp)).result()
+            return (await self._hold_one(attempt, record)).result()
 
         attempt.unstarted.append(None)
         return hold()
 
-    @_marked_as_coroutine_function
     def send_many(
-        self, topic: str, records: Sequence[Any], *, partition: int | None = None
+        self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> Coroutine[Any, Any, SendResults]:
-        if (attempt := self._attempt()) is None:
-            return self._send_all_records(self._expect(), topic, records, partition)
+        if (attempt := self.attempt()) is None:
+            return self._send_all_records(self._expect(), topic, records, partition, prepare)
 
         async def hold() -> SendResults:
             attempt.unstarted.pop()
-            results = self._hold_many(attempt, topic, records, partition)
+            results = self.hold_many(attempt, topic, records, partition, prepare)
             await self._check_held(attempt)
             return results
 
@@ -275,30 +225,18 @@ class TransactionalProducer(Producer[Any, Any]):
 
     def _expect(self) -> list[None]:
         """Add a send to those that the caller's block must await. Return the list from which to remove it then."""
-        transaction = self._transaction
+        transaction = self.latest_transaction
         unstarted = transaction._unstarted if transaction and transaction in enclosing_transactions.get() else []
         unstarted.append(None)
         return unstarted
 
-    async def _send_one(
-        self,
-        unstarted: list[None],
-        wait: bool,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Any:
+    async def _send_one(self, unstarted: list[None], wait: bool, record: Record) -> Any:
         unstarted.pop()
         send = self._writer.send_and_wait if wait else self._writer.send
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
-            if self._serializer is not None:
-                key, value = self._serializer.key(key), self._serializer.value(value)
-            return await send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+            return await send(record)
         except BaseException as error:
             transaction._send_failed(error)
             raise
@@ -306,15 +244,13 @@ class TransactionalProducer(Producer[Any, Any]):
             transaction._call_ended()
 
     async def _send_all_records(
-        self, unstarted: list[None], topic: str, records: Sequence[Any], partition: int | None
+        self, unstarted: list[None], topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
     ) -> SendResults:
         unstarted.pop()
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
-            if self._serializer is not None:
-                records = self._serializer.serialize_many(records)
-            results = await self._writer.send_many(topic, records, partition=partition)
+            results = await self._writer.send_many(topic, records, partition, prepare)
             if (failure := results.first_error) is not None:
                 transaction._fail(failure)
         except BaseException as error:
@@ -324,14 +260,14 @@ class TransactionalProducer(Producer[Any, Any]):
             transaction._call_ended()
         return results
 
-    def _send_or_defer(
+    def send_or_defer(
         self, topic: str, value: Any, key: Any, encoded: bytes, size: int, partition: int | None, timestamp: int
     ) -> Delivery:
-        if self._transaction is not None and self._transaction._error is not None:
-            raise self._transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
+        if self.latest_transaction is not None and self.latest_transaction._error is not None:
+            raise self.latest_transaction._abort_error()  # `flyq.sync` queued the record before the transaction failed
         transaction = self._open_transaction()
         try:
-            return self._writer._send_or_defer(topic, value, key, encoded, size, partition, timestamp)
+            return self._writer.send_or_defer(topic, value, key, encoded, size, partition, timestamp)
         except BufferFull:
             raise
         except Exception as error:
@@ -340,34 +276,25 @@ class TransactionalProducer(Producer[Any, Any]):
 
     # -- exactly-once runs --------------------------------------------------------------------------------
 
-    def _attempt(self) -> Attempt | None:
+    def attempt(self) -> Attempt | None:
         """Return the caller's handler attempt, if it belongs to a run with this producer."""
         attempt = current_attempt.get()
-        return attempt if attempt is not None and attempt.holder is self._holder else None
+        return attempt if attempt is not None and attempt.holder is self.holder else None
 
-    async def _hold_one(
-        self,
-        attempt: Attempt,
-        topic: str,
-        value: Any,
-        key: Any,
-        headers: HeadersLike | None,
-        partition: int | None,
-        timestamp: int | datetime | None,
-    ) -> Delivery:
+    async def _hold_one(self, attempt: Attempt, record: Record) -> Delivery:
         attempt.unstarted.pop()
-        delivery = self._holder.hold(attempt, topic, value, key, headers, partition, timestamp, self._serializer)
+        delivery = self.holder.hold(attempt, record, self._serializer)
         if attempt.unchecked:
             await self._check_held(attempt)
         return delivery
 
-    def _hold_many(self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None) -> SendResults:
+    def hold_many(
+        self, attempt: Attempt, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
+    ) -> SendResults:
         try:
-            check_records(records)
-            records = list(records) if self._serializer is None else self._serializer.serialize_many(records)
             deliveries = [
-                self._holder.hold(attempt, topic, m.value, m.key, m.headers, partition, m.timestamp)
-                for m in map(as_message, records)
+                self.holder.hold(attempt, (topic, m.value, m.key, m.headers, partition, m.timestamp))
+                for m in map(as_message, prepare(records))
             ]
         except FlyqError as error:
             attempt.error = attempt.error or error
@@ -378,24 +305,24 @@ class TransactionalProducer(Producer[Any, Any]):
 
     async def _check_held(self, attempt: Attempt) -> None:
         try:
-            await self._holder.check(attempt)
+            await self.holder.check(attempt)
         except FlyqError as error:
             attempt.error = attempt.error or error
             raise
 
-    async def _write(self, sends: Sequence[Send]) -> None:
+    async def write(self, sends: Sequence[Send]) -> None:
         """Add the records that handlers have sent to the open transaction."""
         writer = self._writer
         for start in range(0, len(sends), _RECORDS_PER_STEP):
-            appender = writer._appender
+            appender = writer.appender
             for send in sends[start : start + _RECORDS_PER_STEP]:
                 if appender is None or appender.send(*send) is None:
                     try:
-                        await _write_one(writer, *send)
+                        await writer.send_held(send)
                     except Exception as error:
                         self._on_send_failure(error, send[0])
                         raise
-                    appender = writer._appender  # a failure may have closed the writer
+                    appender = writer.appender  # a failure may have closed the writer
             if start + _RECORDS_PER_STEP < len(sends):
                 await asyncio.sleep(0)
 
@@ -409,17 +336,16 @@ class TransactionalProducer(Producer[Any, Any]):
                 if self._closing:  # otherwise an abort has replaced the writer
                     raise
 
-    async def flush(self, timeout_ms: int | timedelta | None = None) -> None:
+    async def flush(self, timeout_ms: int | None = None) -> None:
         await self._writer.flush(timeout_ms)
 
-    @checked
-    async def aclose(self, timeout_ms: int | timedelta | None = None) -> None:
-        if self._has_ended:
+    async def aclose(self, timeout_ms: int | None = None) -> None:
+        if self.has_ended:
             return
-        self._cluster.check_loop()
+        self.cluster.check_loop()
         if self._close_task is None:
-            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else to_ms(timeout_ms)
-            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
+            limit = self.cluster.settings.close_timeout_ms if timeout_ms is None else timeout_ms
+            self._close_task = self.cluster.spawn(self._close(limit), "flyq-close-producer")
         await asyncio.wait([self._close_task])
 
     async def _close(self, limit: int) -> None:
@@ -427,16 +353,20 @@ class TransactionalProducer(Producer[Any, Any]):
         deadline = self._loop.time() + limit / 1000
         closed = ClientClosed("the producer is closed")
         try:
-            if self._stop_run is not None:
-                await self._stop_run(deadline)
+            if self.stop_run is not None:
+                await self.stop_run(deadline)
             self._closing = True
-            if self._transaction is not None:
-                self._transaction._abort(closed)
-            await self._driver.wait(max(0.0, deadline - self._loop.time()))
+            if self.latest_transaction is not None:
+                self.latest_transaction._abort(closed)
+            await self.driver.wait(max(0.0, deadline - self._loop.time()))
         finally:
             self._closing = True
-            self._driver.stop()
-            self._writer._discard(closed)
+            self.driver.stop()
+            self._writer.discard(closed)
+
+    @property
+    def has_ended(self) -> bool:
+        return self._close_task is not None and self._close_task.done()
 
     @property
     def is_closed(self) -> bool:
@@ -445,21 +375,3 @@ class TransactionalProducer(Producer[Any, Any]):
     @property
     def buffered_bytes(self) -> int:
         return self._writer.buffered_bytes
-
-
-async def _write_one(
-    writer: Producer[Any, Any],
-    topic: str,
-    value: bytes | None,
-    key: bytes | None,
-    headers: HeadersLike | None,
-    partition: int | None,
-    timestamp: int | None,
-) -> None:
-    if topic not in writer._topics:  # buffering every record until the lookup ends would be slower
-        await writer._queues(topic)
-        await asyncio.sleep(0)  # the topic enters `_topics` only after the lookup's callers have resumed
-    try:
-        writer.send_nowait(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
-    except (BufferFull, RecordTooLarge, UsageError):  # wait for space or for new metadata
-        await writer.send(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)

@@ -43,7 +43,9 @@ async def test_a_forbidden_output_topic_stops_the_run_without_a_dead_letter(secu
             options: dict[str, Any] = {"dead_letter_topic": "dead", "retry": Retry(attempts=1), "handle_sigterm": False}
             run = asyncio.create_task(consumer.run(route, exactly_once=producer, **options))
             await source.send_and_wait("in", b"out")
-            await until(lambda: producer._transaction and producer._transaction.state == "committed")
+            await until(
+                lambda: producer._writer.latest_transaction and producer._writer.latest_transaction.state == "committed"
+            )
             if permission == "revoked":
                 await operator.admin.alter_acls(remove=extra["revoked"])
             await source.send_many("in", [b"rare", b"out"])

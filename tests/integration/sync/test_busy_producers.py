@@ -15,7 +15,7 @@ import pytest
 import flyq
 from flyq import sync
 from flyq.client.producer import compressor
-from flyq.client.producer.producer import _YIELD_INTERVAL
+from flyq.client.producer.writer import _YIELD_INTERVAL
 from flyq.model import errors as e
 
 MOMENT, MOMENT_MS = datetime(2100, 1, 1, 0, 0, 0, 123999, UTC), 4102444800123
@@ -81,7 +81,8 @@ def test_threads(client: sync.Client, topic: str, settings: dict[str, Any]) -> N
 @pytest.mark.parametrize(
     ("name", "wrong"),
     [
-        ("headers", {"h": "v"}),
+        ("headers", {"h": 1}),
+        ("headers", {"h": "\ud800"}),
         ("headers", {1: b""}),
         ("headers", 5),
         ("timestamp", 1.5),

@@ -161,19 +161,16 @@ def in_child(work: object) -> str:
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
-def test_a_child_does_not_use_its_parents_client(client: sync.Client, topic: str, address: str) -> None:
+def test_a_child_does_not_use_its_parents_consumer(client: sync.Client, topic: str, address: str) -> None:
     with client.producer() as producer, client.consumer(topic, auto_offset_reset="earliest") as consumer:
         producer.send_many(topic, [b"0", b"1", b"2"])
         assert consumer.getone().offset == 0  # more is lent already
-        open_delivery = sync.Delivery(producer._inbox, 1, topic, b"", None, None, None, 0)
+        open_delivery = sync.Delivery(producer._writer._inbox, 1, topic, b"", None, None, None, 0)
 
         def work() -> str:
             refused = 0
             for call in (
-                client.start, client.producer, lambda: client.admin, lambda: producer.send(topic, b"v"),
-                lambda: producer.send_nowait(topic, b"v"), lambda: producer.send_and_wait(topic, b"v"),
-                lambda: producer.send_many(topic, [b"v"]), producer.flush, producer.room, consumer.getone,
-                consumer.getmany, lambda: next(iter(consumer)), lambda: next(consumer.batches()),
+                consumer.getone, consumer.getmany, lambda: next(iter(consumer)), lambda: next(consumer.batches()),
                 lambda: consumer.position(TopicPartition(topic, 0)), open_delivery.result,
             ):  # fmt: skip
                 try:
@@ -186,7 +183,7 @@ def test_a_child_does_not_use_its_parents_client(client: sync.Client, topic: str
             with sync.connect(address) as own, own.producer() as of_child:
                 return f"{refused} {of_child.send_and_wait(topic, b'child').offset}"
 
-        assert in_child(work) == "15 3"
+        assert in_child(work) == "6 3"
         assert producer.send_and_wait(topic, b"parent").offset == 4
         assert [consumer.getone().value for _ in range(4)] == [b"1", b"2", b"child", b"parent"]
 

@@ -50,7 +50,7 @@ def test_a_header_list_may_be_used_again(client: sync.Client, topic: str) -> Non
     """Also before FlyQ's thread has looked at the record."""
     headers, looks = [("n", b"1")], threading.Event()
     with client.producer() as producer:
-        producer._background.call_soon(lambda: looks.wait(30))
+        producer._writer.background.call_soon(lambda: looks.wait(30))
         producer.send(topic, b"v", headers=headers)
         headers[0] = ("n", b"2")
         looks.set()
@@ -274,7 +274,7 @@ def test_a_send_that_times_out_while_the_loop_is_blocked_is_not_sent(client: syn
     blocked, resume = threading.Event(), threading.Event()
     with client.producer(buffer_memory=4096) as producer:
         producer.send_and_wait(topic, b"first")
-        producer._background.call_soon(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
+        producer._writer.background.call_soon(lambda: (blocked.set(), resume.wait(LONG_SECONDS)))
         blocked.wait(LONG_SECONDS)
         try:
             producer.send(topic, b"x" * 3000, partition=99)  # fails in the loop, which makes room for the next record

@@ -124,7 +124,7 @@ def test_a_transaction_that_cannot_begin_rewinds_too(client: sync.Client, monkey
         with producer.transaction() as transaction:
             transaction.add_offsets(consumer)
         record = consumer.getone()
-        monkeypatch.setattr(producer._gate, "wait_for_sends", time_out)  # type: ignore[attr-defined]
+        monkeypatch.setattr(producer._writer._gate, "wait_for_sends", time_out)  # type: ignore[attr-defined]
         with pytest.raises(TimeoutError), producer.transaction():
             pass
         assert consumer.getone().offset == record.offset

@@ -329,7 +329,7 @@ def test_keys_and_given_partitions() -> None:
     "fields",
     [
         {"key": "text"},
-        {"headers": [("a", "text")]},
+        {"headers": [("a", 1)]},
         {"headers": [(b"a", b"b")]},
         {"headers": 5},
         {"headers": [("\ud800", b"")]},

@@ -14,8 +14,8 @@ from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.accumulator import Accumulator
 from flyq.client.producer.batch import Batch
 from flyq.client.producer.columns import python_encode_columns
-from flyq.client.producer.producer import as_message
 from flyq.client.producer.queues import TopicQueues
+from flyq.client.producer.writer import as_message
 from flyq.model.errors import FlyqError
 from flyq.records.builder import build_batch, check_timestamp
 from flyq.records.message import Message

@@ -1,0 +1,563 @@
+"""Writes a producer's records. They are batched by an `Accumulator` and sent to partition leaders by a `Sender`.
+
+Sending and response handling run in callbacks: there is no task per record, batch or request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from flyq.client.arguments import check_destination, wrong_type
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.event_loop import CooperativeYield, LoopOwner, check_loop
+from flyq.client.partitioner import KeyHash, StickyKeyHash
+from flyq.client.producer import bulk
+from flyq.client.producer.accumulator import Accumulator
+from flyq.client.producer.batch import EMPTY_SIZE, Batch, Delivery, wait_for
+from flyq.client.producer.columns import decode_headers, size_of
+from flyq.client.producer.queues import PartitionQueue, TopicQueues
+from flyq.client.producer.results import Part, RecordLocations, SendResults, batches_of
+from flyq.client.producer.sender import Sender
+from flyq.client.producer.sequences import Sequencer
+from flyq.client.producer.unrouted import Unrouted
+from flyq.client.records import RecordMetadata
+from flyq.client.serialization import Prepare, Record, RecordSerializer
+from flyq.client.settings import ProducerSettings
+from flyq.host import accelerator
+from flyq.host.clock import SystemClock
+from flyq.model.errors import (
+    BufferFull,
+    ClientClosed,
+    DeliveryTimeout,
+    FlyqError,
+    InvalidRecord,
+    RecordTooLarge,
+    UsageError,
+)
+from flyq.records.builder import check_timestamp
+from flyq.records.formats.compression import codec_number
+from flyq.records.message import Message
+
+if TYPE_CHECKING or accelerator.ENABLED:
+    from flyq.client.producer import _records
+
+_BULK_CHUNK = 10_000
+"""The number of records that `send_many` appends between checks for buffer space."""
+
+_YIELD_INTERVAL = 0.0005
+"""Seconds after which `send` yields to the event loop. The compiled fast path checks this only once a millisecond."""
+
+_MAX_EXPEDITED_BATCHES = 32
+"""With adaptive batching, `send_many` skips the linger time if its records are in at most this many batches.
+Otherwise all those batches linger, so that other calls can fill them."""
+
+_STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
+"""Errors that newer topic metadata may resolve: a raised size limit, or an added partition."""
+
+
+class Writer:
+    """The implementation of a `Producer` without transactions. `Producer` documents the methods that they share."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        settings: ProducerSettings,
+        serializer: RecordSerializer | None = None,
+        sequencer: Sequencer | None = None,
+    ) -> None:
+        self.settings = settings
+        self._cluster = cluster
+        self._wall_ms = SystemClock().wall_ms
+        self._serializer = serializer
+        self.replaced_send_nowait: Callable[[], Callable[..., Delivery] | None] = lambda: None
+        """Returns the mock or override of `Producer.send_nowait`, if there is one. It must see every record."""
+        self.accumulator = Accumulator(
+            batch_size=min(settings.batch_size, settings.max_request_bytes),
+            linger=None if settings.adaptive_batching else settings.linger_ms / 1000,
+            buffer_memory=settings.buffer_memory,
+            max_request_bytes=settings.max_record_bytes,
+            delivery_timeout=settings.delivery_timeout_ms / 1000,
+            backoff=cluster.backoff,
+            codec=codec_number(settings.compression),
+            sequencer=sequencer or (Sequencer() if settings.idempotent else None),
+        )
+        self.sender = Sender(cluster, self.accumulator, settings, self._grant_buffer_space)
+        self._loop = asyncio.get_running_loop()
+        self.owner = LoopOwner()
+        self._time = self._loop.time
+        self._topics = self.sender.topics.open
+        self._unrouted = Unrouted(
+            cluster, self.accumulator, self.sender, settings.delivery_timeout_ms / 1000, self._grant_buffer_space
+        )
+        self._space_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._closing = False
+        self._close_task: asyncio.Task[None] | None = None
+        self._yield = CooperativeYield()
+        self._yield_at = 0.0
+        self.appender: _records.Appender | None = None
+        # An `Appender` is the compiled fast path. It accepts records only while the wall clock equals its `now_ms`,
+        # so the Python path must renew `now_ms` every millisecond, and None disables the appender.
+        # `send` has its own appender, which is also disabled while other callers wait for buffer space.
+        self.send_appender: _records.Appender | None = None
+        if accelerator.ENABLED:
+            self.appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
+            self.send_appender = _records.Appender(self.accumulator, self._topics, self._open_batch)
+
+    # -- one record ---------------------------------------------------------------------------------------
+
+    def send_nowait(self, record: Record, serialized: bool = False) -> Delivery:
+        if self._serializer is not None and not serialized:
+            record = self._serializer.serialize(record)
+        topic, value, key, headers, partition, timestamp = record
+        # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
+        if not self.owner.verified and not self._closing:
+            self.owner.check()
+        if timestamp is not None and type(timestamp) is not int:
+            timestamp = check_timestamp(timestamp)
+        appender = self.appender
+        if appender is not None:
+            delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            if delivery is None:
+                appender.now_ms = self._wall_ms()
+                delivery = appender.send(topic, value, key, headers, partition, timestamp)
+            if delivery is not None:
+                return delivery
+        timestamp = self._wall_ms() if timestamp is None else check_timestamp(timestamp)
+        try:
+            queues = self._topics.get(topic)
+        except TypeError:
+            queues = None
+        if queues is None:
+            return self._buffer_unrouted(topic, Message(value, key, headers, timestamp), partition)
+        accumulator = self.accumulator
+        if key is None and partition is None and headers is None:
+            open_batch = accumulator.append_value(queues, value, timestamp)
+            if open_batch is not None:
+                return Delivery(open_batch, len(open_batch.values) - 1)
+        try:
+            batch = accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+        except _STALE_METADATA_ERRORS:
+            self.sender.topics.recheck(topic)
+            raise
+        if accumulator.wake_at < self.sender.next_send_at:
+            self.sender.schedule_send(accumulator.wake_at)
+        return Delivery(batch, len(batch.values) - 1)
+
+    def _open_batch(self, queue: PartitionQueue) -> Batch:
+        batch = self.accumulator.open_batch(queue, self._time())
+        if self.accumulator.wake_at < self.sender.next_send_at:
+            self.sender.schedule_send(self.accumulator.wake_at)
+        return batch
+
+    def _buffer_unrouted(self, topic: str, message: Message[Any, Any], partition: int | None) -> Delivery:
+        """Buffer a record until its topic's metadata has been looked up."""
+        if type(topic) is not str:
+            check_destination(topic, partition)
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        queues = self.sender.topics.cached(topic)
+        if queues is not None:  # validate against cached metadata now, as for a topic that is in active use
+            try:
+                self.accumulator.check(queues, message.key, message.value, message.headers)
+                if partition is not None:
+                    self.accumulator.queue(queues, partition)
+            except _STALE_METADATA_ERRORS:
+                self.sender.topics.recheck(topic)
+                raise
+        return self._unrouted.add(topic, message, partition)
+
+    def send_or_defer(
+        self,
+        topic: str,
+        value: Any,
+        key: Any,
+        encoded: bytes,
+        size: int,
+        partition: int | None,
+        timestamp: int,
+    ) -> Delivery:
+        """Enqueue a record for `flyq.sync`. If cached metadata rejects the record, retry it after a refresh.
+
+        `encoded` holds the record's encoded headers.
+        """
+        queues = self._topics.get(topic)
+        if queues is not None:
+            try:
+                batch = self.accumulator.append_encoded(
+                    queues, key, value, encoded, size, timestamp, partition, self._time()
+                )
+            except _STALE_METADATA_ERRORS:
+                pass
+            else:
+                self.sender.schedule_send(self.accumulator.wake_at)
+                return Delivery(batch, len(batch.values) - 1)
+        headers = decode_headers(encoded)
+        try:
+            return self.send_nowait((topic, value, key, headers, partition, timestamp), True)
+        except _STALE_METADATA_ERRORS:
+            return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
+
+    async def _refresh_metadata(self, topic: str) -> None:
+        """Wait for a refresh of the topic's metadata, so that a record is not rejected because of stale metadata."""
+        check_loop(self._loop)
+        if self.sender.topics.cached(topic) is not None:
+            self.sender.topics.recheck(topic)
+            await self.sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
+
+    async def send(self, record: Record) -> Delivery:
+        if self._serializer is not None:
+            record = self._serializer.serialize(record)
+        appender = self.send_appender
+        if appender is not None and self.owner.verified and (delivery := appender.send(*record)) is not None:
+            return delivery
+        # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
+        if self._yield.deferred:
+            await self._yield.deliver_cancellation()
+        delivery = await self._enqueue(record)
+        if self._yield_at <= self._time():
+            await self._yield_to_loop()
+        if self.send_appender is not None:
+            self.send_appender.now_ms = self._wall_ms() if self._can_append_directly() else None
+        return delivery
+
+    def _can_append_directly(self) -> bool:
+        """Whether `send` may use its appender for the rest of this millisecond."""
+        if not self.owner.verified or self._space_waiters or self._yield.deferred or self._yield_at <= self._time():
+            return False
+        return self.replaced_send_nowait() is None
+
+    async def _yield_to_loop(self) -> None:
+        """Yield once, so that a send loop does not starve the sender and other tasks."""
+        yield_at, verified = self._yield_at, self.owner.verified
+        await self._yield.yield_once()
+        if self._yield_at == yield_at:  # otherwise a concurrent `send` has already started the next interval
+            self._yield_at = self._time() + _YIELD_INTERVAL
+            if verified and asyncio.get_running_loop() is self._loop:
+                self.owner.verify()
+
+    async def send_and_wait(self, record: Record) -> RecordMetadata:
+        delivery = await self._enqueue(record if self._serializer is None else self._serializer.serialize(record))
+        self.accumulator.expedite(delivery._batch, self._time())
+        self.sender.send_if_due()
+        return await delivery
+
+    async def _enqueue(self, record: Record) -> Delivery:
+        """Enqueue a serialized record, waiting for buffer space or newer metadata if necessary."""
+        topic, value, key, headers, partition, timestamp = record
+        if self._space_waiters:
+            await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+        refreshed = False
+        while True:
+            try:
+                if (replaced := self.replaced_send_nowait()) is None:
+                    return self.send_nowait(record, True)
+                return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
+            except BufferFull:
+                await self.room(size_of(key, value, headers) + EMPTY_SIZE)
+            except _STALE_METADATA_ERRORS:
+                if refreshed:
+                    raise
+                refreshed = True
+                await self._refresh_metadata(topic)
+
+    async def send_held(self, record: Record) -> None:
+        """Enqueue one of the many serialized records of an exactly-once run. Unlike `send`, this rarely yields."""
+        if record[0] not in self._topics:  # buffering every record until the lookup ends would be slower
+            await self._queues(record[0])
+            await asyncio.sleep(0)  # the topic enters `_topics` only after the lookup's callers have resumed
+        await self._enqueue(record)
+
+    # -- many records -------------------------------------------------------------------------------------
+
+    async def send_many(
+        self, topic: str, records: Sequence[Any], partition: int | None, prepare: Prepare
+    ) -> SendResults:
+        records = prepare(records)
+        check_destination(topic, partition)
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        check_loop(self._loop)
+        queues = self._topics.get(topic) or await self._queues(topic)
+        queues.pending_calls += 1
+        try:
+            return await self._send_all(queues, records, partition)
+        finally:
+            queues.pending_calls -= 1
+
+    async def _send_all(self, queues: TopicQueues, records: Sequence[Any], partition: int | None) -> SendResults:
+        if partition is not None and not 0 <= partition < queues.count:
+            await self._refresh_metadata(queues.name)
+            self.accumulator.queue(queues, partition)
+        parts: list[Part] = []
+        for start in range(0, len(records), _BULK_CHUNK):
+            chunk = records if len(records) <= _BULK_CHUNK else records[start : start + _BULK_CHUNK]
+            await self._add_chunk(queues, chunk, range(start, start + len(chunk)), partition, parts)
+            if start + len(chunk) < len(records):
+                self.sender.send_if_due()  # send full batches while the remaining records are appended
+                await asyncio.sleep(0)
+        batches = batches_of(parts)
+        if self.accumulator.adaptive is None or len(batches) <= _MAX_EXPEDITED_BATCHES:
+            now = self._time()
+            for batch in batches:
+                batch.ready_at = min(batch.ready_at, now)
+            self.accumulator.wake_at = min(self.accumulator.wake_at, now)
+            self.sender.send_if_due()
+        await wait_all(batches)
+        return SendResults(len(records), parts)
+
+    async def _add_chunk(
+        self, queues: TopicQueues, chunk: Sequence[Any], positions: range, partition: int | None, parts: list[Part]
+    ) -> None:
+        """Append a chunk of records. `positions` are their indexes in the input of `send_many`.
+
+        The outcome is added to `parts`, as pairs of such indexes and either the records' batches or an error.
+        """
+        accumulator = self.accumulator
+        columns = bulk.as_columns(chunk)
+        if columns is None or not bulk.all_fit(columns, queues.record_limit):
+            await self._add_each(queues, chunk, positions, partition, parts)
+            return
+        room = bulk.buffer_space_needed(columns, queues)
+        if room > accumulator.buffer_memory // 2 and len(chunk) > 1:
+            half = len(chunk) // 2
+            await self._add_chunk(queues, chunk[:half], positions[:half], partition, parts)
+            await self._add_chunk(queues, chunk[half:], positions[half:], partition, parts)
+            return
+        if self._space_waiters or self._closing or not accumulator.has_room(room):
+            try:
+                await self.room(min(room, accumulator.buffer_memory))
+            except ClientClosed as error:
+                parts.append((positions, error))
+                return
+        # The topic may have been recreated with fewer partitions during the call. Each record then gets an error.
+        if partition is not None and partition >= queues.count:
+            await self._add_each(queues, chunk, positions, partition, parts)
+            return
+        if (
+            self.appender is not None
+            and columns.keys
+            and partition is None
+            and type(queues.partitioner) in (StickyKeyHash, KeyHash)
+        ):
+            # For keyed records, the compiled appender is faster than splitting the columns by partition.
+            locations = RecordLocations([], [])
+            self.appender.extend(queues, chunk, None, self._wall_ms(), *locations)
+            appended = len(locations.batches)
+            parts.append((positions[:appended], locations))
+            if appended < len(chunk):
+                await self._add_each(queues, chunk[appended:], positions[appended:], None, parts)
+            return
+        timestamp, now = self._wall_ms(), self._time()
+        groups = bulk.group_by_partition(queues, columns, partition)
+        if groups is None:
+            parts.append((positions, bulk.extend_sticky(accumulator, queues, columns, timestamp, now)))
+        else:
+            for number, indices in groups.items():
+                subset, subset_positions = columns, positions
+                if indices is not None:
+                    subset = bulk.pick(columns, indices)
+                    subset_positions = [positions.start + i for i in indices]  # type: ignore[assignment]
+                spans = bulk.extend(accumulator, queues.queues[number], subset, timestamp, now)
+                parts.append((subset_positions, spans))
+                if partition is not None:
+                    for span in spans:
+                        # `explicit` lists the batch's index ranges of records whose partition the caller chose.
+                        span.batch.explicit += (span.start, span.start + span.length)
+        if accumulator.wake_at < self.sender.next_send_at:
+            self.sender.schedule_send(accumulator.wake_at)
+
+    async def _add_each(
+        self,
+        queues: TopicQueues,
+        chunk: Sequence[Any],
+        positions: range,
+        partition: int | None,
+        parts: list[Part],
+    ) -> None:
+        """Append records of any form one by one. An invalid record gets a failed batch of its own."""
+        batches, indexes = locations = RecordLocations([], [])
+        parts.append((positions, locations))
+        chunk = tuple(chunk)  # the caller's list may change while this waits
+        while len(batches) < len(chunk):
+            if self.appender is not None and not self._space_waiters:
+                self.appender.extend(queues, chunk, partition, self._wall_ms(), batches, indexes)
+                if len(batches) == len(chunk):
+                    break
+            try:
+                batch = await self._add_one(queues, chunk[len(batches)], partition)
+            except FlyqError as error:
+                batch = Batch(queues.name, -1, 0.0, 0.0)
+                batch.finish(-1, error)
+            batches.append(batch)
+            indexes.append(len(batch.values) - 1)
+            if self.accumulator.wake_at < self.sender.next_send_at:
+                self.sender.schedule_send(self.accumulator.wake_at)
+
+    async def _add_one(self, queues: TopicQueues, record: Any, partition: int | None) -> Batch:
+        """Append a record, waiting for space, and return the batch in which it is now the last record."""
+        message = as_message(record)
+        key, value, headers = message.key, message.value, message.headers
+        timestamp = self._wall_ms() if message.timestamp is None else check_timestamp(message.timestamp)
+        if not self._space_waiters and not self._closing:
+            try:
+                return self.accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+            except (BufferFull, RecordTooLarge):
+                pass
+        try:
+            size = self.accumulator.check(queues, key, value, headers)
+        except RecordTooLarge:
+            await self._refresh_metadata(queues.name)
+            size = self.accumulator.check(queues, key, value, headers)
+        await self.room(size)
+        return self.accumulator.append(queues, key, value, headers, timestamp, partition, self._time())
+
+    # -- buffer space, flush, close -----------------------------------------------------------------------
+
+    async def room(self, size: int) -> None:
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        check_loop(self._loop)
+        try:
+            size = min(size, self.accumulator.buffer_memory)
+        except TypeError:
+            raise wrong_type("size", "int", size) from None
+        if not self._space_waiters and self.accumulator.has_room(size):
+            return
+        self.sender.send_if_due()
+        entry = (size, self._loop.create_future())
+        self._space_waiters.append(entry)
+        if self.send_appender is not None:
+            self.send_appender.now_ms = None  # later calls must not overtake this one
+        try:
+            await entry[1]
+        finally:
+            if entry in self._space_waiters:  # the wait was cancelled before space was granted
+                self._space_waiters.remove(entry)
+            elif not entry[1].cancelled() and entry[1].exception() is None:
+                # Release the reservation. The caller uses the space before any other task can run.
+                self.accumulator.buffered -= size
+            self._loop.call_soon(self._grant_buffer_space)
+        if self._closing:  # the producer was closed after the space was granted
+            raise ClientClosed("the producer is closed")
+
+    def _grant_buffer_space(self) -> None:
+        """Grant free buffer space to waiters in FIFO order. The space stays reserved until each waiter runs."""
+        while self._space_waiters and self.accumulator.has_room(self._space_waiters[0][0]):
+            size, future = self._space_waiters.popleft()
+            if not future.done():
+                self.accumulator.buffered += size
+                future.set_result(None)
+
+    async def flush(self, timeout_ms: int | None = None) -> None:
+        if not self.has_ended:
+            check_loop(self._loop)
+        try:
+            async with asyncio.timeout(None if timeout_ms is None else timeout_ms / 1000):
+                lookups = self._unrouted.lookups()
+                while lookups:  # a slow lookup must not hold back the records of other topics
+                    self.accumulator.skip_linger(self._time())
+                    self.sender.send_if_due()
+                    _, lookups = await asyncio.wait(lookups, return_when=asyncio.FIRST_COMPLETED)
+                batches = self.accumulator.skip_linger(self._time())
+                self.sender.send_if_due()
+                await wait_all(batches)
+                # With acks=0 there is no response, so also wait until the brokers have read the requests.
+                await self.sender.wait_until_read()
+        except TimeoutError:
+            raise DeliveryTimeout(
+                f"flush timed out with {self.accumulator.buffered} bytes undelivered after {timeout_ms} ms"
+            ) from None
+
+    async def aclose(self, timeout_ms: int | None = None) -> None:
+        if self.has_ended:
+            return
+        check_loop(self._loop)
+        if self._close_task is None:
+            self._refuse_sends()
+            limit = self._cluster.settings.close_timeout_ms if timeout_ms is None else timeout_ms
+            self._close_task = self._cluster.spawn(self._close(limit), "flyq-close-producer")
+        await asyncio.wait([self._close_task])
+
+    def _refuse_sends(self) -> None:
+        self._closing = True
+        self._topics = {}
+        for appender in filter(None, (self.appender, self.send_appender)):
+            appender.now_ms = None  # the `Producer` also refers to the appenders
+        self.appender = self.send_appender = None
+        for _, future in self._space_waiters:
+            if not future.done():
+                future.set_exception(ClientClosed("the producer is closed"))
+        self._space_waiters.clear()
+
+    def discard(self, error: FlyqError) -> None:
+        """Close at once, and fail the undelivered records with `error`."""
+        self._refuse_sends()
+        self._unrouted.stop(error)
+        self.sender.stop(error)
+
+    async def _close(self, limit: int) -> None:
+        try:
+            await self.flush(limit)
+        except DeliveryTimeout:
+            pass
+        finally:
+            self._stop()
+
+    def _stop(self) -> None:
+        self._unrouted.stop()
+        self.sender.stop(
+            ClientClosed("the producer closed before the acknowledgement; the records may or may not be in the log")
+        )
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the producer is closing or closed."""
+        return self._closing
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether closing has finished, so that every delivery has completed."""
+        return self._close_task is not None and self._close_task.done()
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The size in bytes of the records that await delivery."""
+        return self.accumulator.buffered
+
+    # -- topics -------------------------------------------------------------------------------------------
+
+    async def _queues(self, topic: str) -> TopicQueues:
+        """Look up a topic. The caller resumes in call order relative to other sends to that topic."""
+        self._cluster.check_open()
+        found = await self._unrouted.queues(topic)
+        if isinstance(found, FlyqError):
+            raise found
+        if self._closing:
+            raise ClientClosed("the producer is closed")
+        return found
+
+
+async def wait_all(batches: Iterable[Batch]) -> None:
+    """Wait until all these batches are done."""
+    for batch in batches:
+        if not batch.done:
+            await wait_for(batch)
+
+
+def as_message(record: Any) -> Message:
+    """Convert a record in any accepted form to a `Message`. Raises `InvalidRecord`."""
+    if isinstance(record, Message):
+        return record
+    if record is None or type(record) is bytes:
+        return Message(record)
+    if isinstance(record, tuple) and len(record) in (2, 3):
+        return Message(record[1], record[0], record[2] if len(record) == 3 else None)
+    if isinstance(record, InvalidRecord):  # stands for a record whose serializer failed
+        raise record
+    raise InvalidRecord(
+        "a record must be bytes, a (key, value) or (key, value, headers) tuple or a Message, not "
+        f"{type(record).__name__}"
+    )
