@@ -182,13 +182,23 @@ def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts
 
 def _certificates(config: BrokerConfig, fs: FileSystem) -> tuple[CertificateInfo, ...]:
     """Describe the peer and CA certificates, for status reports."""
-    from flyq.security.tls.certificates import validity
+    own, trusted = read_tls_files(fs, [config.peer.certificate, config.peer.authority])
+    return describe_certificate("peer", own, trusted), describe_certificate("authority", trusted)
 
-    found = []
-    for use, path in (("peer", config.peer.certificate), ("authority", config.peer.authority)):
-        subject, end = validity(read_tls_files(fs, [path])[0])
-        found.append(CertificateInfo(use, subject, round(end.timestamp() * 1000)))
-    return tuple(found)
+
+def describe_certificate(use: str, certificate: bytes, trusted: bytes = b"") -> CertificateInfo:
+    """Describe a port's PEM certificate and the CAs that the port trusts. Raises `ConfigError`."""
+    from flyq.security.tls.certificates import host_names, issuer_of, subjects, validity
+
+    subject, end = validity(certificate)
+    return CertificateInfo(
+        use,
+        subject,
+        round(end.timestamp() * 1000),
+        issuer=issuer_of(certificate),
+        names=sorted(host_names(certificate)),
+        trusted=subjects(trusted),
+    )
 
 
 def _tls(config: BrokerConfig, identity: Identity, fs: FileSystem, clock: Clock) -> PeerTls:

@@ -8,7 +8,6 @@ later reload succeeds.
 from __future__ import annotations
 
 import asyncio
-import datetime
 import logging
 import threading
 from collections.abc import Callable, Collection
@@ -16,7 +15,7 @@ from collections.abc import Callable, Collection
 import msgspec
 
 from flyq.app.config import BrokerConfig
-from flyq.app.peers import PeerCertificateCheck, read_tls_files
+from flyq.app.peers import PeerCertificateCheck, describe_certificate, read_tls_files
 from flyq.gateway.origin import is_among
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
@@ -44,7 +43,7 @@ class ClientListenerTls:
         self._lock = threading.Lock()
         self._content = read_tls_files(fs, self._files)  # the bytes of each file, with the certificate first
         self._problem = ""
-        self.current, self._certificate = self._load(self._content[0])
+        self.current, self._certificate = self._load(self._content)
 
     def get_current(self) -> PortTls:
         """Return the TLS state for new connections."""
@@ -59,7 +58,7 @@ class ClientListenerTls:
                 if changed:
                     # If one certificate serves both clients and other brokers, the other brokers must accept it too.
                     self._peer_check.validate_if_also_peer_certificate(content[0])
-                    self.current, self._certificate = self._load(content[0])
+                    self.current, self._certificate = self._load(content)
                     _log.info("loaded the new listener certificate from %s", self._files.certificate)
             except ConfigError as error:
                 if error.message != self._problem:
@@ -74,20 +73,14 @@ class ClientListenerTls:
         self.reload()
         return msgspec.structs.replace(self._certificate, problem=self._problem)
 
-    def _load(self, certificate: bytes) -> tuple[PortTls, CertificateInfo]:
-        from flyq.security.tls.certificates import validity
-
+    def _load(self, content: tuple[bytes, ...]) -> tuple[PortTls, CertificateInfo]:
         try:
-            subject, end = validity(certificate)
+            info = describe_certificate(self._use, content[0], content[-1] if self._files.client_authority else b"")
         except ConfigError as error:
             raise ConfigError(f"{self._files.certificate}: {error.message}") from None
-        remaining = end - datetime.datetime.fromtimestamp(self._clock.wall_ms() / 1000, datetime.UTC)
-        if remaining < datetime.timedelta():
+        if info.expires_ms < self._clock.wall_ms():
             _log.error("%s has expired and clients will reject it; replace it", self._files.certificate)
-        return (
-            load_port_tls(self._files, certificate),
-            CertificateInfo(self._use, subject, round(end.timestamp() * 1000)),
-        )
+        return load_port_tls(self._files, content[0]), info
 
 
 def default_tls_files(config: BrokerConfig) -> PortFiles:

@@ -40,7 +40,7 @@ from flyq.client.settings import (
 )
 from flyq.host.allocator import reuse_freed_memory
 from flyq.host.clock import SystemClock
-from flyq.model.errors import ClientClosed, UsageError
+from flyq.model.errors import BrokerUnreachable, ClientClosed, ConfigError, UsageError
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
 from flyq.records.type_variables import K, V
@@ -65,6 +65,7 @@ class Client:
         self.events = Notifier(on_state)
         self._bootstrap = bootstrap
         self._ssl = ssl or None
+        self._authority_file = ssl if isinstance(ssl, str) else ""
         self._login = login or Login()
         self._connector = LoginBackoff(connector or self._open, SystemClock().monotonic)
         self._random = random
@@ -99,7 +100,7 @@ class Client:
             raise UsageError("a client can only be started once; create a new one")
         reuse_freed_memory()  # tunes malloc for large buffers
         if isinstance(self._ssl, str | bool):
-            self._ssl = await asyncio.to_thread(client_tls, self._ssl if isinstance(self._ssl, str) else "")
+            self._ssl = await asyncio.to_thread(client_tls, self._authority_file)
         self._cluster = Cluster(
             self._bootstrap, self.settings, self._connector, random=self._random, events=self.events
         )
@@ -397,6 +398,19 @@ class Client:
         return self._cluster
 
     async def _open(self, address: Address) -> Connection:
+        try:
+            return await self._open_once(address)
+        except BrokerUnreachable as error:
+            if not (self._authority_file and error.details.get("certificate_rejected")):
+                raise
+            # The cluster's CA may have been replaced since the file was read.
+            try:
+                self._ssl = await asyncio.to_thread(client_tls, self._authority_file)
+            except ConfigError:
+                raise error from None
+        return await self._open_once(address)
+
+    async def _open_once(self, address: Address) -> Connection:
         assert not isinstance(self._ssl, str | bool)
         return await open_connection(
             address,

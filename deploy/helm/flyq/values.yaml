@@ -39,6 +39,8 @@ tls:
   # A Secret with tls.crt, tls.key and, unless its CA is public, ca.crt. Clients then see this certificate instead of one
   # from the cluster's own CA. It must cover *.NAME-headless.NAMESPACE.svc.cluster.local and NAME.NAMESPACE.svc.cluster.local.
   existingSecret: ""
+  # With false, only the Secret NAME-cluster has the key of the cluster's own CA, and deleting that Secret loses the key.
+  caKeyOnVolumes: true
 
 # A second listener, with a Service for each broker, for clients outside Kubernetes.
 external:

@@ -12,9 +12,11 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable
 
+from msgspec.structs import replace
+
 from flyq.app.kubernetes import state
 from flyq.app.kubernetes.api import Api, Secret
-from flyq.app.kubernetes.pod import Pod
+from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.kubernetes.volume import disk_id, write_volume
 from flyq.app.new_cluster import FIRST_USER
@@ -39,9 +41,9 @@ async def find_or_found(api: Api, pod: Pod, ask_volume: AskVolume, now: datetime
         password = state.admin_password(release, (await _read(api, release.secret("admin"))).data)
         proposed = await asyncio.to_thread(state.new_cluster, release.voters, password, now)
         await api.create_secret(release.secret("cluster"), state.encode_cluster(proposed))
-    cluster = state.decode_cluster(release, (await _read(api, release.secret("cluster"))).data)
+    cluster = await read_cluster(api, release)
     state.check_voters(release, cluster)
-    await _publish_authority(api, pod, cluster)
+    await _publish_authority(api, release, cluster)
     return cluster
 
 
@@ -61,8 +63,27 @@ async def prepare_voter(api: Api, fs: FileSystem, pod: Pod, cluster: Cluster) ->
     return volume
 
 
-async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> None:
-    """Recreate deleted cluster and CA Secrets. Raises `ConfigError` if the cluster Secret names another cluster."""
+async def read_cluster(api: Api, release: Release) -> Cluster:
+    return state.decode_cluster(release, (await _read(api, release.secret("cluster"))).data)
+
+
+async def update_cluster(api: Api, release: Release, before: Cluster, after: Cluster) -> None:
+    """Replace `before` in the cluster Secret. Raises `NotReady` if another change came first."""
+    name = release.secret("cluster")
+    if after != before:
+        after, secret = replace(after, revision=before.revision + 1), await _read(api, name)
+        if state.decode_cluster(release, secret.data) == before:
+            await api.add_to_secret(name, secret.version, state.encode_cluster(after))
+        if await read_cluster(api, release) != after:
+            raise NotReady(f"Secret {name} was changed concurrently; try again")
+    await _publish_authority(api, release, after)
+
+
+async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> Cluster:
+    """Rewrite deleted or outdated cluster and CA Secrets, and return the current cluster.
+
+    Raises `ConfigError` if the cluster Secret names another cluster.
+    """
     name = pod.release.secret("cluster")
     secret = await api.read_secret(name)
     if secret is None:
@@ -71,17 +92,26 @@ async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> None:
             await api.create_secret(name, state.encode_cluster(volume.cluster, restored=True))
             _log.warning("Secret %s was missing, and was written again from this broker's volume", name)
         secret = await _read(api, name)
-    state.check_same_cluster(pod, volume, state.decode_cluster(pod.release, secret.data))
-    await _publish_authority(api, pod, volume.cluster)
+    found = state.decode_cluster(pod.release, secret.data)
+    state.check_same_cluster(pod, volume, found)
+    cluster = state.newest(volume.cluster, found)
+    if cluster.revision > found.revision:
+        await api.add_to_secret(name, secret.version, state.encode_cluster(cluster))
+        _log.warning("Secret %s was outdated, and was written again from this broker's volume", name)
+    await _publish_authority(api, pod.release, cluster)
+    return cluster
 
 
-async def _publish_authority(api: Api, pod: Pod, cluster: Cluster) -> None:
+async def _publish_authority(api: Api, release: Release, cluster: Cluster) -> None:
     """Keep the CA certificate in a Secret of its own, which clients can mount without getting a key or password."""
-    name, data = pod.release.secret("authority"), {"ca.crt": cluster.authority.certificate}
+    name, data = release.secret("authority"), {"ca.crt": cluster.authority.certificate}
     secret = await api.read_secret(name)
     if secret is None:
         await api.create_secret(name, data)
-    elif secret.data.get("ca.crt") != data["ca.crt"]:
+    # The second read keeps a pod that has just missed a change from publishing the earlier certificates.
+    elif (
+        secret.data.get("ca.crt") != data["ca.crt"] and (await read_cluster(api, release)).revision <= cluster.revision
+    ):
         await api.add_to_secret(name, secret.version, data)
 
 

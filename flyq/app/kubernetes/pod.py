@@ -49,6 +49,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
         tls_directory: The mounted Secret with the certificate for clients; empty to use the cluster's own CA.
         dns_cache_seconds: How long a replaced pod's name may still resolve to its old address.
         rack_label: The node label that gives a broker's rack; empty to use the pod's own zone label.
+        ca_key_on_volumes: Whether volumes keep the CA's key, so that a deleted Secret can be recreated with it.
         config: Broker settings by section, as in `flyq.toml`.
         bind: The address to listen on; empty for all addresses.
     """
@@ -71,6 +72,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
     account_directory: str = "/var/run/secrets/kubernetes.io/serviceaccount"
     dns_cache_seconds: int = 0
     rack_label: str = ""
+    ca_key_on_volumes: bool = True
 
     def secret(self, kind: Literal["cluster", "admin", "authority", "metrics"]) -> str:
         return f"{self.name}-{kind}"

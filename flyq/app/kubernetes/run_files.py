@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 from collections.abc import Mapping
 
 import msgspec
@@ -14,8 +13,6 @@ from flyq.app.new_broker import ConfigFile, write_files
 from flyq.app.new_cluster import FIRST_USER, encode_toml
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import ConfigError
-from flyq.security.tls.certificates import issue_node
-from flyq.security.tls.identity import Identity
 from flyq.storage.datadir.directory import translate_os_errors
 
 RESERVED = (
@@ -78,25 +75,27 @@ def _key_pair(section: str, directory: str) -> dict[str, str]:
 
 
 def write_broker_files(
-    fs: FileSystem, pod: Pod, volume: Volume, env: Mapping[str, str], now: datetime.datetime, rack: str = ""
+    fs: FileSystem, pod: Pod, volume: Volume, env: Mapping[str, str], rack: str = ""
 ) -> BrokerConfig:
-    """Issue a certificate for the pod's current names, write its files and load them. Raises `FlyqError`."""
-    release, cluster, directory = pod.release, volume.cluster, pod.release.run_directory
-    hosts = [release.host_of(pod.ordinal), *release.names, "localhost", "127.0.0.1", "::1"]
-    if release.external is not None:
-        hosts.append(with_ordinal(release.external.host, pod.ordinal))
-    pair = issue_node(cluster.authority, Identity(cluster.cluster_id, volume.broker_id), now, dict.fromkeys(hosts))
+    """Write the broker's files and load them. Raises `FlyqError`."""
+    directory = pod.release.run_directory
     file = ConfigFile(f"{directory}/flyq.toml", broker_settings(pod, volume) | {"broker.rack": rack})
+    write_tls_files(fs, pod, volume)
+    with translate_os_errors(f"writing {directory}", directory):
+        write_files(fs, directory, {"first-user": volume.cluster.first_user.encode(), "flyq.toml": file.encode()})
+    return load_config(file.path, env, {})[0]
+
+
+def write_tls_files(fs: FileSystem, pod: Pod, volume: Volume) -> None:
+    """Write the files that a running broker reloads. Raises `FlyqError`."""
+    directory = pod.release.run_directory
     files = {
-        "authority.pem": cluster.authority.certificate,
-        "node.pem": pair.certificate,
-        "node.key": pair.key,
-        "first-user": cluster.first_user.encode(),
-        "flyq.toml": file.encode(),
+        "authority.pem": volume.cluster.authority.certificate,
+        "node.pem": volume.certificate.encode(),
+        "node.key": volume.key.encode(),
     }
     with translate_os_errors(f"writing {directory}", directory):
         write_files(fs, directory, files)
-    return load_config(file.path, env, {})[0]
 
 
 def write_client_files(fs: FileSystem, pod: Pod, cluster: Cluster, password: str) -> ClientSection:

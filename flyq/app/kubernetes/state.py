@@ -12,37 +12,76 @@ import secrets
 from collections.abc import Mapping
 
 import msgspec
+from msgspec.structs import replace
 
 from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.new_cluster import FIRST_USER
 from flyq.model.errors import ConfigError, CorruptState, NotReady
 from flyq.security.authn.verifier import new_credentials, write_verifier
-from flyq.security.tls.certificates import KeyPair, create_authority
+from flyq.security.tls.certificates import KeyPair, create_authority, is_key_of, split_bundle
+from flyq.security.tls.replacement import Authority
 
 CLUSTER_KEY = "cluster.json"
+AUTHORITY_KEY = "ca.key"
 MANUAL = "docs/operations/kubernetes.md"
 
 
 class Cluster(msgspec.Struct, frozen=True):
-    """The properties that are fixed at creation. `first_user` is the superuser's initial SCRAM verifier."""
+    """What the pods share.
+
+    Attributes:
+        voters: The number of founding voters.
+        authority_certificate: With `authority_key` and `authority_pending`, the fields of an `Authority`.
+        first_user: The superuser's initial SCRAM verifier.
+        revision: Counts the changes. The highest wins, so an outdated volume or Secret cannot bring back an old CA.
+    """
 
     cluster_id: str
     voters: int
     authority_certificate: str
     authority_key: str
     first_user: str
+    authority_pending: str = ""
+    revision: int = 0
 
     @property
     def authority(self) -> KeyPair:
-        return KeyPair(self.authority_certificate.encode(), self.authority_key.encode())
+        return self.ca.issuer
+
+    @property
+    def ca(self) -> Authority:
+        return Authority(*map(str.encode, (self.authority_certificate, self.authority_key, self.authority_pending)))
+
+    def with_ca(self, authority: Authority) -> Cluster:
+        trusted, key, pending = map(bytes.decode, authority)
+        return replace(self, authority_certificate=trusted, authority_key=key, authority_pending=pending)
+
+    def for_volume(self, release: Release) -> Cluster:
+        return self if release.ca_key_on_volumes else self.with_ca(self.ca.without_keys())
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """The broker that a volume belongs to. `replacement` means that the volume is not the voter's first."""
+    """The broker that a volume belongs to.
+
+    Attributes:
+        replacement: Whether this is a voter's volume, but not its first.
+        certificate: The broker's certificate, for `key` and `hosts`.
+    """
 
     cluster: Cluster
     broker_id: int
     replacement: bool = False
+    certificate: str = ""
+    key: str = ""
+    hosts: tuple[str, ...] = ()
+
+
+def newest(on_volume: Cluster, in_secret: Cluster) -> Cluster:
+    """Return the later of two versions of a cluster, with the CA's key if either has it."""
+    older, newer = (in_secret, on_volume) if on_volume.revision > in_secret.revision else (on_volume, in_secret)
+    if not newer.authority_key and split_bundle(older.ca.trusted)[:1] == split_bundle(newer.ca.trusted)[:1]:
+        return replace(newer, authority_key=older.authority_key)
+    return newer
 
 
 def new_cluster(voters: int, password: str, now: datetime.datetime) -> Cluster:
@@ -59,18 +98,24 @@ def disk_key(broker_id: int) -> str:
 def encode_cluster(cluster: Cluster, *, restored: bool = False) -> dict[str, bytes]:
     """Return the cluster Secret's data. A `restored` Secret assumes that every voter has had a disk."""
     disks = {disk_key(voter): b"unknown" for voter in range(1, cluster.voters + 1) if restored}
-    return {CLUSTER_KEY: msgspec.json.encode(cluster), **disks}
+    # The key is a separate entry, so that an operator can remove it. Release 0.3.0 wrote it in the JSON document.
+    document = msgspec.json.encode(replace(cluster, authority_key=""))
+    return {CLUSTER_KEY: document, AUTHORITY_KEY: cluster.authority_key.encode(), **disks}
 
 
 def decode_cluster(release: Release, data: Mapping[str, bytes]) -> Cluster:
     """Parse the cluster Secret's data. Raises `CorruptState`."""
     try:
-        return msgspec.json.decode(data.get(CLUSTER_KEY, b""), type=Cluster)
+        cluster = msgspec.json.decode(data.get(CLUSTER_KEY, b""), type=Cluster)
     except msgspec.DecodeError as error:
         raise CorruptState(
             f"Secret {release.secret('cluster')} has no valid {CLUSTER_KEY} ({error}); delete the Secret, and a broker "
             "that has its volume will write it again"
         ) from None
+    key = data.get(AUTHORITY_KEY, b"").decode(errors="replace")
+    if key and is_key_of(KeyPair(cluster.ca.trusted, key.encode())):
+        return replace(cluster, authority_key=key)
+    return cluster
 
 
 def admin_password(release: Release, data: Mapping[str, bytes] | None) -> str:
@@ -144,7 +189,7 @@ def voter_volume(pod: Pod, cluster: Cluster, disk_id: bytes, first_disk_id: byte
             f"the volume of {pod.name} is empty, but cluster {cluster.cluster_id} has run before and has no other "
             f"broker; attach the original volume, or {start_over(pod.release)}"
         )
-    return Volume(cluster, pod.broker_ids[0], replacement)
+    return Volume(cluster.for_volume(pod.release), pod.broker_ids[0], replacement)
 
 
 def start_over(release: Release) -> str:

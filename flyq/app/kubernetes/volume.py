@@ -74,6 +74,15 @@ def write_volume(fs: FileSystem, pod: Pod, volume: Volume) -> None:
         fs.sync_dir(root)
 
 
+def update_volume(fs: FileSystem, pod: Pod, volume: Volume) -> None:
+    path = f"{pod.data_dir}/{_VOLUME_FILE}"
+    with translate_os_errors(f"writing {path}", pod.data_dir):
+        fs.unlink(f"{path}.tmp")
+        write_private(f"{path}.tmp", msgspec.json.encode(volume))
+        fs.rename(f"{path}.tmp", path)
+        fs.sync_dir(pod.data_dir)
+
+
 def set_aside(fs: FileSystem, pod: Pod, volume: Volume) -> str:
     """Rename a removed broker's data directory, and return its new path."""
     target = f"{pod.release.volume}/removed-{volume.broker_id}"

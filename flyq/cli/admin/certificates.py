@@ -11,6 +11,7 @@ import click
 from flyq.app.config import load_config
 from flyq.app.config_values import host_names
 from flyq.app.peers import read_tls_files
+from flyq.cli.admin.replace_ca import replace_ca
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import dry_run_option, format_option
 from flyq.cli.common.output import Column, emit, note
@@ -45,9 +46,12 @@ name_option = click.option(
 def certificates() -> None:
     """Issue and renew TLS certificates.
 
-    These commands need the CA key that `flyq admin cluster init` wrote, and do not contact the cluster. Brokers load
-    replaced files within five seconds, without a restart.
+    These commands use the CA files that `flyq admin cluster init` wrote. Only replace-ca contacts the cluster. Brokers
+    load replaced files within five seconds, without a restart.
     """
+
+
+certificates.add_command(replace_ca)
 
 
 @certificates.command("issue-client", epilog=EXIT_CODES)

@@ -12,11 +12,12 @@ from flyq.app.broker import Broker
 from flyq.app.config import ClientSection
 from flyq.app.kubernetes import founding, probes, racks, rollout, run_files, state
 from flyq.app.kubernetes.api import Api
+from flyq.app.kubernetes.certificate import with_certificate
 from flyq.app.kubernetes.claim import ClaimCheck
 from flyq.app.kubernetes.pod import Pod
 from flyq.app.kubernetes.restored import ReplicaReport, VoterReport
 from flyq.app.kubernetes.state import Cluster, Volume
-from flyq.app.kubernetes.volume import read_volume, set_aside, write_volume
+from flyq.app.kubernetes.volume import read_volume, set_aside, update_volume, write_volume
 from flyq.broker.monitoring import health
 from flyq.cli.common.runtime import Target, utc_now
 from flyq.cli.kubernetes import membership, recovery
@@ -28,11 +29,13 @@ from flyq.model.errors import (
     AuthenticationFailed,
     BrokerUnreachable,
     ConfigError,
+    CorruptState,
     FlyqError,
     NotAuthorized,
     NotAvailable,
     NotReady,
     OutcomeUnknown,
+    StorageFull,
 )
 from flyq.raft.machine_types import RaftBroken
 from flyq.replica.core.follower import LogsDisagree
@@ -41,7 +44,7 @@ _log = logging.getLogger("flyq.broker")
 
 _POLL_SECONDS = 1.0
 _SCALE_SECONDS = 3.0
-_SECRETS_SECONDS = 30.0
+_SECRETS_SECONDS = 5.0
 _REPEAT_SECONDS = 30.0
 """How often an unchanged reason for waiting is logged."""
 _SHUTDOWN_SECONDS = 30
@@ -58,10 +61,11 @@ class BrokerPod:
     def __init__(self, pod: Pod, api: Api, fs: FileSystem, env: Mapping[str, str]) -> None:
         self._pod, self._release, self._api, self._fs, self._env = pod, pod.release, api, fs, env
         run_files.user_settings(pod)
-        self._volume = read_volume(fs, pod)
+        self._volume = self._saved_volume = read_volume(fs, pod)
         self._claim = ClaimCheck(api, fs, pod, partial(probes.ask_voter, pod.release))
         self._broker: Broker | None = None
         self._client: ClientSection | None = None
+        self._client_inputs = "", 0
         self._waiting = "the volume is being prepared"
         self._rack = ""
         self._clock = SystemClock()
@@ -75,11 +79,11 @@ class BrokerPod:
             volume = await self._prepare_until_signal()
             if volume is None:
                 return
-            config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, utc_now(), self._rack)
+            config = run_files.write_broker_files(self._fs, self._pod, volume, self._env, self._rack)
             broker = self._broker = create_broker(config)
             tasks = [
                 asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
-                asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, volume))),
+                asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, broker))),
                 asyncio.create_task(self._repeat("volume", _SCALE_SECONDS, partial(self._finish_claim_check, broker))),
             ]
             stay = self._release.grace_seconds - _SHUTDOWN_SECONDS - config.broker.shutdown_timeout_ms / 1000
@@ -117,6 +121,7 @@ class BrokerPod:
                 if self._volume is not None and not self._pod.is_voter:
                     await self._check_observer(self._volume)
                 self._volume = self._volume or await self._prepare_empty_volume()
+                await self._adopt(self._volume, await self._current_cluster(self._volume))
                 await self._claim.run()
                 self._rack = await racks.find_rack(self._api, self._fs, self._pod)
                 return self._volume
@@ -135,9 +140,17 @@ class BrokerPod:
         await self._load_password(cluster)
         broker_id = await self._admit(pod.broker_ids)
         assert broker_id is not None
-        volume = Volume(cluster, broker_id)
+        volume = Volume(cluster.for_volume(pod.release), broker_id)
         await asyncio.to_thread(write_volume, self._fs, pod, volume)
         return volume
+
+    async def _current_cluster(self, volume: Volume) -> Cluster:
+        """Return the cluster as the Secret describes it, or else as the volume does."""
+        try:
+            found = await founding.read_cluster(self._api, self._release)
+        except (NotAvailable, NotReady, CorruptState):
+            return volume.cluster
+        return state.newest(volume.cluster, found) if found.cluster_id == volume.cluster.cluster_id else volume.cluster
 
     async def _check_observer(self, volume: Volume) -> None:
         """Set the data directory aside if a scale-down has removed its broker, which therefore cannot rejoin."""
@@ -150,7 +163,7 @@ class BrokerPod:
             raise NotReady(f"Secret {self._release.secret('cluster')} does not exist; waiting for the voters")
         state.check_same_cluster(self._pod, volume, state.decode_cluster(self._release, secret.data))
         try:
-            await self._load_password(volume.cluster)
+            await self._load_password(await self._current_cluster(volume))
             if await self._admit([volume.broker_id]) is not None:
                 return
         except (ConfigError, NotAuthorized, BrokerUnreachable) as error:
@@ -212,9 +225,12 @@ class BrokerPod:
 
     # -- while the broker runs ----------------------------------------------------------------------------
 
-    async def _check_secrets(self, volume: Volume) -> None:
-        await founding.restore_secrets(self._api, self._pod, volume)
-        await self._load_password(volume.cluster)
+    async def _check_secrets(self, broker: Broker) -> None:
+        assert self._volume is not None
+        cluster = await founding.restore_secrets(self._api, self._pod, self._volume)
+        if broker.is_open:  # a broker that is starting could read a certificate and a key that do not match
+            await self._adopt(self._volume, cluster)
+        await self._load_password(self._volume.cluster)
 
     async def _finish_claim_check(self, broker: Broker) -> None:
         await self._claim.record()
@@ -259,11 +275,25 @@ class BrokerPod:
 
     # -- shared -------------------------------------------------------------------------------------------
 
+    async def _adopt(self, volume: Volume, cluster: Cluster) -> None:
+        """Update the TLS files and the volume from `cluster`."""
+        updated = with_certificate(self._pod, volume, cluster, utc_now())
+        if updated != volume:
+            await asyncio.to_thread(run_files.write_tls_files, self._fs, self._pod, updated)
+        self._volume = updated
+        if updated != self._saved_volume:
+            try:
+                await asyncio.to_thread(update_volume, self._fs, self._pod, updated)
+                self._saved_volume = updated
+            except StorageFull as error:
+                self._report("save", logging.WARNING, error.message)
+
     async def _load_password(self, cluster: Cluster) -> None:
         secret = await self._api.read_secret(self._release.secret("admin"))
         password = state.admin_password(self._release, None if secret is None else secret.data)
-        if self._client is None or self._client.password != password:
+        if self._client_inputs != (password, cluster.revision):
             self._client = await asyncio.to_thread(run_files.write_client_files, self._fs, self._pod, cluster, password)
+            self._client_inputs = password, cluster.revision
 
     @contextlib.asynccontextmanager
     async def _admin(self) -> AsyncIterator[Admin]:

@@ -8,19 +8,25 @@ import os
 import click
 
 from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.lazy import LazyGroup
 from flyq.cli.common.output import note
 from flyq.cli.common.runtime import Target, make_target, run_async
 from flyq.model.errors import BrokerUnreachable, FlyqError, RequestTimedOut
 
 _RETRY_SECONDS = 2.0
+_SUBCOMMANDS = {
+    "serve": (f"{__name__}:serve", "Run the broker of a StatefulSet pod."),
+    "job": (f"{__name__}:job", "Wait for the cluster, then pass the arguments to flyq admin."),
+    "replace-ca": ("flyq.cli.kubernetes.replace_ca:replace_ca", "Replace the cluster's CA, from any broker's pod."),
+}
 
 
-@click.group(epilog=EXIT_CODES)
+@click.group(cls=LazyGroup, lazy_commands=_SUBCOMMANDS, epilog=EXIT_CODES)
 def kubernetes() -> None:
     """Run the containers of the Helm chart."""
 
 
-@kubernetes.command(epilog=EXIT_CODES)
+@click.command(epilog=EXIT_CODES)
 def serve() -> None:
     """Run the broker of a StatefulSet pod.
 
@@ -41,7 +47,7 @@ def serve() -> None:
     run_async(broker_pod.run())
 
 
-@kubernetes.command(epilog=EXIT_CODES, context_settings={"allow_interspersed_args": False})
+@click.command(epilog=EXIT_CODES, context_settings={"allow_interspersed_args": False})
 @click.option("--tls-dir", required=True, metavar="DIR", help="Trust DIR/ca.crt if it exists, else the system's CAs.")
 @click.option(
     "--brokers", type=click.IntRange(1), default=1, metavar="N", help="Wait for N live brokers.  [default: 1]"

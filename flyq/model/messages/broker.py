@@ -27,16 +27,19 @@ class LatencyInfo(Message):
 class CertificateInfo(Message):
     """A certificate that the broker uses.
 
-    `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients). For `peer` and
-    `authority`, this is the certificate that was loaded at startup. For `client`, it is the one that is presented now.
+    `use` is `peer` (presented to other brokers), `authority` (a CA) or `client` (presented to clients).
     If the certificate files that are now on disk cannot be used, `problem` says why. An additional listener with
-    its own TLS files has the use `client-NAME`.
+    its own TLS files has the use `client-NAME`. `names` are the certificate's hosts, and `trusted` the subjects of
+    the CAs whose certificates the broker accepts on that port.
     """
 
     use: str
     subject: str
     expires_ms: int
     problem: str = ""
+    issuer: str = ""
+    names: list[str] = field(default_factory=list)
+    trusted: list[str] = field(default_factory=list)
 
 
 class ReasonInfo(Message):

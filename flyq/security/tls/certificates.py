@@ -5,6 +5,7 @@ Import this module only when needed: `cryptography` takes 8 MiB of memory, which
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import ipaddress
 import re
@@ -43,11 +44,15 @@ class KeyPair(NamedTuple):
     key: bytes
 
 
-def create_authority(cluster_id: str, now: datetime.datetime) -> KeyPair:
-    """Create a cluster's CA. `now` is in UTC. Raises `ConfigError` for a cluster id that is not valid in a URI."""
+def create_authority(cluster_id: str, now: datetime.datetime, unit: str = "") -> KeyPair:
+    """Create a cluster's CA. `now` is in UTC, and `unit` distinguishes its subject from those of earlier CAs.
+
+    Raises `ConfigError` for a cluster id that is not valid in a URI.
+    """
     _check_cluster_id(cluster_id)
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME])])
+    units = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit)] if unit else []
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"FlyQ {cluster_id}"[:_MAX_COMMON_NAME]), *units])
     builder = _builder(name, name, key.public_key(), now, AUTHORITY_DAYS)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_usage(signs_certificates=True), critical=True)
@@ -152,6 +157,15 @@ def _authority_key_id(issuer: x509.Certificate, signer: ec.EllipticCurvePrivateK
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(key_id)
 
 
+def is_key_of(authority: KeyPair) -> bool:
+    """Return whether a CA's key can issue certificates under its certificate."""
+    try:
+        _load_authority(authority)
+    except ConfigError:
+        return False
+    return True
+
+
 def is_trusted(authority: KeyPair, trusted: bytes) -> bool:
     """Return whether a PEM certificate in `trusted` has the public key of `authority`.
 
@@ -198,6 +212,28 @@ def validity(certificate: bytes) -> tuple[str, datetime.datetime]:
     except ValueError as error:
         raise ConfigError(f"the certificate cannot be read: {error}") from error
     return found.subject.rfc4514_string()[:200], found.not_valid_after_utc
+
+
+def issuer_of(certificate: bytes) -> str:
+    """Return the subject of a PEM certificate's issuer. Raises `ConfigError`."""
+    try:
+        return x509.load_pem_x509_certificate(certificate).issuer.rfc4514_string()[:200]
+    except ValueError as error:
+        raise ConfigError(f"the certificate cannot be read: {error}") from error
+
+
+def split_bundle(content: bytes) -> list[bytes]:
+    """Return each certificate of a PEM file."""
+    return [block + b"\n" for block in _PEM.findall(content)]
+
+
+def subjects(content: bytes) -> list[str]:
+    """Return the subjects of a PEM file's certificates, omitting those that only OpenSSL may be able to parse."""
+    found = []
+    for block in split_bundle(content):
+        with contextlib.suppress(ConfigError, x509.InvalidVersion):
+            found.append(validity(block)[0])
+    return found
 
 
 def host_names(certificate: bytes) -> frozenset[str]:

@@ -46,6 +46,7 @@ class Pods:
         self.root, self.api, self.env, self.ports = root, api, env, Ports(*ports)
         self.settings: dict[str, Any] = {"voters": 3}
         self.processes: dict[int, asyncio.subprocess.Process] = {}
+        self.variables: dict[int, dict[str, str]] = {}
 
     async def start(self, *ordinals: int, revision: str = "r1") -> None:
         for ordinal in ordinals:
@@ -61,6 +62,7 @@ class Pods:
             }  # fmt: skip
             variables = {"FLYQ_KUBERNETES": json.dumps(settings | self.settings), "POD_NAME": f"q-{ordinal}"}
             variables["POD_UID"] = f"{revision}-{await self.api.read_claim_uid(f'data-q-{ordinal}')}"
+            self.variables[ordinal] = self.env | variables | {"FLYQ_CONFIG": str(directory / "run/client.toml")}
             with (directory / "log").open("wb") as log:
                 self.processes[ordinal] = await asyncio.create_subprocess_exec(
                     sys.executable, "-m", "flyq", "kubernetes", "serve", stderr=log,
@@ -156,7 +158,14 @@ class Pods:
             FLYQ_CLIENT__USER="admin",
             FLYQ_CLIENT__PASSWORD=self.api.secrets["q-admin"].data["password"].decode(),
         )
-        command = [sys.executable, "-m", "flyq", "kubernetes", "job", f"--tls-dir={self.root}", *arguments]
+        return await self._run(env, "job", f"--tls-dir={self.root}", *arguments)
+
+    async def execute(self, ordinal: int, *arguments: str) -> tuple[int | None, str]:
+        """Run a `flyq kubernetes` command as `kubectl exec` would."""
+        return await self._run(environment(**self.variables[ordinal]), *arguments)
+
+    async def _run(self, env: dict[str, str], *arguments: str) -> tuple[int | None, str]:
+        command = [sys.executable, "-m", "flyq", "kubernetes", *arguments]
         process = await asyncio.create_subprocess_exec(*command, env=env, stdout=PIPE, stderr=STDOUT)
         output, _ = await process.communicate()
         return process.returncode, output.decode()
@@ -446,3 +455,26 @@ async def test_an_observer_recovers_a_lost_volume_and_is_the_first_to_get_anothe
     await pods.start(3, revision="r2")
     await pods.ready(3)
     assert "without checking whether this broker was removed" in pods.log(3)
+
+
+async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catches_up(pods: Pods) -> None:
+    pods.settings["caKeyOnVolumes"] = False
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    founded, old = pods.api.secrets["q-cluster"].data, pods.api.secrets["q-authority"].data["ca.crt"]
+    pods.api.put("q-cluster", {**founded, "ca.key": b""})
+    await pods.stop(2)
+    code, output = await pods.execute(0, "replace-ca", "trust")
+    assert code and "broker 3 does not respond" in output
+    for step in ("trust", "switch", "finish"):
+        code, output = await pods.execute(0, "replace-ca", step, "--yes", "--skip-broker=3")
+        assert code == 0, output
+    await pods.start(2)
+    await pods.ready(2)
+    assert await pods.read() == RECORDS
+    new = pods.api.secrets["q-authority"].data["ca.crt"]
+    keys = [data["ca.key"].splitlines()[2] for data in (founded, pods.api.secrets["q-cluster"].data)]
+    for ordinal in range(3):
+        assert old not in (pods.root / f"{ordinal}/run/authority.pem").read_bytes() == new
+        assert not any(key in (pods.root / f"{ordinal}/volume/data/kubernetes.json").read_bytes() for key in keys)

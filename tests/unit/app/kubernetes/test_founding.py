@@ -13,12 +13,13 @@ import pytest
 
 from flyq.app.kubernetes import state
 from flyq.app.kubernetes.api import Secret
-from flyq.app.kubernetes.founding import find_or_found, prepare_voter, restore_secrets
+from flyq.app.kubernetes.founding import find_or_found, prepare_voter, restore_secrets, update_cluster
 from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.kubernetes.state import Volume
 from flyq.app.kubernetes.volume import read_volume
 from flyq.host.temporary import UnflushedFileSystem
 from flyq.model.errors import ConfigError, CorruptState, NotAvailable, NotReady
+from flyq.security.tls.replacement import take_step
 from tests.support.kubernetes_api import MemoryApi
 
 NOW = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC)
@@ -223,3 +224,18 @@ async def test_an_emptied_data_directory_is_a_lost_disk(tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "0/data")
     (tmp_path / "0/data").mkdir()
     assert (await site.start(0)).replacement
+
+
+async def test_neither_an_outdated_secret_nor_an_outdated_volume_brings_back_the_old_ca(tmp_path: Path) -> None:
+    site = Site(tmp_path, voters=1)
+    old, pod = await site.start(0), site.pod(0)
+    outdated, cluster = dict(site.api.secrets), old.cluster
+    for step in ("trust", "switch", "finish"):
+        await update_cluster(site.api, pod.release, cluster, cluster.with_ca(take_step(cluster.ca, step, "c", NOW)))
+        cluster = await restore_secrets(site.api, pod, old)
+    with pytest.raises(NotReady, match="concurrently"):
+        await update_cluster(site.api, pod.release, old.cluster, cluster)
+    site.api.secrets = outdated
+    for volume in (Volume(cluster, 1), old):
+        assert await restore_secrets(site.api, pod, volume) == cluster
+        assert old.cluster.ca.trusted not in site.api.secrets["q-authority"].data["ca.crt"]

@@ -10,12 +10,13 @@ import pytest
 
 from flyq.app.config import BrokerConfig, load_settings
 from flyq.app.kubernetes.api import HttpApi, Rollout
+from flyq.app.kubernetes.certificate import with_certificate
 from flyq.app.kubernetes.pod import Pod, read_pod
 from flyq.app.kubernetes.run_files import user_settings, write_broker_files, write_client_files
 from flyq.app.kubernetes.state import Volume, new_cluster
 from flyq.app.tls import check_tls_files
 from flyq.host.temporary import UnflushedFileSystem
-from flyq.model.errors import ConfigError, NotAvailable
+from flyq.model.errors import ConfigError, NotAvailable, NotReady
 from flyq.security.tls.certificates import host_names
 from flyq.version import __version__
 from tests.support.commands import ROOT
@@ -32,9 +33,8 @@ def pod(name: str = "q-1", address: str = "10.0.0.7", **settings: object) -> Pod
 
 
 def config_of(directory: Path, name: str = "q-1", broker_id: int = 2, **settings: object) -> BrokerConfig:
-    return write_broker_files(
-        FS, pod(name, runDirectory=str(directory), **settings), Volume(CLUSTER, broker_id), {}, NOW
-    )
+    own = pod(name, runDirectory=str(directory), **settings)
+    return write_broker_files(FS, own, with_certificate(own, Volume(CLUSTER, broker_id), CLUSTER, NOW), {})
 
 
 def test_the_chart_has_the_version_of_the_package() -> None:
@@ -114,3 +114,13 @@ async def test_the_api_client_never_overwrites_and_reports_failures(tmp_path: Pa
         (tmp_path / "account/ca.crt").write_bytes(CLUSTER.authority.certificate)
         with pytest.raises(NotAvailable, match="certificate"):
             await api.read_secret("s")
+
+
+def test_a_pod_needs_the_cas_key_only_for_a_new_certificate() -> None:
+    own, late = pod(caKeyOnVolumes=False), NOW + datetime.timedelta(days=3500)
+    volume = with_certificate(own, Volume(CLUSTER, 2), CLUSTER, NOW)
+    assert not volume.cluster.authority_key
+    assert with_certificate(own, volume, CLUSTER, NOW) == with_certificate(own, volume, volume.cluster, late) == volume
+    assert with_certificate(own, volume, CLUSTER, late).certificate != volume.certificate
+    with pytest.raises(NotReady, match=r"ca\.key from Secret q-cluster"):
+        with_certificate(pod(names=["other.test"]), volume, volume.cluster, NOW)

@@ -1,0 +1,94 @@
+"""The files that a CA replacement changes in the directory of `flyq admin cluster init`. Functions raise `FlyqError`.
+
+DIR/replacement.key (0600) holds `Authority.pending`. The order of the writes lets an interrupted step be repeated.
+"""
+
+from __future__ import annotations
+
+import datetime
+import os
+from collections.abc import Mapping, Sequence
+
+from flyq.app.new_broker import write_files
+from flyq.app.peers import read_tls_files
+from flyq.host.filesystem import FileSystem
+from flyq.host.os_filesystem import replace_as_owner
+from flyq.model.errors import ConfigError, UsageError
+from flyq.model.messages.broker import CertificateInfo
+from flyq.security.tls.certificates import issue_node, issuer_of, split_bundle, subjects
+from flyq.security.tls.identity import Identity
+from flyq.security.tls.replacement import Authority, follow
+from flyq.storage.datadir.directory import translate_os_errors
+
+_PENDING = "replacement.key"
+
+
+def read_authority_files(fs: FileSystem, directory: str) -> Authority:
+    authority = Authority(*(_read(fs, f"{directory}/{name}") for name in ("authority.pem", "authority.key", _PENDING)))
+    if not subjects(authority.trusted):
+        raise UsageError(
+            f"{directory}/authority.pem is missing or has no certificate; pass --dir with the directory that "
+            "`flyq admin cluster init` wrote"
+        )
+    if fs.exists(f"{directory}/{_PENDING}") and len(subjects(authority.pending)) != 2:
+        raise ConfigError(f"{directory}/{_PENDING} is damaged; restore it")
+    return authority
+
+
+def write_step(
+    fs: FileSystem,
+    directory: str,
+    before: Authority,
+    after: Authority,
+    brokers: Mapping[Identity, Sequence[CertificateInfo]],
+    now: datetime.datetime,
+) -> None:
+    """Write the CA's files, and in DIR/ID those for each broker. A broker without certificates gets no new one."""
+    known = set(subjects(before.trusted + before.pending + after.trusted))
+    with translate_os_errors(f"writing {directory}", directory):
+        if after.step == "trust":
+            _write(fs, f"{directory}/{_PENDING}", after.pending)
+        _write(fs, f"{directory}/authority.key", after.key)
+        _write(fs, f"{directory}/authority.pem", after.trusted)
+        for identity, certificates in brokers.items():
+            own = f"{directory}/{identity.node_id}"
+            fs.make_dirs(own)
+            unrelated = (c for c in split_bundle(_read(fs, f"{own}/authority.pem")) if known.isdisjoint(subjects(c)))
+            _write(fs, f"{own}/authority.pem", after.trusted + b"".join(unrelated))
+            _write(fs, f"{own}/client-authority.pem", follow(_read(fs, f"{own}/client-authority.pem"), before, after))
+            if after.step == "switch":
+                _issue(fs, own, after, identity, certificates, now)
+        if after.pending:
+            _write(fs, f"{directory}/{_PENDING}", after.pending)
+        else:
+            fs.unlink(f"{directory}/{_PENDING}")
+            fs.sync_dir(directory)
+
+
+def _issue(
+    fs: FileSystem,
+    directory: str,
+    authority: Authority,
+    identity: Identity,
+    certificates: Sequence[CertificateInfo],
+    now: datetime.datetime,
+) -> None:
+    own = [info for info in certificates if info.use != "authority" and info.issuer in authority.old_and_new]
+    current = _read(fs, f"{directory}/node.pem")
+    if own and not (current and issuer_of(current) == authority.old_and_new[1]):
+        pair = issue_node(authority.issuer, identity, now, sorted({name for info in own for name in info.names}))
+        _write(fs, f"{directory}/node.key", pair.key)
+        _write(fs, f"{directory}/node.pem", pair.certificate)
+
+
+def _read(fs: FileSystem, path: str) -> bytes:
+    return read_tls_files(fs, [path])[0] if fs.exists(path) else b""
+
+
+def _write(fs: FileSystem, path: str, content: bytes) -> None:
+    if content == _read(fs, path):
+        return
+    if fs.exists(path):
+        replace_as_owner(os.path.realpath(path), content, like=path)
+    else:
+        write_files(fs, os.path.dirname(path), {os.path.basename(path): content})

@@ -1,0 +1,64 @@
+"""`flyq kubernetes replace-ca`: records a step in the cluster Secret, from which the pods apply it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Literal
+
+import click
+
+from flyq.app.kubernetes import founding
+from flyq.app.kubernetes.api import HttpApi
+from flyq.app.kubernetes.pod import read_pod
+from flyq.cli.admin.replace_ca import Survey, describe_behind, plan_step, print_status, step_options, survey_brokers
+from flyq.cli.common.exit_codes import EXIT_CODES
+from flyq.cli.common.output import note
+from flyq.cli.common.runtime import Target, run_async
+from flyq.host.os_filesystem import OsFileSystem
+from flyq.model.errors import RequestTimedOut
+from flyq.security.tls.replacement import Authority, Step
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+_WAIT_SECONDS = 120
+_NEXT = {
+    "trust": "give ca.crt of Secret {0} to every client, then run `switch`",
+    "switch": "run `finish`",
+    "finish": "give ca.crt of Secret {0} to every client. If a key has leaked, restart the pods with "
+    "`kubectl rollout restart`, which closes the connections that are already open",
+}
+
+
+@click.command("replace-ca", epilog=EXIT_CODES)
+@step_options
+def replace_ca(
+    target: Target, step: Step | Literal["status"], skip: tuple[int, ...], dry_run: bool, yes: bool, form: str
+) -> None:
+    """Replace the cluster's CA, from any broker's pod.
+
+    STEP is trust, then switch, then finish. Each waits until the brokers have applied it, and can be repeated. The STEP
+    status shows their progress. No pod restarts.
+    """
+    release = read_pod(os.environ).release
+    api = HttpApi(release, os.environ, OsFileSystem())
+    cluster, survey = run_async(founding.read_cluster(api, release)), target.run(survey_brokers)
+    after = cluster.ca if step == "status" else plan_step(cluster.ca, step, survey, skip, yes=yes or dry_run)
+    if step == "status" or dry_run:
+        print_status(cluster.ca, survey, form)
+        return
+    run_async(founding.update_cluster(api, release, cluster, cluster.with_ca(after)))
+    print_status(after, target.run(_wait_until_applied, after, skip), form)
+    note(f"next: {_NEXT[step].format(release.secret('authority'))}")
+
+
+async def _wait_until_applied(client: Client, authority: Authority, skip: Collection[int]) -> Survey:
+    now = asyncio.get_running_loop().time
+    deadline = now() + _WAIT_SECONDS
+    while behind := (survey := await survey_brokers(client)).behind(authority, skip):
+        if now() >= deadline:
+            raise RequestTimedOut(f"the step is recorded, but {describe_behind(behind)}; see the pod's log")
+        await asyncio.sleep(0.5)
+    return survey

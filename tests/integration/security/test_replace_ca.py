@@ -1,0 +1,81 @@
+"""`flyq admin certificates replace-ca` against three brokers, from a directory that is not theirs."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import ssl
+from pathlib import Path
+
+import pytest
+
+import flyq
+from flyq.cli.root import run
+from flyq.model.errors import BrokerUnreachable
+from flyq.security.tls.port_tls import client_tls
+from tests.support.cluster import ProcessCluster
+
+
+async def test_the_ca_is_replaced_under_a_connected_client(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    hosts, office = tmp_path / "hosts", tmp_path / "office"
+    cluster = ProcessCluster(hosts, security=True, shim=False)
+    old = shutil.copytree(hosts / "3", tmp_path / "old")
+    office.mkdir()
+    for name in ("authority.pem", "client.toml"):
+        shutil.copy(hosts / name, office)
+    authority, access = str(office / "authority.pem"), cluster.access
+
+    async def step(*arguments: str, refused: str = "") -> str:
+        options = [f"--dir={office}", f"--config={office}/client.toml"]
+        code = await asyncio.to_thread(run, ["admin", "certificates", "replace-ca", *arguments, *options])
+        output = " ".join("".join(capsys.readouterr()).split())
+        assert bool(code) == bool(refused) and refused in output, output
+        return output
+
+    def copy(*brokers: int) -> None:
+        for broker in brokers:
+            shutil.copytree(office / str(broker), hosts / str(broker), dirs_exist_ok=True)
+
+    client = flyq.connect(cluster.bootstrap, ssl=authority, user=access.user, password=access.password)
+    async with cluster, client, client.producer() as producer:
+        await client.admin.create_topics({"t": flyq.NewTopic(num_partitions=1)})
+        await step("switch", "--yes", refused="the next step is `trust`")
+        await step("trust")
+        cluster.tls.load_verify_locations(authority)
+        copy(1, 2)
+        await step("trust")
+        await step("finish", "--yes", refused="the next step is `switch`")
+        await step("switch", "--yes", refused="because broker 3 does not have the new CA")
+        copy(3)
+        await step("switch", refused="Do all clients trust the new one?")
+        await step("switch", "--yes")
+        copy(1, 2)
+        await step("finish", "--yes", "--skip-broker=3", refused="because broker 3 still presents")
+        await cluster.nodes[3].stop()
+        await step("finish", "--yes", refused="broker 3 does not respond")
+        await (await producer.send("t", b"during"))
+        await cluster.nodes[3].start()  # with the old certificate
+        await cluster.in_sync()
+        copy(3)
+        await step("finish", "--yes")
+        copy(1, 2)
+        assert (await step("status")).count("still has CN=FlyQ") == 1
+        copy(3)
+        assert (await step("status")).count("up to date") == 3
+
+        await cluster.nodes[1].restart()
+        await cluster.in_sync()
+
+        async def reconnected() -> bool:
+            return not any(isinstance(item, Exception) for item in (await client.admin.describe_brokers()).values())
+
+        await cluster.until(reconnected, "the client has read its CA file again")
+        assert (await (await producer.send("t", b"after"))).offset == 1
+        with pytest.raises(BrokerUnreachable, match="certificate verification failed"):
+            await flyq.connect(cluster.bootstrap, ssl=str(old / "authority.pem")).start()
+        outdated = client_tls(authority, str(old / "node.pem"), str(old / "node.key"))
+        for port in cluster.ports[4:6]:  # the peer and Raft ports of a broker that was not restarted
+            reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=outdated)
+            with pytest.raises(ssl.SSLError, match="UNKNOWN_CA"):
+                await reader.read()
+            writer.transport.abort()
