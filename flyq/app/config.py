@@ -428,7 +428,9 @@ def load_config(
     """Return the validated broker configuration and the origin of every key. Raises `ConfigError`."""
     settings = load_settings(file, env, flags)
     sections = {name: settings.section(name) for name in _SECTIONS if name != "client"}
-    explicit = frozenset(key for key in TOPIC_CONFIG_KEYS if settings.origins[f"log.{field_name(key)}"] != "default")
+    explicit = frozenset(
+        key for key in TOPIC_CONFIG_KEYS if settings.origins.get(f"log.{field_name(key)}", "default") != "default"
+    )
     config = BrokerConfig(**sections, listeners=listener_sections(settings.values), explicit_log_keys=explicit)
     config.check()
     return config, settings.origins

@@ -31,7 +31,7 @@ from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
-from flyq.broker.monitoring.recent_events import ADMIN, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
+from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.retention_defaults import with_remembered_retention
 from flyq.broker.security import SecurityServices
@@ -285,6 +285,7 @@ class BrokerCore:
             peer_calls=control_plane.calls,
             consensus_until=control_plane.consensus_until,
             max_transaction_timeout_ms=settings.max_transaction_timeout_ms,
+            monotonic=self._clock.monotonic,
         )
         logs = LogContext(
             *common,
@@ -339,6 +340,8 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
             transactions=manager.transactions,
         )  # fmt: skip
+        control_plane.add_listener(self._services.queues.changed)
+        self._services.queues.upkeep.report = lambda text, topic: self._events.add(DELETIONS, text, topic=topic)
         if partitions.driver is not None:
             self.registry.scheduler.combining = partial(
                 _combining, partitions.driver.combining, self._services.sharing_reads
@@ -367,6 +370,8 @@ class BrokerCore:
     async def stop_requests(self, *, has_kafka_clients: bool = False) -> None:
         """Transfer partition leadership, refuse new requests, finish those in flight, and close connections (B4)."""
         self.stopping = True
+        if self._services is not None and self.failure is None:
+            await self._services.queues.hand_over()
         if self.started and self.failure is None and self._control_plane is not None and self._partitions is not None:
             redirect_seconds = min(KAFKA_REDIRECT_SECONDS, self._settings.shutdown_seconds) if has_kafka_clients else 0
             await self._transfer_leadership(self._control_plane, self._partitions, redirect_seconds)
@@ -422,6 +427,8 @@ class BrokerCore:
                 stack.push_async_callback(self._control_plane.stop)
             if self._transactions is not None:
                 stack.push_async_callback(self._transactions.stop)
+            if services is not None:
+                stack.push_async_callback(services.queues.stop)
             if self._rewinder is not None:
                 stack.push_async_callback(self._rewinder.stop)
 

@@ -77,6 +77,8 @@ TopicConfigs = TypedDict(
         "validate.records": Literal["header", "full"],
         "validators": str | list[str],
         "compression.type": Literal["producer", "uncompressed", "none", "gzip", "snappy", "lz4", "zstd"],
+        "share.delay.ms": _Duration,
+        "errors.deadletterqueue.group.enable": Literal["true", "false"],
         "message.timestamp.type": Literal["CreateTime", "LogAppendTime"],
         "message.timestamp.before.max.ms": _Duration,
         "message.timestamp.after.max.ms": _Duration,
@@ -108,10 +110,20 @@ GroupConfigs = TypedDict(
         "heartbeat.interval.ms": _Duration,
         "offsets.retention.ms": _Duration,
         "max.members": _Count,
+        "share.auto.offset.reset": str,
+        "share.isolation.level": Literal["read_committed", "read_uncommitted"],
+        "share.record.lock.duration.ms": _Duration,
+        "share.delivery.count.limit": _Count,
+        "share.partition.max.record.locks": _Count,
+        "share.renew.acknowledge.enable": bool | str,
+        "share.session.timeout.ms": _Duration,
+        "share.heartbeat.interval.ms": _Duration,
+        "errors.deadletterqueue.topic.name": str,
+        "errors.deadletterqueue.copy.record.enable": bool | str,
     },
     total=False,
 )
-"""The configuration of a consumer group."""
+"""The configuration of a consumer group or share group."""
 
 
 class NewTopic(TypedDict, total=False):

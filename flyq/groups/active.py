@@ -70,7 +70,7 @@ class ActiveGroup:
             live = self.live.get(member.member_id)
             if live is None or live.left_temporarily or not live.is_departing:
                 subscribers.append((member, member.topics if live is None or live.topics is None else live.topics))
-        self.target = compute_target(image, self.state.configs, subscribers)
+        self.target = {} if self.state.share else compute_target(image, self.state.configs, subscribers)
         self.mark_for_reconcile(self.state.members)
         return any(self.target_of(member) != before[member.member_id] for member in self.state.members.values())
 

@@ -34,11 +34,14 @@ from flyq.groups.members import (
     Token,
     printable,
 )
+from flyq.groups.target import shared_partitions
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember
+from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_configs import HEARTBEAT_MS, MAX_MEMBERS, SESSION_MS, numeric_config
 from flyq.metadata.image.group_image import GroupState, MemberState
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.share_configs import SHARE_HEARTBEAT_MS, SHARE_SESSION_MS
 from flyq.model.errors import (
     BrokerBusy,
     FencedInstance,
@@ -50,8 +53,10 @@ from flyq.model.errors import (
     NotCoordinator,
     NotReady,
     UnknownMember,
+    WrongGroupType,
 )
 from flyq.model.messages.group import (
+    ASSIGNED,
     JOIN,
     LEAVE,
     LEAVE_STATIC,
@@ -350,6 +355,9 @@ class GroupCoordinator:
             self._respond_error(token, request, LeaseExpired("the coordinator's lease has expired; retry"))
             return
         live.expires_at = moment.now + state.session_ms / 1000
+        if group.state.share:
+            self._queue_response(token, request, self._share_response(group, state, live))
+            return
         assignment = group.assignment_to_send(state, live)
         live.sent(assignment)
         if live.assumed_owned(state) - assignment:
@@ -366,6 +374,17 @@ class GroupCoordinator:
         )
         response.progress = group.progress(state)
         self._queue_response(token, request, response)
+
+    def _share_response(self, group: ActiveGroup, state: MemberState, live: ActiveMember) -> GroupHeartbeatResponse:
+        configs = group.state.configs
+        key = HEARTBEAT_MS if HEARTBEAT_MS in configs and SHARE_HEARTBEAT_MS not in configs else SHARE_HEARTBEAT_MS
+        return GroupHeartbeatResponse(
+            epoch=state.epoch,
+            assigned=shared_partitions(self._image, state.topics if live.topics is None else live.topics),
+            session_ms=state.session_ms,
+            heartbeat_ms=min(numeric_config(configs, key), state.session_ms // 3),
+            progress=ASSIGNED,
+        )
 
     def _fail_pending_leave(self, live: ActiveMember, error: FlyqError) -> None:
         if live.pending_leave is not None:
@@ -396,6 +415,8 @@ class GroupCoordinator:
                 self._handle_unknown_member(token, request, moment, printable(client_id), printable(host))
                 return
             live = group.live[request.member]
+            if request.share != group.state.share:
+                raise WrongGroupType(wrong_type_text(request.group, is_share=group.state.share))
             if isinstance(request, KafkaHeartbeat) != (state.kafka is not None):
                 raise InvalidRequest(f"member id {request.member.hex()} is in use by a client of another protocol")
             self._check_instance(request)
@@ -485,6 +506,8 @@ class GroupCoordinator:
             raise InvalidRequest("a member must subscribe to at least one topic")
         for topic in request.topics or ():
             check_topic_name(topic)
+        if request.share and (request.assignor or request.instance is not None):
+            raise InvalidRequest("a member of a share group has no assignor or instance id")
         if request.assignor:
             ASSIGNORS.get(request.assignor)
         group = self._groups.get(request.group)
@@ -497,18 +520,20 @@ class GroupCoordinator:
         groups = self._image.groups
         assert groups is not None
         state = groups.group(request.group)
+        configs = state.configs if state is not None else {}
         command = JoinGroup(
             groups.partition_of(request.group).leader_epoch,
             request.group,
             request.member,
             list(request.topics or ()),
             request.rebalance_timeout_ms,
-            numeric_config(state.configs if state is not None else {}, SESSION_MS),
+            numeric_config(configs, SHARE_SESSION_MS if request.share and SHARE_SESSION_MS in configs else SESSION_MS),
             request.instance,
             client_id,
             host,
             request.assignor,
             request.subscription if isinstance(request, KafkaHeartbeat) else None,
+            request.share,
         )
         self._out.append(Propose(("join", request.group, request.member), command))
 

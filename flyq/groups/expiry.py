@@ -74,6 +74,8 @@ def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iter
         # A group remembers the deleted topics that it consumed. This entry makes it forget one of them, so the
         # partition number is only a placeholder.
         yield group_id, topic_id, 0
+    if group.share and RETENTION_MS not in group.configs:
+        return  # without its entries, a queue would repeat or skip jobs (Q12)
     if len(group.members) or group.emptied_ms >= before_ms:
         return
     for (topic_id, number), entry in group.offsets.items():

@@ -6,7 +6,7 @@ This state is lost on failover, so a new coordinator extends every member's sess
 from __future__ import annotations
 
 from collections.abc import Hashable, Set
-from typing import NamedTuple, TypeAlias
+from typing import ClassVar, NamedTuple, TypeAlias
 
 from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetClassicGroup, SetMember
 from flyq.metadata.image.group_image import MemberState, PartitionKey
@@ -69,6 +69,12 @@ class KafkaHeartbeat(GroupHeartbeatRequest):
 
     subscription: Subscription = Subscription()
     reports_owned: bool = False
+
+
+class KafkaShareHeartbeat(KafkaHeartbeat):
+    """The heartbeat of a Kafka client in a share group (Q12)."""
+
+    share: ClassVar[bool] = True
 
 
 class PendingMember:

@@ -29,7 +29,15 @@ def compute_target(
 
 def target_from_metadata(image: MetadataImage, group: GroupState) -> Assignment:
     """Compute the target from the metadata alone, which any broker can do."""
+    if group.share:
+        return {}
     return compute_target(image, group.configs, [(member, member.topics) for member in group.members.values()])
+
+
+def shared_partitions(image: MetadataImage, names: Iterable[str]) -> list[PartitionKey]:
+    """Return the partitions that a member of a share group reads: all those of its topics (Q12)."""
+    counts = sorted(partition_counts(image, names).items())
+    return [(topic_id, number) for topic_id, count in counts for number in range(count)][:MAX_ASSIGNED_PARTITIONS]
 
 
 def partition_counts(image: MetadataImage, names: Iterable[str]) -> dict[int, int]:

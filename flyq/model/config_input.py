@@ -18,7 +18,13 @@ from flyq.model.units import parse_duration_ms, parse_size, parse_stored_size
 _OPTIONAL_LIMIT_KEYS = ("retention.ms", "retention.bytes", "max.compaction.lag.ms")
 _UNLIMITED = ("-1", "forever", "unlimited", "never", "infinite", LONG_MAX)
 _LIST_KEYS = ("cleanup.policy", "index.secondary", "index.strategy.partitions", "validators")
-_CASE_INSENSITIVE = ("cleanup.policy", "flush.policy", "validate.records", "compression.type")
+_CASE_INSENSITIVE = (
+    "cleanup.policy",
+    "flush.policy",
+    "validate.records",
+    "compression.type",
+    "errors.deadletterqueue.group.enable",
+)
 _TIMESTAMP_LIMIT_KEYS = ("message.timestamp.before.max.ms", "message.timestamp.after.max.ms")
 _SPELLINGS = {
     ("compression.type", "none"): "uncompressed",

@@ -530,3 +530,18 @@ class UnstableOffset(MetadataError, code=205, retriable=True):
 
 class TransactionAborted(MetadataError, code=206):
     """The transaction was aborted; none of its records or offsets were committed."""
+
+
+# -- share groups: 220-229 ----------------------------------------------------------------------------------
+
+
+class WrongGroupType(MetadataError, code=220):
+    """Consumers cannot use a share group, and workers cannot use a consumer group; choose another group id."""
+
+
+class InvalidRecordState(MetadataError, code=221):
+    """The record's lock has ended, so it cannot be acknowledged and may be delivered again."""
+
+
+class ShareSessionNotFound(MetadataError, code=222, retriable=True):
+    """The Kafka share session has ended, and so have its locks; start a new session."""

@@ -43,6 +43,8 @@ SCRAM_SALT_LEVEL = 9
 """SCRAM salts of fewer than 8 or more than 64 bytes."""
 TRANSACTION_HISTORY_LEVEL = 9
 """The positions of transaction markers, and the last producers of expired and evicted transactional ids."""
+SHARE_GROUPS_LEVEL = 9
+"""Share groups, with their checkpoints and their group and topic settings."""
 MANAGED_LEVEL = 9
 """The record of what `flyq admin apply` manages."""
 

@@ -14,6 +14,8 @@ KAFKA_EARLIEST_MEMBER = b"flyq-kafka-earliest"
 """Marks a Kafka client's commit of offset -2 (earliest), which is stored as offset 0."""
 KAFKA_MEMBERS = (KAFKA_MEMBER, KAFKA_EARLIEST_MEMBER)
 KAFKA_EARLIEST_OFFSET = -2
+SHARE_MEMBER = b"flyq-share"
+"""Marks the checkpoint of a share group."""
 REWOUND_MEMBER = b"flyq-rewound"
 """Marks a committed offset that was moved back because records before that offset were lost."""
 

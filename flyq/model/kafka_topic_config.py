@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flyq.model.errors import InvalidConfig
-from flyq.model.feature_levels import KAFKA_LEVEL, RECORD_SETTINGS_LEVEL
+from flyq.model.feature_levels import KAFKA_LEVEL, RECORD_SETTINGS_LEVEL, SHARE_GROUPS_LEVEL
+from flyq.model.topic_config import SHARE_TOPIC_KEYS
 
 LONG_MAX = str(2**63 - 1)
 """Java's `Long.MAX_VALUE`, which Kafka's settings use to mean "no limit"."""
@@ -66,6 +67,8 @@ At level 5 (`KAFKA_LEVEL`) they are Kafka-only keys that accept just these defau
 
 def required_feature_level(configs: Mapping[str, str], *, for_topic: bool = True) -> int:
     """Return the feature level needed to store canonical `configs`. `for_topic` is false for cluster-wide defaults."""
+    if any(key in configs for key in SHARE_TOPIC_KEYS):
+        return SHARE_GROUPS_LEVEL
     level = 1
     for key, value in configs.items():
         if key in RECORD_SETTINGS and not (for_topic and value == RECORD_SETTINGS[key]):

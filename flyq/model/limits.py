@@ -196,6 +196,10 @@ MAX_OFFSETS_PARTITIONS = 64
 """Partitions of `__consumer_offsets`; 16 by default, fixed at creation (O5)."""
 MAX_OFFSETS_PARTITION_BYTES = 16 * MIB
 """Estimated memory for the groups of one offsets partition. Tombstones for all their offsets fit in one batch."""
+MAX_UNFINISHED_RECORDS = 4_000
+"""Delivered but unfinished records of one share group in one partition. Every checkpoint lists them all (Q8)."""
+MAX_SHARE_STATE_BYTES = 128 * KIB
+"""The encoding of those records. It allows 32 bytes for each; scattered records take about 8."""
 MAX_OFFSETS_EPOCHS = 1_000
 """Leader epochs remembered per offsets partition. Beyond it, the oldest epoch is merged into its successor."""
 MAX_OFFSETS_TOMBSTONES = 50_000

@@ -46,6 +46,7 @@ class Peer(msgspec.Struct):
             (T1).
         listener: The name of the listener through which the client connected; empty for the default listener. It
             selects the broker addresses that the client is given.
+        closed: The client has closed its connection, or the connection was lost.
     """
 
     remote: str = ""
@@ -63,6 +64,7 @@ class Peer(msgspec.Struct):
     listener: str = ""
     transactional_id: bytes = b""
     announced_index: int | None = None
+    closed: bool = False
 
     def set_session(self, session: Session) -> None:
         """Record a successful authentication."""

@@ -37,6 +37,10 @@ MAX_DURATION_MS = 10**15
 MAX_FLUSH_MESSAGES = 10**12
 NO_TIMESTAMP_LIMIT = 2**63 - 1
 
+SHARE_DELAY_MS = "share.delay.ms"
+SHARE_TOPIC_KEYS = (SHARE_DELAY_MS, "errors.deadletterqueue.group.enable")
+"""These need feature level 9, and have no cluster or broker default."""
+
 RESTORED_FROM = "restore.backup.id"
 RESTORE_INCOMPLETE = "restore.incomplete"
 """Keys that a restore adds to a topic's configuration to record its progress (M11). Users cannot set them."""
@@ -80,6 +84,8 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     message_timestamp_type: str = "CreateTime"
     message_timestamp_before_max_ms: int = NO_TIMESTAMP_LIMIT
     message_timestamp_after_max_ms: int = NO_TIMESTAMP_LIMIT
+    share_delay_ms: int = 0
+    errors_deadletterqueue_group_enable: str = "false"
 
     def index_strategy_of(self, partition: int) -> str:
         """Return the name of a partition's index strategy, which is the topic's unless it is overridden."""
@@ -280,6 +286,12 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
     ),
     "message.timestamp.after.max.ms": ConfigKey(
         _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be ahead of the leader's clock"
+    ),
+    SHARE_DELAY_MS: ConfigKey(
+        _duration(0), "age at which share groups first get a record; needs message.timestamp.type=LogAppendTime"
+    ),
+    "errors.deadletterqueue.group.enable": ConfigKey(
+        _choice("true", "false"), "whether brokers may write the dead letters of share groups to this topic"
     ),
 }
 

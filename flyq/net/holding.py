@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from flyq.model.errors import BrokerBusy
 from flyq.model.limits import MAX_PIPELINED_REQUESTS
 from flyq.net.throttle import BACKLOG_SECONDS, MAX_HOLD_SECONDS, POLL_SECONDS, ConnectionThrottle
-from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, FETCH, GROUP_HEARTBEAT, PRODUCE
+from flyq.protocol.apis import API_VERSIONS, APIS, AUTHENTICATE, FETCH, GROUP_HEARTBEAT, PRODUCE, SHARE_FETCH
 from flyq.protocol.assembler import Frame
 from flyq.protocol.budget import ByteBudget
 from flyq.protocol.frame import FrameHeader, Kind
@@ -128,7 +128,7 @@ class HoldingThrottle(ConnectionThrottle):
     def charge_request(self, header: FrameHeader) -> None:
         """Charge a request as it starts. Raises `BrokerBusy` if `take_next` decided to refuse it."""
         now, key = self._loop.time(), header.api_key
-        self._consumes |= key in (FETCH.key, GROUP_HEARTBEAT.key)
+        self._consumes |= key in (FETCH.key, SHARE_FETCH.key, GROUP_HEARTBEAT.key)
         if self._refuse_next_request:
             self._refuse_next_request = False
             # The writes pipelined behind a refused write are read and refused too, so that none overtakes its retry.

@@ -161,6 +161,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         # Finish what the scheduler has deferred: the transport may close now.
         self._serve()
         self._outbox.send()
+        self.peer.closed = True
         self._handle(Event.EOF)
         self._drop_abandoned_writes()
         if not self._in_flight and not self._waiting:
@@ -423,6 +424,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._fail(AuthenticationFailed("the session has expired: log in again"), drain=True)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self.peer.closed = True
         self._registry.unsent -= self._unsent
         self._unsent = 0
         if self._linger_timer is not None:

@@ -21,6 +21,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
 
 if TYPE_CHECKING:  # type variables have defaults only from Python 3.13
@@ -120,6 +121,9 @@ DESCRIBE_TRANSACTIONS = _register(
 )
 ABORT_TRANSACTION = _register(73, "abort_transaction", t.AbortTransactionRequest, t.TransactionResponse)
 DESCRIBE_PRODUCERS = _register(74, "describe_producers", t.DescribeProducersRequest, t.DescribeProducersResponse)
+SHARE_HEARTBEAT = _register(80, "share_heartbeat", sh.ShareHeartbeatRequest, g.GroupHeartbeatResponse)
+SHARE_FETCH = _register(81, "share_fetch", sh.ShareFetchRequest, sh.ShareFetchResponse)
+SHARE_ACKNOWLEDGE = _register(82, "share_acknowledge", sh.ShareAcknowledgeRequest, sh.ShareAcknowledgeResponse)
 
 FIRST_OPTIONAL_KEY = 30
 """Every broker supports the APIs with keys below this. Older brokers may lack the others."""

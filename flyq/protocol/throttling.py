@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, GROUP_HEARTBEAT, PRODUCE
+from flyq.protocol.apis import API_VERSIONS, AUTHENTICATE, GROUP_HEARTBEAT, PRODUCE, SHARE_ACKNOWLEDGE, SHARE_HEARTBEAT
 
-EXEMPT_APIS = frozenset((API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key))
-"""The APIs that no quota delays."""
+EXEMPT_APIS = frozenset(
+    (API_VERSIONS.key, AUTHENTICATE.key, GROUP_HEARTBEAT.key, SHARE_HEARTBEAT.key, SHARE_ACKNOWLEDGE.key)
+)
+"""The APIs that no quota delays. A delayed acknowledgement would let locks expire, and jobs run twice."""
 WRITE_RATE_APIS = EXEMPT_APIS | {PRODUCE.key}
 """The APIs whose responses have `write_rate` if the client has a write quota."""
 _MAX_THROTTLE_MS = 3_600_000

@@ -18,6 +18,7 @@ from flyq.model.errors import QuotaExceeded
 from flyq.model.messages.backup import ExportRecordsRequest, RestoreRecordsRequest
 from flyq.model.messages.core import FetchRequest, Message, ProduceRequest
 from flyq.model.messages.lookup import LookupRequest
+from flyq.model.messages.share import ShareFetchRequest
 from flyq.model.quota_subjects import ADDRESS, DEFAULT, EVERY_CLIENT, escape_client_id, join_subject
 from flyq.model.request import Peer
 from flyq.model.security import EVERY_USER, USER_PREFIX, Quota
@@ -43,7 +44,8 @@ def rates_of(request: type[Message]) -> tuple[str, ...]:
     """Return the rates that measure and delay a request. As in Kafka, byte rates cover only transfers of records."""
     if issubclass(request, ProduceRequest | RestoreRecordsRequest):
         return WRITE_RATES
-    return READ_RATES if issubclass(request, FetchRequest | LookupRequest | ExportRecordsRequest) else OTHER_RATES
+    reads = FetchRequest | ShareFetchRequest | LookupRequest | ExportRecordsRequest
+    return READ_RATES if issubclass(request, reads) else OTHER_RATES
 
 
 class _AccountSpec(NamedTuple):
@@ -100,7 +102,7 @@ class ClientQuota:
 
     def limit_read(self, request: Message, now: float) -> None:
         """Lower a read's `max_bytes` to what the quota allows now, so that records arrive steadily."""
-        if isinstance(request, FetchRequest | ExportRecordsRequest):
+        if isinstance(request, FetchRequest | ShareFetchRequest | ExportRecordsRequest):
             for account in self._current_accounts(now):
                 if (bucket := account.rates.get(BYTES_OUT)) is not None:
                     allowed = max(bucket.balance(now), bucket.rate * _MIN_READ_SECONDS)

@@ -41,6 +41,8 @@ from flyq.metadata.commands.commands import (
     encode_command,
 )
 from flyq.metadata.commands.group_commands import (
+    Checkpoint,
+    CheckpointShares,
     Commit,
     CommitOffsets,
     CommittedOffset,
@@ -56,6 +58,7 @@ from flyq.metadata.commands.group_commands import (
     RewindOffsets,
     SetGroup,
     SetMember,
+    ShareStart,
 )
 from flyq.metadata.commands.security_commands import (
     AclEntry,
@@ -75,6 +78,7 @@ from flyq.metadata.commands.security_commands import (
 )
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.security import Operation, ResourceKind, ScramHash
+from flyq.model.share_runs import DEAD, LOCKED, Run, encode_runs
 from flyq.raft.hints import encode_hint
 from flyq.raft.journal_format import (
     KIND_COMMAND,
@@ -260,6 +264,26 @@ LEVEL_6_COMMANDS: dict[str, Command] = {
 }
 
 
+SHARE_RUNS = [Run(3, 5, 1, LOCKED, token=6), Run(7, 8, 2, due_ms=9_000), Run(8, 9, 5, DEAD)]
+SHARE_COMMANDS = {
+    "join_share_group": JoinGroup(1, b"workers", b"w", ["jobs"], 0, 45_000, share=True),
+    "start_share": CheckpointShares(1_000, [], [ShareStart(b"workers", 3, 0, 1, b"w", 0)]),
+    "checkpoint_share": CheckpointShares(
+        2_000, [Checkpoint(b"workers", 3, 0, 1, 6, 1, *encode_runs(SHARE_RUNS, 12))], []
+    ),
+}
+
+
+def share_machine(commands: int = len(SHARE_COMMANDS), cluster: str = CLUSTER) -> MetadataMachine:
+    """A share group after that many of `SHARE_COMMANDS`."""
+    made = MetadataMachine(cluster)
+    register = RegisterBroker(1, 7, bytes(range(16)), {}, level=9)
+    setup = [register, SetFeatureLevel(9), CreateTopic("jobs", 1, 1, {}, 10), CreateOffsetsTopic(1)]
+    for index, command in enumerate([*setup, *list(SHARE_COMMANDS.values())[:commands]], 1):
+        assert not any(made.apply(index, encode_command(command)).reply.unwrap().get("codes", ()))
+    return made
+
+
 def disk_state_machine() -> MetadataMachine:
     """One broker with a full disk, at feature level 6."""
     made = MetadataMachine(CLUSTER)
@@ -396,6 +420,8 @@ def files() -> dict[str, bytes]:
     found["metadata_snapshot_v9"] = history_machine().snapshot()
     found |= {f"command_{name}": encode_command(command) for name, command in ROTATION_COMMANDS.items()}
     found["metadata_snapshot_v9_rotation"] = rotation_machine().snapshot()
+    found |= {f"command_{name}": encode_command(command) for name, command in SHARE_COMMANDS.items()}
+    found["metadata_snapshot_v9_share"] = share_machine().snapshot()
     found["metadata_snapshot_v8"] = backup_machine().snapshot()
     found["metadata_snapshot_v7"] = transactions_machine().snapshot()
     found["metadata_snapshot_v6"] = disk_state_machine().snapshot()

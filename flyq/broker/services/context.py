@@ -222,6 +222,8 @@ class ClusterContext(BrokerContext):
     consensus_until: Callable[[float], RequestConsensus] | None = None
     """Returns the consensus interface for a request with the given deadline. Call it through `within`."""
     max_transaction_timeout_ms: int = MAX_TRANSACTION_TIMEOUT_MS
+    monotonic: Callable[[], float] = lambda: asyncio.get_running_loop().time()
+    """The clock of leases, in seconds."""
 
     def within(self, deadline: float | None) -> RequestConsensus:
         """Return the consensus interface to use for a request that times out at `deadline` (event loop time)."""

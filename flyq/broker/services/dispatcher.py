@@ -21,6 +21,7 @@ from flyq.broker.services.operations import OPERATIONS, Dependencies, ServiceOpe
 from flyq.broker.services.policies.audit import Auditor
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.policies.quotas import charge_rates, with_creation_quotas
+from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.writes.producer_ids import ProducerIds
 from flyq.broker.transactions.manager import Transactions
 from flyq.model.errors import NotAuthorized, UnknownApi
@@ -53,10 +54,12 @@ class BrokerServices:
         self._fetch = FetchHandler(logs, authorizer.require, self._has_read_quota)
         self.sharing_reads = self._fetch.converter.sharing_reads
         directory, security = GroupDirectory(cluster, groups), SecurityHandlers(cluster, authorizer.can_describe)
+        self.queues = Queues(cluster, logs, authorizer, self._fetch.converter)
         producer_ids = ProducerIds(cluster)
         dependencies = Dependencies(
             cluster, logs, directory, authorizer, self._fetch, security, describe_broker, describe_history,
             producer_ids, transactions, TransactionHandlers(cluster, transactions, directory, producer_ids),
+            self.queues,
         )  # fmt: skip
         self._handlers: dict[type[Message], tuple[ServiceOperation[Any, Any], ServiceHandler]] = {}
         for operation in OPERATIONS.values():
@@ -101,6 +104,7 @@ class BrokerServices:
     def stop(self) -> None:
         """Complete all waiting fetches, and the requests that wait for a transaction."""
         self._fetch.stop()
+        self.queues.stop_requests()
         self._transactions.changes.stop()
 
     def join(self) -> None:

@@ -31,6 +31,7 @@ from flyq.broker.services.metadata import describe_metadata, describe_topics
 from flyq.broker.services.policies import audit, quotas
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
 from flyq.broker.services.proposer import Proposer
+from flyq.broker.services.queues.service import Queues
 from flyq.broker.services.reads.list_offsets import list_offsets
 from flyq.broker.services.reads.lookup import lookup
 from flyq.broker.services.writes.early_writes import EarlyWrites, TransactionMetadata
@@ -56,6 +57,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
 from flyq.model.request import ServiceHandler, ServiceRequest, ServiceResult
 from flyq.model.security import Operation
@@ -92,6 +94,7 @@ class Dependencies(NamedTuple):
     producer_ids: ProducerIds
     transactions: Transactions
     transactional: TransactionHandlers
+    queues: Queues
 
     def new_controller(self) -> ClusterController:
         """Return a new helper that proposes cluster changes. Each helper has its own limit on proposals in flight."""
@@ -420,6 +423,35 @@ _DECLARED = (
         "alter_group", o.AlterGroupRequest, o.GroupResult,
         lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).alter,
         acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
+    ),
+    # Share groups. The fetch handler authorizes topics itself, because its response omits most partitions.
+    ServiceOperation(
+        "share_heartbeat", sh.ShareHeartbeatRequest, g.GroupHeartbeatResponse,
+        lambda d: groups.GroupHandlers(d.cluster, d.groups, d.authorizer).share_heartbeat,
+        acl.GROUP_MEMBER, quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "share_fetch", sh.ShareFetchRequest, sh.ShareFetchResponse, lambda d: d.queues.fetch,
+        acl.on_group(Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "share_acknowledge", sh.ShareAcknowledgeRequest, sh.ShareAcknowledgeResponse,
+        lambda d: d.queues.acknowledge,
+        acl.SHARE_ACKNOWLEDGE, quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "kafka_share_heartbeat", sh.KafkaShareHeartbeatRequest, g.GroupHeartbeatResponse,
+        lambda d: KafkaGroupHandlers(d.cluster, d.groups, d.authorizer).consumer_heartbeat,
+        acl.on_group(Operation.READ), quotas.MEMBERSHIP, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "kafka_share_fetch", sh.KafkaShareFetchRequest, sh.ShareFetchResponse, lambda d: d.queues.fetch,
+        acl.on_group(Operation.READ), quotas.RATES, audit.DENIALS_ONLY,
+    ),
+    ServiceOperation(
+        "kafka_share_acknowledge", sh.KafkaShareAcknowledgeRequest, sh.ShareAcknowledgeResponse,
+        lambda d: d.queues.acknowledge,
+        acl.SHARE_ACKNOWLEDGE, quotas.RATES, audit.DENIALS_ONLY,
     ),
     # Groups of Kafka clients
     ServiceOperation(

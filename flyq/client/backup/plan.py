@@ -10,13 +10,14 @@ from msgspec.structs import astuple, replace
 
 from flyq.client.backup.manifest import Manifest, PartitionBackup
 from flyq.client.backup.set_aside import kept_name
-from flyq.model.errors import GroupHasMembers, TopicExists, UnknownTopic, UsageError
-from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedTopic
+from flyq.model.errors import GroupHasMembers, TopicExists, UnknownTopic, UsageError, WrongGroupType
+from flyq.model.messages.backup import ClusterMetadata, ExportedGroup, ExportedOffset, ExportedTopic
 from flyq.model.messages.core import NewTopic
 from flyq.model.messages.security import AclInfo
 from flyq.model.names import check_changeable, check_topic_name, group_text
 from flyq.model.nearest import did_you_mean
 from flyq.model.security import EVERY_USER, Acl, Operation, ResourceKind
+from flyq.model.share_runs import restored_state
 from flyq.model.topic_config import FOREVER, FROZEN, broker_defaults, describe_config, parse_topic_config
 
 _DEFAULT_REPLICATION_FACTOR = 3
@@ -203,7 +204,7 @@ class RestorePlan:
         groups = []
         for group in self._source.groups:
             offsets = [
-                replace(entry, offset=min(entry.offset, end))
+                _restored_offset(entry, end)
                 for entry in group.offsets
                 if (end := ends.get((entry.topic_id, entry.partition))) is not None
             ]
@@ -214,9 +215,14 @@ class RestorePlan:
                 continue
             if offsets and present.members:
                 raise GroupHasMembers(f"group {group_text(group.group)} has members; stop them to restore its offsets")
+            if offsets and group.share != present.share and (present.share or present.offsets):
+                raise WrongGroupType(
+                    f"group {group_text(group.group)} is a {'share' if group.share else 'consumer'} group in the "
+                    "backup, but not in the cluster; delete it there to restore its offsets"
+                )
             configs = {key: value for key, value in group.configs.items() if key not in present.configs}
             if offsets or (configs and not group.offsets and self._options.topics is None):
-                groups.append(ExportedGroup(group.group, 0, configs, offsets))
+                groups.append(ExportedGroup(group.group, 0, configs, offsets, group.share))
         return groups
 
     def _warn_of_renamed_access(self) -> None:
@@ -268,3 +274,10 @@ def _locks_out(acl: AclInfo, principal: str) -> bool:
         and acl.resource_kind in (ResourceKind.ALL, ResourceKind.CLUSTER)
         and acl.operation in (Operation.ALL, Operation.ALTER)
     )
+
+
+def _restored_offset(entry: ExportedOffset, log_end: int) -> ExportedOffset:
+    if entry.share is None:
+        return replace(entry, offset=min(entry.offset, log_end))
+    offset, state = restored_state(entry.offset, entry.share, log_end)
+    return replace(entry, offset=offset, share=state)

@@ -27,6 +27,7 @@ from flyq.model.errors import (
     error_from_code,
 )
 from flyq.model.ids import START_MEMBER
+from flyq.model.limits import MAX_METADATA, MAX_SHARE_STATE_BYTES
 from flyq.model.messages import backup as b
 from flyq.model.messages import offset as o
 from flyq.model.messages import security as s
@@ -39,6 +40,7 @@ from flyq.records.header import parse_header
 
 T = TypeVar("T")
 
+_SHARE_STATES_PER_REQUEST = MAX_METADATA // MAX_SHARE_STATE_BYTES - 1
 _ITEMS_PER_REQUEST = 50
 """The number of maximum-size offsets or ACLs that fit into one request."""
 _CREATE_ATTEMPTS = 5
@@ -213,16 +215,18 @@ class RestoreRun:
 
     async def _restore_group(self, group: b.ExportedGroup) -> None:
         call = self._remote.call
-        for entries in _pages(group.offsets):
+        has_runs = any(entry.share and entry.share.runs for entry in group.offsets)
+        for entries in _pages(group.offsets, _SHARE_STATES_PER_REQUEST if has_runs else _ITEMS_PER_REQUEST):
             resets, starts = [], []
             for entry in entries:
                 key = self._topic_ids[entry.topic_id], entry.partition
                 # An `initial` entry is the group's starting position, not a real commit. A starting position cannot
                 # overwrite the offset that a group gets when a topic is recreated, so first reset that offset to None.
-                resets.append(o.ResetPartition(*key, None if entry.initial else entry.offset, NO_EPOCH, entry.metadata))
+                offset = None if entry.initial else entry.offset
+                resets.append(o.ResetPartition(*key, offset, NO_EPOCH, entry.metadata, share=entry.share))
                 if entry.initial:
                     starts.append(o.OffsetCommitPartition(*key, entry.offset, previous=0))
-            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets))
+            await call(apis.RESET_OFFSETS, o.ResetOffsetsRequest(group.group, resets, share=group.share))
             if starts:
                 # `START_MEMBER` is the reserved member ID that marks a commit as a starting position.
                 request = o.OffsetCommitRequest(group.group, START_MEMBER, 0, 1, starts)
@@ -255,8 +259,8 @@ def _resolved(chunks: Iterable[Chunk], cut: PartitionCut | None) -> Iterator[tup
         yield chunk if cut is None else chunk._replace(data=memoryview(cut.resolve(chunk.data))), len(chunk.data)
 
 
-def _pages(items: list[T]) -> Iterator[list[T]]:
-    return (items[start : start + _ITEMS_PER_REQUEST] for start in range(0, len(items), _ITEMS_PER_REQUEST))
+def _pages(items: list[T], size: int = _ITEMS_PER_REQUEST) -> Iterator[list[T]]:
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def _raise_first_error(results: Iterable[Result], *ignored: type[FlyqError]) -> None:

@@ -16,6 +16,7 @@ from flyq.groups.classic.group import ClassicGroup, HeldResponse
 from flyq.groups.coordinator import MAX_PENDING_JOINS, JoinRateLimiter
 from flyq.groups.members import PROPOSAL_RETRY_SECONDS, MemberResponse, Moment, Output, Propose, Token, printable
 from flyq.metadata.commands.group_commands import SetClassicGroup, StoredMember
+from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.delta import GroupsDelta
 from flyq.metadata.image.group_configs import MAX_MEMBERS, numeric_config
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
@@ -99,6 +100,8 @@ class ClassicCoordinator:
             )
         if size > MAX_CLASSIC_MEMBER_BYTES:
             raise InvalidRequest(f"a member's metadata can have at most {MAX_CLASSIC_MEMBER_BYTES} bytes, not {size}")
+        if state.share:
+            raise InconsistentGroupProtocol(wrong_type_text(request.group, is_share=True))
         if state.classic is None and len(state.members):
             self._check_not_replaced(request)
             raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")

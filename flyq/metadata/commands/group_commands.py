@@ -27,6 +27,7 @@ from flyq.model.limits import (
 )
 from flyq.model.messages.group import Generation, OptionalMemberId, Subscription
 from flyq.model.messages.kafka_group import Int32, Int64, MemberData, Protocols
+from flyq.model.messages.offset import ShareState
 
 GroupId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_GROUP_ID)]
 MemberId: TypeAlias = Annotated[bytes, Meta(min_length=1, max_length=MAX_MEMBER_ID)]
@@ -71,6 +72,8 @@ class JoinGroup(msgspec.Struct, frozen=True, tag="join-group", forbid_unknown_fi
     assignor: Annotated[str, Meta(max_length=100, pattern=r"^[ -~]*\Z")] = ""
     subscription: Subscription | None = None
     """Set for a KIP-848 member. `topics` then lists the topics that this subscription matches."""
+    share: bool = False
+    """The member is a worker, and the group must be or become a share group (Q12)."""
 
 
 class SetMember(msgspec.Struct, frozen=True, tag="set-member", forbid_unknown_fields=True, omit_defaults=True):
@@ -175,13 +178,15 @@ class OffsetReset(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     expected: RaftIndex | None = None
 
 
-class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unknown_fields=True):
+class ResetOffsets(msgspec.Struct, frozen=True, tag="reset-offsets", forbid_unknown_fields=True, omit_defaults=True):
     """O4: atomically set or delete offsets of an empty group, for a reset or an import. Creates the group if needed."""
 
     leader_epoch: Epoch
     group: GroupId
     offsets: Annotated[list[OffsetReset], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
     time_ms: TimeMs
+    share: list[ShareState | None] | None = None
+    """If set, the group must be or become a share group, and this has the state for each of `offsets` (Q12)."""
 
 
 class ExpireOffsets(msgspec.Struct, frozen=True, tag="expire-offsets", forbid_unknown_fields=True, omit_defaults=True):
@@ -294,6 +299,38 @@ class RewindOffsets(msgspec.Struct, frozen=True, tag="rewind-offsets", forbid_un
     rewinds: Annotated[list[Rewind], Meta(max_length=MAX_COMMIT_ENTRIES)]
 
 
+class Checkpoint(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Q2: replace the entry whose index is `origin`, unless its `seq` is as high. The entry keeps that index."""
+
+    group: GroupId
+    topic_id: TopicId
+    partition: PartitionNumber
+    leader_epoch: Epoch
+    origin: RaftIndex
+    seq: Annotated[int, Meta(ge=1, le=MAX_ID)]
+    offset: Offset
+    state: ShareState
+
+
+class ShareStart(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Q1: store a start offset, if the group has none and `member` is still in the group."""
+
+    group: GroupId
+    topic_id: TopicId
+    partition: PartitionNumber
+    leader_epoch: Epoch
+    member: MemberId
+    offset: Offset
+
+
+class CheckpointShares(msgspec.Struct, frozen=True, tag="checkpoint-shares", forbid_unknown_fields=True):
+    """Store the progress of share groups. Each item's `leader_epoch` is its data partition's, and must be current."""
+
+    time_ms: TimeMs
+    checkpoints: Annotated[list[Checkpoint], Meta(max_length=MAX_COMMIT_ENTRIES)]
+    starts: Annotated[list[ShareStart], Meta(max_length=MAX_COMMIT_ENTRIES)]
+
+
 GroupCommand: TypeAlias = (
     CreateOffsetsTopic
     | JoinGroup
@@ -308,4 +345,5 @@ GroupCommand: TypeAlias = (
     | CommitKafkaOffsets
     | DeleteOffsets
     | RewindOffsets
+    | CheckpointShares
 )

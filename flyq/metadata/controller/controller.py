@@ -27,6 +27,7 @@ from flyq.metadata.controller import (
     reassignments,
     roster,
     security,
+    share_groups,
     topics,
     transactions,
 )
@@ -74,6 +75,7 @@ _HANDLERS: Mapping[type[Command], Callable[[MetadataImage, int, Any], Decision]]
         group_commands.ResetOffsets: group_offsets.reset_offsets,
         group_commands.ExpireOffsets: group_offsets.expire_offsets,
         group_commands.RewindOffsets: group_offsets.rewind_offsets,
+        group_commands.CheckpointShares: share_groups.checkpoint_shares,
         group_commands.SetClassicGroup: kafka_groups.set_classic_group,
         group_commands.CommitKafkaOffsets: kafka_groups.commit_kafka_offsets,
         group_commands.DeleteOffsets: kafka_groups.delete_offsets,

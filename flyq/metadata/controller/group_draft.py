@@ -124,6 +124,7 @@ class GroupDraft:
         """The group's generation, if its current or last members use the classic protocol."""
         self.classic_index = self._base.classic_index
         """The Raft index of the last `SetClassicGroup` command."""
+        self.share = self._base.share
         self._emptied_ms = self._base.emptied_ms
         self._changed_ms = 1
         """The time of this change, which `after` stores as the `emptied_ms` of an unused group. It is at least 1,
@@ -239,6 +240,8 @@ class GroupDraft:
         """
         before = self.entry(key)
         extra_bytes = len(entry.metadata) - len(before.metadata) if before else entry_cost(entry)
+        if self.share and before:
+            extra_bytes = entry_cost(entry) - entry_cost(before)
         if not checked and (extra_bytes > 0 or self.before is None):
             self._partition.check_capacity(extra_bytes + (0 if self.before else 1_000))  # 1,000 bytes for a new group
         self._partition.size_delta += extra_bytes
@@ -284,6 +287,7 @@ class GroupDraft:
             self._deleted_topics,
             self.classic,
             self.classic_index,
+            self.share,
         )
         if not after.is_unused:
             return after

@@ -14,9 +14,11 @@ from flyq.metadata.commands.group_commands import JoinGroup, RemoveMember, SetGr
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
+from flyq.metadata.controller.group_type import check_share_level, make_share_group, wrong_type_text
 from flyq.metadata.image.group_configs import ASSIGNOR, MAX_MEMBERS, checked_group_configs, numeric_config
 from flyq.metadata.image.group_image import GroupsImage, KafkaMember, MemberState, OffsetsPartition, PartitionKey
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.errors import (
     GroupFull,
     InconsistentGroupProtocol,
@@ -28,6 +30,7 @@ from flyq.model.errors import (
     UnknownGroup,
     UnknownMember,
     UnreleasedInstance,
+    WrongGroupType,
 )
 from flyq.model.feature_levels import KAFKA_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.names import group_text
@@ -68,6 +71,11 @@ def join_group(image: MetadataImage, index: int, command: JoinGroup) -> Decision
     group = draft.group(command.group)
     if command.subscription is not None:
         check_kafka_level(image)
+    if command.share:
+        make_share_group(image, draft, group)
+    elif group.share:
+        refusal = InvalidRequest if command.subscription is None else WrongGroupType
+        raise refusal(wrong_type_text(command.group, is_share=True))
     if group.classic is not None and group.member_count:
         # A native client (no `subscription`) gets InvalidRequest, because older versions retry on unknown error codes.
         error = InvalidRequest if command.subscription is None else InconsistentGroupProtocol
@@ -188,6 +196,8 @@ def set_group(image: MetadataImage, index: int, command: SetGroup) -> Decision:
             raise MetadataConflict(
                 f"{key} of the group is now {current.get(key)!r}, expected {value!r}; read the configuration and retry"
             )
+    if not SHARE_DEFAULTS.keys().isdisjoint(command.set):
+        check_share_level(image)
     added = checked_group_configs(command.set)
     if conflicting := sorted(set(added) & set(command.remove)):
         raise InvalidConfig(f"{conflicting[0]} cannot be set and removed by one command")

@@ -28,6 +28,7 @@ from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import coordinator_draft, groups_of
+from flyq.metadata.controller.group_type import current_epoch, make_share_group
 from flyq.metadata.image.group_image import OffsetEntry, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -43,10 +44,12 @@ from flyq.model.errors import (
     UnknownMember,
     UnknownPartition,
     UnknownTopicId,
+    WrongGroupType,
 )
 from flyq.model.feature_levels import DATA_LOSS_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.limits import MAX_COMMIT_ENTRIES
+from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
 
 C = TypeVar("C", Commit, KafkaCommit)
@@ -110,6 +113,8 @@ def _commit(
 
 def check_commit(image: MetadataImage, group: GroupDraft, commit: Commit, requested: CommittedOffset) -> int:
     """Return `OK_CODE` if the partition exists and the committer may set its offset, or else an error code (O1)."""
+    if group.share:
+        return WrongGroupType.code
     key = (requested.topic_id, requested.partition)
     return check_partition_exists(image, key) or (
         _check_member_commit(group, commit, key)
@@ -171,12 +176,23 @@ def reset_offsets(image: MetadataImage, index: int, command: ResetOffsets) -> De
     """
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = _require_empty_group(image, draft, command.group)
-    for reset in command.offsets:
-        _reset(image, draft, group, reset, command.time_ms)
+    if command.share is not None:
+        if len(command.share) != len(command.offsets):
+            raise InvalidRequest("a share group's reset needs one state, or null, for each offset")
+        make_share_group(image, draft, group)
+    for position, reset in enumerate(command.offsets):
+        _reset(image, draft, group, reset, command.time_ms, command.share[position] if command.share else None)
     return draft.record(image), Reply({"offsets": len(command.offsets), "index": index})
 
 
-def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset: OffsetReset, time_ms: int) -> None:
+def _reset(
+    image: MetadataImage,
+    draft: PartitionDraft,
+    group: GroupDraft,
+    reset: OffsetReset,
+    time_ms: int,
+    share: ShareState | None,
+) -> None:
     key = (reset.topic_id, reset.partition)
     current = group.entry(key)
     current_index = current.index if current is not None else 0
@@ -192,9 +208,10 @@ def _reset(image: MetadataImage, draft: PartitionDraft, group: GroupDraft, reset
     if code := check_partition_exists(image, key):
         error_type = UnknownTopicId if code == UnknownTopicId.code else UnknownPartition
         raise error_type(f"partition {key[0]}/{key[1]} does not exist")
+    epoch = current_epoch(image, key) if group.share else reset.leader_epoch
     group.write(
         key,
-        OffsetEntry(reset.offset, reset.leader_epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset),
+        OffsetEntry(reset.offset, epoch, reset.metadata, time_ms, b"", 0, draft.index, draft.next_offset, share),
     )
 
 
@@ -216,7 +233,7 @@ def rewind_offsets(image: MetadataImage, index: int, command: RewindOffsets) -> 
         draft = drafts.setdefault(partition.number, PartitionDraft(partition, index))
         group = draft.group(rewind.group)
         current = group.entry(key)
-        if current is None or current.index != rewind.index or current.offset <= rewind.offset:
+        if group.share or current is None or current.index != rewind.index or current.offset <= rewind.offset:
             changed.append(False)
             continue
         entry = replace(current, offset=rewind.offset, leader_epoch=-1, log_offset=draft.next_offset)

@@ -17,6 +17,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.controller.group_draft import GroupDraft, PartitionDraft
 from flyq.metadata.controller.group_membership import check_kafka_level, coordinator_draft, groups_of
 from flyq.metadata.controller.group_offsets import apply_commits, check_partition_exists
+from flyq.metadata.controller.group_type import wrong_type_text
 from flyq.metadata.image.group_image import ClassicMember, MemberState, OffsetEntry, PartitionKey
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import (
@@ -31,6 +32,7 @@ from flyq.model.errors import (
     RebalanceInProgress,
     StaleMemberEpoch,
     UnknownMember,
+    WrongGroupType,
 )
 from flyq.model.ids import KAFKA_EARLIEST_MEMBER, KAFKA_EARLIEST_OFFSET, KAFKA_MEMBER, KAFKA_MEMBERS
 from flyq.model.messages.group import Generation
@@ -41,6 +43,8 @@ def set_classic_group(image: MetadataImage, index: int, command: SetClassicGroup
     check_kafka_level(image)
     draft = coordinator_draft(groups_of(image).partition_of(command.group), command.leader_epoch, index)
     group = draft.group(command.group)
+    if group.share:
+        raise InconsistentGroupProtocol(wrong_type_text(command.group, is_share=True))
     if group.classic is None and group.member_count:
         raise InconsistentGroupProtocol("the group has members that do not use the classic protocol")
     if group.classic_index != command.previous:
@@ -156,6 +160,8 @@ def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: Part
     As in Kafka, the producer need not name a member, and it may add offsets during a rebalance. A stale member epoch is
     reported as an illegal generation. If a native client owns the partition, only that client may commit (O1).
     """
+    if group.share:
+        return WrongGroupType.code
     if operation.generation < 0 and not operation.member and operation.instance is None:
         owner = group.member(group.owner(key) or b"")
         return UnknownMember.code if owner is not None and owner.kafka is None else OK_CODE
@@ -166,6 +172,8 @@ def check_transaction_member(group: GroupDraft, operation: AddOffsets, key: Part
 
 
 def _check_member(group: GroupDraft, commit: KafkaCommit | AddOffsets, key: PartitionKey) -> int:
+    if group.share:
+        return WrongGroupType.code
     if commit.generation < 0 and not group.member_count:
         return OK_CODE
     member = group.member(commit.member)
@@ -206,6 +214,8 @@ def delete_offsets(image: MetadataImage, index: int, command: DeleteOffsets) -> 
     check_kafka_level(image)
     draft = PartitionDraft(groups_of(image).partition_of(command.group), index)
     group = draft.group(command.group)
+    if group.share:
+        raise WrongGroupType(wrong_type_text(command.group, is_share=True))
     for key in command.partitions:
         if (entry := group.entry(key)) is not None and entry.index <= command.seen:
             group.delete_offset(key, command.time_ms)

@@ -11,7 +11,7 @@ import msgspec
 
 from flyq.metadata.commands.commands import AddPartitions, AlterTopicConfigs, CreateTopic, DeleteTopic
 from flyq.metadata.commands.reply import Reply
-from flyq.metadata.controller.configs import altered_configs, checked_configs
+from flyq.metadata.controller.configs import altered_configs, check_share_delay, checked_configs
 from flyq.metadata.controller.decision import Decision, apply_min_insync, change_isr
 from flyq.metadata.controller.group_topics import partitions_added, topic_created, topic_deleted
 from flyq.metadata.controller.placement import place, position_after_leader
@@ -78,7 +78,8 @@ def _initial_configs(image: MetadataImage, command: CreateTopic) -> dict[str, st
     # A backup restore marks its topics with these keys. They are not settings, so they bypass validation.
     allowed = (RESTORED_FROM, RESTORE_INCOMPLETE) if image.feature_level >= RESTORE_LEVEL else ()
     markers = {key: configs.pop(key) for key in allowed if key in configs}
-    return dict(sorted((checked_configs(configs, image.feature_level) | markers).items()))
+    check_share_delay(configs := checked_configs(configs, image.feature_level))
+    return dict(sorted((configs | markers).items()))
 
 
 def delete_topic(image: MetadataImage, index: int, command: DeleteTopic) -> Decision:
@@ -91,6 +92,7 @@ def alter_topic_configs(image: MetadataImage, index: int, command: AlterTopicCon
     """Compare-and-set the configuration. If min.insync.replicas changes, recompute the affected ELRs (M0, M5)."""
     topic = require_topic(image, command.topic_id)
     configs = altered_configs(topic.configs, command, f"topic {topic.name!r}", image.feature_level)
+    check_share_delay(configs)
     if configs == topic.configs:
         return (), Reply({"configs": configs})
     records: list[Record] = [ConfigsChanged(topic.topic_id, configs)]

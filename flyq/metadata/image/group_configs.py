@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from flyq.metadata.image.share_configs import SHARE_DEFAULTS, SHARE_NUMBERS, checked_share_text
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_GROUP_MEMBERS
 from flyq.model.nearest import did_you_mean
@@ -25,9 +26,10 @@ NUMERIC_CONFIGS: Mapping[str, tuple[int, int, int]] = MappingProxyType(
     }
 )
 """Key -> (default, minimum, maximum)."""
-GROUP_CONFIG_KEYS = (ASSIGNOR, *NUMERIC_CONFIGS)
+GROUP_CONFIG_KEYS = (ASSIGNOR, *NUMERIC_CONFIGS, *SHARE_DEFAULTS)
 DEFAULT_ASSIGNOR = "sticky"
 
+_BOUNDS = {**NUMERIC_CONFIGS, **SHARE_NUMBERS}
 _NUMBER = re.compile(r"[0-9]{1,15}\Z")
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,100}\Z")
 
@@ -44,9 +46,12 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
                 raise InvalidConfig(f"invalid assignor name {value[:100]!r}")
             checked[key] = value
             continue
-        if key not in NUMERIC_CONFIGS:
+        if key in SHARE_DEFAULTS and key not in _BOUNDS:
+            checked[key] = checked_share_text(key, value)
+            continue
+        if key not in _BOUNDS:
             raise InvalidConfig(f"unknown group configuration {key[:100]!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
-        _, minimum, maximum = NUMERIC_CONFIGS[key]
+        _, minimum, maximum = _BOUNDS[key]
         if not _NUMBER.match(value) or not minimum <= int(value) <= maximum:
             raise InvalidConfig(f"{key} must be a number from {minimum} to {maximum}, not {value[:100]!r}")
         checked[key] = str(int(value))
@@ -56,4 +61,4 @@ def checked_group_configs(configs: Mapping[str, str]) -> dict[str, str]:
 def numeric_config(configs: Mapping[str, str], key: str) -> int:
     """Return the value of a numeric key, or its default."""
     value = configs.get(key)
-    return NUMERIC_CONFIGS[key][0] if value is None else int(value)
+    return _BOUNDS[key][0] if value is None else int(value)

@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import NO_TOMBSTONES, Tombstones
 from flyq.model.messages.group import MAX_KAFKA_MEMBER_EPOCH, Generation, Subscription, kafka_member_epoch
+from flyq.model.messages.offset import ShareState
 
 OFFSETS_TOPIC = "__consumer_offsets"
 
 _OFFSET_COST = 320
+_SHARE_COST = 150
 DELETED_TOPIC_COST = 320
 """The estimated memory use, in bytes, of one entry in `GroupState.deleted_topics`.
 
@@ -35,7 +37,7 @@ class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
 
     `member` (the committer's id) and `seq` (its sequence number) identify the commit (O1). Both are empty after an
     offset reset. `index` is the Raft index of the command that stored the entry. `log_offset` is the offset of the
-    entry's record in `__consumer_offsets`.
+    entry's record in `__consumer_offsets`. `share` is a share group's checkpoint, which that record omits.
     """
 
     offset: int
@@ -46,6 +48,7 @@ class OffsetEntry(msgspec.Struct, frozen=True, gc=False):
     seq: int
     index: int
     log_offset: int
+    share: ShareState | None = None
 
 
 class KafkaMember(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -131,6 +134,8 @@ class GroupState(msgspec.Struct, frozen=True):
     """Set if the current or last members use the classic protocol."""
     classic_index: int = 0
     """The Raft index of the last `SetClassicGroup` command that changed this group, or 0 if there was none."""
+    share: bool = False
+    """Whether this is a share group (Q12)."""
 
     @property
     def is_unused(self) -> bool:
@@ -204,7 +209,7 @@ class GroupsImage(msgspec.Struct, frozen=True):
 
 def entry_cost(entry: OffsetEntry) -> int:
     """Estimate the memory use of a committed offset in bytes."""
-    return _OFFSET_COST + len(entry.metadata)
+    return _OFFSET_COST + len(entry.metadata) + (0 if entry.share is None else _SHARE_COST + len(entry.share.runs))
 
 
 def offset_cost(metadata: bytes) -> int:

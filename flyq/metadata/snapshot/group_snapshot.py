@@ -26,6 +26,8 @@ classic    = [[[protocol, metadata] ...], assignment]
 
 `classic_index` is the Raft index of the last `set-classic-group` command, and `joined` is the member's first epoch.
 
+From feature level 9, a share group has [deleted ...], null and 0, and then a `ShareState` map or null for each entry.
+
 A group must have a member, an entry or a deleted topic. From feature level 6, a nonzero `emptied_ms` is also enough.
 """
 
@@ -57,6 +59,7 @@ from flyq.metadata.image.persistent_map import PersistentMap
 from flyq.metadata.image.tombstones import Tombstone, Tombstones
 from flyq.model.errors import CorruptState
 from flyq.model.messages.group import Generation
+from flyq.model.messages.offset import ShareState
 
 
 class MemberRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -90,6 +93,7 @@ class GroupRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     deleted_topics: list[tuple[str, int, int]] = []
     classic: Generation | None = None
     classic_index: int = 0
+    share: list[ShareState | None] | None = None
 
 
 class OffsetsPartitionRow(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -154,6 +158,9 @@ def group_fields(group_id: bytes, group: GroupState) -> list[Any]:
     ]
     fields = [group_id, group.emptied_ms, dict(sorted(group.configs.items())), members, offsets]
     deleted = [(name, *topic) for name, topic in sorted(group.deleted_topics.items())]
+    if group.share:
+        states = [entry.share for _, entry in sorted(group.offsets.items(), key=_by_key)]
+        return [*fields, deleted, None, 0, _to_builtins(states)]
     if group.classic is not None:
         return [*fields, deleted, _to_builtins(group.classic), group.classic_index]
     return [*fields, deleted] if deleted else fields
@@ -234,6 +241,11 @@ def _group(row: GroupRow) -> GroupState:
     exists = members or offsets or deleted or row.emptied_ms
     if len(members) != len(row.members) or len(offsets) != len(row.offsets) or not exists:
         raise CorruptState("the metadata snapshot lists a member or an offset twice, or has an empty group")
+    if row.share is not None:
+        if len(row.share) != len(offsets):
+            raise CorruptState("the metadata snapshot lacks the state of a share group's offset")
+        for key, state in zip(list(offsets), row.share, strict=True):
+            offsets[key] = msgspec.structs.replace(offsets[key], share=state)
     return GroupState(
         PersistentMap(members.items()) if members else NO_MEMBERS,
         PersistentMap(offsets.items()) if offsets else NO_OFFSETS,
@@ -244,4 +256,5 @@ def _group(row: GroupRow) -> GroupState:
         PersistentMap(deleted.items()) if deleted else NO_DELETED_TOPICS,
         row.classic,
         row.classic_index,
+        row.share is not None,
     )

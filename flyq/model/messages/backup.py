@@ -21,7 +21,7 @@ from flyq.model.messages.core import (
     Size,
 )
 from flyq.model.messages.group import GroupId
-from flyq.model.messages.offset import OffsetText
+from flyq.model.messages.offset import OffsetText, ShareState
 from flyq.model.messages.security import AclInfo, QuotaInfo, TokenChange, UserChange
 
 BackupId = Annotated[str, Meta(max_length=16, pattern=r"^[0-9a-f]{16}\Z")]
@@ -49,15 +49,17 @@ class ExportedOffset(PartitionRef):
     offset: Id
     metadata: OffsetText = b""
     initial: bool = False
+    share: ShareState | None = None
 
 
 class ExportedGroup(Message):
-    """A consumer group, with the number of its members."""
+    """A consumer group or share group, with the number of its members."""
 
     group: GroupId
     members: int
     configs: Configs
     offsets: list[ExportedOffset]
+    share: bool = False
 
 
 class ClusterMetadata(Message):

@@ -5,7 +5,7 @@ Group, member and instance ids are arbitrary bytes.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal
 
 from msgspec import Meta, Struct, field
 
@@ -83,6 +83,8 @@ class GroupHeartbeatRequest(Message):
         topics: The member's subscription, or None if it is unchanged.
         instance: The group instance id of a static member, or None for a dynamic member.
     """
+
+    share: ClassVar[bool] = False
 
     group: GroupId
     member: MemberId

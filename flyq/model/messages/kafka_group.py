@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 from msgspec import Meta, field
 
@@ -117,6 +117,8 @@ class ConsumerHeartbeatRequest(Message):
     `owned` lists the partitions that the member holds. `topics` and `pattern` are its subscription.
     Member epochs, here and in the response, are in the 32-bit form that `kafka_member_epoch` returns.
     """
+
+    share: ClassVar[bool] = False
 
     group: GroupId
     member: MemberId

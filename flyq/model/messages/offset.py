@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta, field
 
-from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_OFFSET_METADATA
+from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_OFFSET_METADATA, MAX_SHARE_STATE_BYTES
 from flyq.model.messages.core import (
     Configs,
     Epoch,
@@ -97,6 +97,33 @@ class OffsetFetchRequest(Message):
     timeout_ms: Millis = 30_000
 
 
+class ShareState(Message, frozen=True):
+    """A share group's progress in one partition. The group's offset is that of the first unfinished record.
+
+    Attributes:
+        next: The first offset that was never delivered.
+        running: The number of locked records.
+        retrying: The number of records that await another delivery.
+        dead: The number of records that await the broker's dead letter.
+        at_limit: So many records are unfinished that no new ones are delivered (Q8).
+        backlog: The last fetch left records that another could have taken (Q11).
+        runs: The unfinished records; see `flyq.model.share_runs`. Descriptions omit them.
+    """
+
+    next: Id
+    running: Number = 0
+    retrying: Number = 0
+    dead: Number = 0
+    at_limit: bool = False
+    backlog: bool = False
+    runs: Annotated[bytes, Meta(max_length=MAX_SHARE_STATE_BYTES)] = b""
+
+    @property
+    def unfinished(self) -> int:
+        """The number of records below `next` that are not finished."""
+        return self.running + self.retrying + self.dead
+
+
 class CommittedPartition(PartitionResult):
     """A group's committed offset in one partition.
 
@@ -107,6 +134,7 @@ class CommittedPartition(PartitionResult):
         rewound: The offset was moved back after a data loss (O10).
         position_epoch: A leader epoch in which this offset was valid. Send it in the first fetch, for truncation
             detection (C3).
+        share: The progress of a share group, unless it has delivered nothing since its start or reset.
     """
 
     offset: int = NO_OFFSET
@@ -117,6 +145,7 @@ class CommittedPartition(PartitionResult):
     initial: bool = False
     rewound: bool = False
     position_epoch: Epoch = -1
+    share: ShareState | None = None
 
 
 class OffsetFetchResponse(Message):
@@ -139,7 +168,7 @@ class GroupListing(Message):
 
     `state` is `stable`, `empty` (no members) or `rebalancing` (a static member has left temporarily, or a member lacks
     its target assignment). `partitions` counts the partitions with a committed offset. `classic` is set for a group
-    that uses Kafka's classic protocol.
+    that uses Kafka's classic protocol, and `share` for a share group.
     """
 
     group: bytes
@@ -148,6 +177,7 @@ class GroupListing(Message):
     partitions: int = 0
     coordinator: int = -1
     classic: Generation | None = None
+    share: bool = False
 
 
 class ListGroupsResponse(Message):
@@ -200,6 +230,7 @@ class GroupInfo(Result):
     members: list[MemberInfo] = field(default_factory=list)
     offsets: list[CommittedPartition] = field(default_factory=list)
     classic: Generation | None = None
+    share: bool = False
 
 
 class DescribeGroupsResponse(Message):
@@ -246,6 +277,7 @@ class ResetPartition(Message):
     """One partition of a reset. An `offset` of None deletes the committed offset.
 
     `expected`, if set, must be the `index` of the current committed offset, or 0 if there is none.
+    `share` restores a share group's unfinished records from a backup.
     """
 
     topic_id: Id
@@ -254,15 +286,20 @@ class ResetPartition(Message):
     leader_epoch: Epoch = -1
     metadata: OffsetText = b""
     expected: Id | None = None
+    share: ShareState | None = None
 
 
 class ResetOffsetsRequest(Message):
-    """Sets offsets atomically, and creates the group if needed. Fails with `GroupHasMembers` if it has members."""
+    """Sets offsets atomically, and creates the group if needed. Fails with `GroupHasMembers` if it has members.
+
+    With `share`, the group must be or become a share group.
+    """
 
     group: GroupId
     partitions: Annotated[list[ResetPartition], Meta(min_length=1, max_length=MAX_COMMIT_ENTRIES)]
     timeout_ms: Millis = 30_000
     dry_run: bool = False
+    share: bool = False
 
 
 class AlterGroupRequest(Message):

@@ -16,6 +16,7 @@ from flyq.model.messages import transaction as t
 from flyq.model.messages.kafka_admin import ConfigResource, ResourceConfigs
 from flyq.model.messages.kafka_cluster import ReplicaProducers
 from flyq.model.messages.kafka_group import NamedOffset
+from flyq.model.messages.share import ShareAcknowledgeResult
 from flyq.model.security import CLUSTER, Operation, ResourceKind, resource_name
 
 Need: TypeAlias = tuple[Operation, ResourceKind, str | int]
@@ -208,6 +209,7 @@ DELETE_TOPICS = per_topic(lambda name: ((Operation.DELETE, ResourceKind.TOPIC, n
 ALTER_TOPICS = per_topic(_alter_topic_needs, lambda topic: topic.name)
 GROUP_MEMBER = Permission(_group_member_needs)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
+SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
 DESCRIBE_RESOURCE_CONFIGS = Permission(
     each=PerItem("resources", "resources", _describe_configs_needs, lambda item, fields: ResourceConfigs(**fields))

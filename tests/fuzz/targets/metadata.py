@@ -16,8 +16,11 @@ from flyq.metadata.machine import MetadataMachine
 from flyq.model.cbor import decode, encode
 from flyq.model.feature_levels import KAFKA_LEVEL, SECURITY_LEVEL, TRANSACTION_HISTORY_LEVEL
 from flyq.model.messages.group import Generation, Subscription
+from flyq.model.messages.offset import ShareState
 from flyq.model.security import Operation, ResourceKind
+from flyq.model.share_runs import decode_runs, encode_runs, restored_state
 from flyq.model.topic_config import canonical_config, describe_config, parse_topic_config
+from tests.formats.write_metadata import SHARE_COMMANDS, SHARE_RUNS, share_machine
 from tests.fuzz.examples import example
 from tests.fuzz.target import CBOR, Target
 
@@ -173,6 +176,14 @@ def _command(data: bytes, image: MetadataImage = _READY) -> None:
         machine.restore(machine.snapshot(), 99)
 
 
+_SHARES = share_machine(cluster=_CLUSTER)
+
+
+def _share_runs(data: bytes) -> None:
+    offset, state = restored_state(3, ShareState(12, runs=data), 8)
+    assert sum(run.end - run.first for run in decode_runs(offset, state)) == state.unfinished
+
+
 def _image(data: bytes) -> None:
     machine = MetadataMachine(_CLUSTER)
     machine.restore(data, 2**62)
@@ -226,6 +237,15 @@ TARGETS = (
     ),
     Target("consumer-subscription", consumer.decode_subscription, [consumer.encode_subscription(["a", "b"])], ()),
     Target("consumer-assignment", consumer.decode_assignment, [consumer.encode_assignment({"a": [0, 1]})], ()),
+    Target("share-image", _image, [_SHARES.snapshot()], tree=CBOR),
+    Target(
+        "share-command",
+        lambda data: _command(data, _SHARES.image),
+        [commands.encode_command(cast(Any, command)) for command in SHARE_COMMANDS.values()],
+        (),
+        tree=CBOR,
+    ),
+    Target("share-runs", _share_runs, [encode_runs(SHARE_RUNS, 12)[1].runs], tree=CBOR),
     Target("offset-record", _offset_record, _offset_records(), tree=CBOR),
     Target("topic-config", _topic_config, _CONFIGS, tree=CBOR),
 )

@@ -71,7 +71,7 @@ def test_topic_defaults_are_canonical_and_hold_only_overrides() -> None:
 def test_there_is_a_broker_wide_default_for_every_topic_configuration() -> None:
     assert {key for key in KEYS if key.startswith("log.")} == {
         f"log.{f.name}" for f in msgspec.structs.fields(TopicConfig)
-    }
+    } - {"log.share_delay_ms", "log.errors_deadletterqueue_group_enable"}  # each topic must choose these itself
     assert len(TOPIC_CONFIG_KEYS) == len(msgspec.structs.fields(TopicConfig))
 
 

@@ -14,6 +14,7 @@ from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.metadata.snapshot.snapshot import decode_image, encode_image
 from flyq.model.errors import FlyqError
+from flyq.model.share_runs import decode_runs
 from flyq.raft.hints import highest_hinted_commit
 from flyq.raft.journal_format import JournalHeader, scan
 from flyq.raft.machine_types import RaftConfig
@@ -69,6 +70,16 @@ def test_snapshot_with_a_previous_password() -> None:
     assert encode_image(image) == golden("metadata_snapshot_v9_rotation")
     user = image.security.user("ci")
     assert (user.valid_previous(899).scram.stored_key, user.valid_previous(900)) == (bytes(32), None)
+
+
+def test_snapshot_with_a_share_group() -> None:
+    image = decode_image(golden("metadata_snapshot_v9_share"))
+    assert image == WRITER.share_machine().image
+    assert encode_image(image) == golden("metadata_snapshot_v9_share")
+    entry = image.groups.group(b"workers").offsets[3, 0]
+    assert repr(decode_runs(entry.offset, entry.share)) == repr(WRITER.SHARE_RUNS)
+    for name, command in WRITER.SHARE_COMMANDS.items():
+        assert decode_command(golden(f"command_{name}")) == command
 
 
 def test_snapshot_with_managed_keys() -> None:

@@ -119,10 +119,12 @@ def _group(name: bytes, group: GroupState) -> b.ExportedGroup:
     # Each offset is stored with the id of the member that committed it. The reserved id `START_MEMBER` marks a start
     # offset instead: where the group starts in a partition before its first commit.
     offsets = [
-        b.ExportedOffset(*key, entry.offset, entry.metadata, entry.member == START_MEMBER)
+        b.ExportedOffset(
+            *key, entry.offset, entry.metadata, entry.member == START_MEMBER and not group.share, entry.share
+        )
         for key, entry in group.offsets.items()
     ]
-    return b.ExportedGroup(name, len(group.members), dict(group.configs), offsets)
+    return b.ExportedGroup(name, len(group.members), dict(group.configs), offsets, group.share)
 
 
 def _user(user: User) -> s.UserChange:

@@ -14,14 +14,17 @@ from flyq.broker.services.proposer import Proposer
 from flyq.groups.assignors import ASSIGNORS
 from flyq.groups.classic.consumer_protocol import CONSUMER, decode_assignment, decode_subscription
 from flyq.groups.state import GroupStateCache, group_state, reported_target
+from flyq.groups.target import shared_partitions
 from flyq.metadata.commands.commands import Command, SetFeatureLevel
+from flyq.metadata.commands.field_types import MAX_ID
 from flyq.metadata.commands.group_commands import DeleteGroup, OffsetReset, ResetOffsets, SetGroup
-from flyq.metadata.image.group_configs import ASSIGNOR
+from flyq.metadata.image.group_configs import ASSIGNOR, checked_group_configs
 from flyq.metadata.image.group_image import GroupState, MemberState, OffsetsPartition
 from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.config_input import normalize_group_config
 from flyq.model.errors import FlyqError, UnknownGroup
-from flyq.model.feature_levels import UNUSED_GROUPS_LEVEL
+from flyq.model.feature_levels import SHARE_GROUPS_LEVEL, UNUSED_GROUPS_LEVEL
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import Generation
 from flyq.model.messages.kafka_admin import AlterGroupConfigsRequest
@@ -38,10 +41,12 @@ from flyq.model.messages.offset import (
     ListGroupsResponse,
     MemberInfo,
     ResetOffsetsRequest,
+    ResetPartition,
 )
 from flyq.model.names import group_text
 from flyq.model.request import Peer, Reply, ServiceRequest
 from flyq.model.security import ResourceKind, resource_name
+from flyq.model.share_runs import restored_state
 
 PAGE_GROUPS = 1_000
 MAX_OFFSETS_PER_RESPONSE = 20_000
@@ -76,7 +81,9 @@ def _listing(
     group = partition.groups[group_id]
     state = states.get(image, group_id, group)
     coordinator = -1 if partition.coordinator is None else partition.coordinator
-    return GroupListing(group_id, state, len(group.members), len(group.offsets), coordinator, group.classic)
+    return GroupListing(
+        group_id, state, len(group.members), len(group.offsets), coordinator, group.classic, group.share
+    )
 
 
 async def describe_groups(
@@ -110,7 +117,10 @@ def _unknown_group_error(group_id: bytes) -> UnknownGroup:
 
 def _members(image: MetadataImage, group: GroupState, protocol_data: bool) -> list[MemberInfo]:
     members = [_member(image, group.classic, member, protocol_data) for member in group.members.values()]
-    if protocol_data and members and group.classic is None:
+    if protocol_data and group.share:
+        for member in members:
+            member.assigned = member.target = shared_partitions(image, member.topics)
+    elif protocol_data and members and group.classic is None:
         target = reported_target(image, group) or {}
         for member in members:
             member.target = sorted(target.get(member.member, ()))
@@ -157,6 +167,7 @@ def _group_info(
         members=sorted(members, key=lambda member: member.member),
         offsets=[committed(key, group.offsets.get(key)) for key in sorted(group.offsets)],
         classic=group.classic,
+        share=group.share,
     )
 
 
@@ -191,11 +202,17 @@ class GroupAdminHandlers:
         """
         message = request.message
         partition = (await self._directory.groups_for(message.partitions)).partition_of(message.group)
+        requested = [_without_locks(p) for p in message.partitions] if message.share else message.partitions
         resets = [
-            OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected)
-            for p in message.partitions
+            OffsetReset(p.topic_id, p.partition, p.offset, p.leader_epoch, p.metadata, p.expected) for p in requested
         ]
         command = ResetOffsets(partition.leader_epoch, message.group, resets, self._context.wall_ms())
+        if message.share:
+            command = replace(command, share=[p.share for p in requested])
+            if self._context.image().feature_level < SHARE_GROUPS_LEVEL and message.dry_run:
+                self._proposer.validate(command, after=SetFeatureLevel(SHARE_GROUPS_LEVEL))
+                return Reply(GroupResult(group=message.group))
+            await self._directory.share_groups()
         deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
         await _propose_or_dry_run(self._proposer, command, deadline, message.dry_run)
         return Reply(GroupResult(group=message.group))
@@ -212,13 +229,18 @@ class GroupAdminHandlers:
             ASSIGNORS.get(message.set_configs[ASSIGNOR])
         if (await self._directory.groups()).group(message.group) is None:
             await self._proposer.refresh(deadline)
-        partition, image = (await self._directory.groups()).partition_of(message.group), self._context.image()
+        partition = (await self._directory.groups()).partition_of(message.group)
         values = normalize_group_config(message.set_configs)
         command = SetGroup(partition.leader_epoch, message.group, values, list(message.remove_configs))
         dry_run = isinstance(message, AlterGroupConfigsRequest) and message.validate_only
+        if self._context.image().feature_level < SHARE_GROUPS_LEVEL and not SHARE_DEFAULTS.keys().isdisjoint(values):
+            checked_group_configs(values)  # a mistake must not raise the level
+            if dry_run:
+                return Reply(GroupResult(group=message.group))
+            await self._directory.share_groups()
         # From this feature level on, a group may exist without members or offsets, and a command with `time_ms`
         # creates the group if it is missing.
-        if image.feature_level >= UNUSED_GROUPS_LEVEL:
+        if self._context.image().feature_level >= UNUSED_GROUPS_LEVEL:
             await _propose_or_dry_run(
                 self._proposer, replace(command, time_ms=self._context.wall_ms()), deadline, dry_run
             )
@@ -241,6 +263,14 @@ class GroupAdminHandlers:
         if not dry_run:
             await self._proposer.raise_feature_level(UNUSED_GROUPS_LEVEL, deadline)
             await self._proposer.propose(command, deadline=deadline)
+
+
+def _without_locks(reset: ResetPartition) -> ResetPartition:
+    """Validate a share group's restored state, which the controller stores without decoding it."""
+    if reset.offset is None or reset.share is None:
+        return reset
+    offset, state = restored_state(reset.offset, reset.share, MAX_ID)
+    return replace(reset, offset=offset, share=state)
 
 
 async def _propose_or_dry_run(proposer: Proposer, command: Command, deadline: float, dry_run: bool) -> None:

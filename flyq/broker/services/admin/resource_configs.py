@@ -10,6 +10,7 @@ from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import known_topic
 from flyq.broker.services.proposer import Proposer
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR, NUMERIC_CONFIGS
+from flyq.metadata.image.share_configs import SHARE_DEFAULTS
 from flyq.model.broker_config import ALL_BROKERS, BROKER_CONFIG_KEYS, UNLIMITED
 from flyq.model.errors import FlyqError
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS
@@ -22,6 +23,7 @@ from flyq.model.topic_config import describe_config
 
 _REFRESH_SECONDS = 1.0
 _GROUP_DEFAULTS = {ASSIGNOR: DEFAULT_ASSIGNOR} | {key: str(default) for key, (default, _, _) in NUMERIC_CONFIGS.items()}
+_GROUP_DEFAULTS |= SHARE_DEFAULTS
 
 
 async def describe_resource_configs(

@@ -6,8 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial
 
+from msgspec.structs import replace
+
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.services.context import ClusterContext
+from flyq.broker.services.feature_level import FeatureLevel
 from flyq.broker.services.kafka_level import KafkaLevel
 from flyq.broker.services.metadata import brokers
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
@@ -21,7 +24,7 @@ from flyq.metadata.image.group_image import NO_OFFSETS, GroupsImage, OffsetEntry
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import Outcome
 from flyq.model.errors import NotAvailable, NotCoordinator, NotReady
-from flyq.model.feature_levels import START_OFFSETS_LEVEL
+from flyq.model.feature_levels import SHARE_GROUPS_LEVEL, START_OFFSETS_LEVEL
 from flyq.model.ids import REWOUND_MEMBER, START_MEMBER, PartitionId
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
@@ -57,6 +60,7 @@ class GroupDirectory:
         self._context = context
         self._driver = driver
         self._kafka_level = KafkaLevel(context)
+        self._share_level = FeatureLevel(context, SHARE_GROUPS_LEVEL, "share groups")
         self._creating: asyncio.Lock | None = None
 
     @property
@@ -92,6 +96,11 @@ class GroupDirectory:
         `feature` as the unavailable feature.
         """
         await self._kafka_level.activate(feature)
+        return await self.groups()
+
+    async def share_groups(self) -> GroupsImage:
+        """Like `kafka_groups`, for `SHARE_GROUPS_LEVEL`."""
+        await self._share_level.activate()
         return await self.groups()
 
     async def groups_for(self, offsets: Iterable[OffsetCommitPartition | ResetPartition]) -> GroupsImage:
@@ -165,6 +174,10 @@ class GroupHandlers:
         future = self._submit_heartbeat(request, groups)
         # Most heartbeats change nothing. Their response is ready at once, so they need no task.
         return Reply(future.result()) if future.done() else _reply_when_done(future)
+
+    async def share_heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
+        """Like `heartbeat`, for a member of a share group (Q12)."""
+        return Reply(await self._submit_heartbeat(request, await self._directory.share_groups()))
 
     async def _first_heartbeat(self, request: ServiceRequest[GroupHeartbeatRequest]) -> Reply[GroupHeartbeatResponse]:
         return Reply(await self._submit_heartbeat(request, await self._directory.groups()))
@@ -295,6 +308,7 @@ def committed(key: PartitionKey, entry: OffsetEntry | None) -> CommittedPartitio
         # offset, and `REWOUND_MEMBER` marks an offset that was moved back because records were lost.
         result.initial = entry.member == START_MEMBER
         result.rewound = entry.member == REWOUND_MEMBER
+        result.share = entry.share and replace(entry.share, runs=b"")
     return result
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.coordination.groups import GroupDirectory
 from flyq.broker.services.policies.authorizer import RequestAuthorizer
-from flyq.groups.members import KafkaHeartbeat
+from flyq.groups.members import KafkaHeartbeat, KafkaShareHeartbeat
 from flyq.metadata.image.group_image import GroupState
 from flyq.model.errors import BrokerBusy, FencedInstance, InvalidName, InvalidPattern, InvalidRequest, UnknownMember
 from flyq.model.limits import MAX_KAFKA_SUBSCRIBED_TOPICS
@@ -85,9 +85,10 @@ class KafkaGroupHandlers:
         The coordinator's errors are returned in the response, not raised. Raises `NotAuthorized` and `InvalidPattern`.
         """
         message = request.message
-        self._directory.check_coordinator((await self._directory.kafka_groups()).partition_of(message.group), request)
+        groups = await (self._directory.share_groups() if message.share else self._directory.kafka_groups())
+        self._directory.check_coordinator(groups.partition_of(message.group), request)
         driver = self._directory.driver
-        kafka_heartbeat = KafkaHeartbeat(
+        kafka_heartbeat = (KafkaShareHeartbeat if message.share else KafkaHeartbeat)(
             message.group,
             message.member,
             message.epoch,

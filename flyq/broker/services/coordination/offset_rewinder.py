@@ -63,6 +63,8 @@ class OffsetRewinder:
         entries: dict[PartitionKey, dict[bytes, OffsetEntry]] = defaultdict(dict)
         for offsets in image.groups.partitions if image.groups is not None and self._recovered_partitions else ():
             for group_id, group in offsets.groups.items():
+                if group.share:  # its leader also checks the later records that it has finished (Q10)
+                    continue
                 for key in (
                     self._recovered_partitions
                     if len(self._recovered_partitions) < len(group.offsets)

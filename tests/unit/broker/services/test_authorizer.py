@@ -32,6 +32,7 @@ from flyq.model.messages import offset as o
 from flyq.model.messages import producer as p
 from flyq.model.messages import reassignment as r
 from flyq.model.messages import security as s
+from flyq.model.messages import share as sh
 from flyq.model.messages import transaction as t
 from flyq.model.messages.kafka_group import NamedOffset
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult
@@ -117,6 +118,11 @@ CASES: dict[Api, Case] = {
     apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
+    apis.SHARE_HEARTBEAT: Case(sh.ShareHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),
+    apis.SHARE_FETCH: Case(sh.ShareFetchRequest(b"shop", b"m", [REF]), (READ_GROUP,)),
+    apis.SHARE_ACKNOWLEDGE: Case(
+        sh.ShareAcknowledgeRequest(b"shop", [sh.AcknowledgedPartition(ORDERS, 0, [])]), (READ_GROUP, READ)
+    ),
     apis.OFFSET_COMMIT: Case(COMMIT, (READ_GROUP, READ)),
     apis.OFFSET_FETCH: Case(o.OffsetFetchRequest(b"shop"), (SEE_GROUP,)),
     apis.DESCRIBE_GROUPS: Case(o.DescribeGroupsRequest([b"shop"]), (SEE_GROUP,)),
@@ -171,6 +177,8 @@ def needs_text(api: Api) -> str:
         return "a login; shows what may be described"
     if api is apis.ALTER_USERS:
         return "create, alter or delete on user, depending on the change"
+    if api is apis.SHARE_FETCH:  # its handler checks the topics
+        return "read on group, read on topic"
     if api is apis.ABORT_TRANSACTION:
         return "write on transactional_id, or alter on cluster"
     return ", ".join(f"{operation} on {kind}" for operation, kind, _ in CASES[api].rules)
@@ -228,6 +236,7 @@ def refused(world: World, api: Api, message: m.Message, peer: Peer | None = None
 def test_every_api_declares_its_permissions() -> None:
     # The Kafka operations have their own cases in tests/integration/kafka/test_authorization.py.
     native = {request for request in OPERATIONS if ".kafka_" not in request.__module__}
+    native -= {sh.KafkaShareHeartbeatRequest, sh.KafkaShareFetchRequest, sh.KafkaShareAcknowledgeRequest}
     native -= {type(case.message) for case in KAFKA_TRANSACTION_CASES}
     assert native == {api.request for api in APIS.values() if api not in OPEN}
     assert {*CASES, *OPEN, *TO_ALL_USERS} == set(APIS.values())

@@ -1,0 +1,1 @@
+"""Fetches and acknowledgements of share groups, on top of `flyq.groups.share`."""

@@ -1,0 +1,130 @@
+"""The periodic work on a broker's share partitions: timeouts, retention, dead letters, loading and unloading."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import TypeAlias
+
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.queues.driver import ShareDriver
+from flyq.groups.share.inputs import ShareKey
+from flyq.groups.share.leader import predates_recovery
+from flyq.groups.share.partition import SharePartition
+from flyq.metadata.image.group_image import GroupState
+from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC
+from flyq.model.errors import FlyqError, NotReady
+from flyq.model.ids import PartitionId
+from flyq.model.names import group_text
+from flyq.model.share_runs import REJECTED
+
+_log = logging.getLogger("flyq.broker")
+
+DeadLetterWriter: TypeAlias = Callable[
+    [bytes, Mapping[str, str], ServedPartition, int, int, int, bool], Awaitable[None]
+]
+"""Copies records (Q7). Takes the group, its settings, the partition, the first and last offset, the delivery count and
+whether the records were rejected."""
+DEAD_LETTERS_PER_WRITE = 100
+DEAD_LETTER_RETRY_SECONDS = 1.0
+_FAILURES_PER_WARNING = 60
+
+
+class Upkeep:
+    """`report` is called with the text of an event and its topic.
+
+    Attributes:
+        needs_scan: Leaders may have changed, so the metadata may have locks that this broker must time out.
+    """
+
+    def __init__(self, context: LogContext, driver: ShareDriver) -> None:
+        self._context, self._driver, self._leader = context, driver, driver.leader
+        self._dropped: Counter[ShareKey] = Counter()
+        self.needs_scan = False
+        self.report: Callable[[str, str], None] = lambda text, topic: None
+
+    def tick(self, writer: DeadLetterWriter | None, *, full: bool) -> None:
+        """Visit the partitions with unfinished records or, with `full`, do all the work."""
+        leader, now = self._leader, self._driver.moment().now
+        if full and self.needs_scan:
+            self._load_inherited(now)
+        for key in [key for key, share in leader.shares.items() if full or share.runs]:
+            if (share := leader.tick(key, now)) is None:
+                continue
+            if share.dead_records(1) is not None:
+                self._driver.spawn(share, partial(self._finish_dead, share, writer))
+            elif full and not self.has_members(key[0]):
+                leader.unload(share)
+        if full:
+            self._report(leader.removed, "offsets left the log before they were finished", "share_records_removed")
+            self._report(self._dropped, "failed records were dropped without a dead letter", "share_records_dropped")
+            for counted in [counted for counted in leader.counts if self._group(counted[0]) is None]:
+                del leader.counts[counted]
+            for key in [key for key in self._driver.start_errors if not self.has_members(key[0])]:
+                del self._driver.start_errors[key]
+        self._driver.execute_outputs()
+
+    def has_members(self, group_id: bytes) -> bool:
+        return (group := self._group(group_id)) is not None and len(group.members) > 0
+
+    def _group(self, group_id: bytes) -> GroupState | None:
+        groups = self._leader.image.groups
+        return None if groups is None else groups.group(group_id)
+
+    def _load_inherited(self, now: float) -> None:
+        """Load the entries that need work even if no worker ever connects."""
+        image, self.needs_scan = self._leader.image, False
+        partitions = image.groups.partitions if image.groups is not None else ()
+        for group_id, group in [item for offsets in partitions for item in offsets.groups.items() if item[1].share]:
+            for key, entry in group.offsets.items():
+                state = image.partition(PartitionId(*key))
+                if state is None or state.leader != self._context.broker_id:
+                    continue
+                if predates_recovery(entry, state) or (entry.share and (entry.share.running or entry.share.dead)):
+                    self.needs_scan |= self._leader.tick((group_id, *key), now) is None
+
+    async def _finish_dead(self, share: SharePartition, writer: DeadLetterWriter | None) -> None:
+        failures = 0
+        while self._is_current(share) and (dead := share.dead_records(DEAD_LETTERS_PER_WRITE)) is not None:
+            group, has_target = share.key[0], bool(share.configs.get(DEAD_LETTER_TOPIC))
+            try:
+                if not has_target:
+                    self._dropped[share.key] += dead.end - dead.first
+                    await asyncio.sleep(0)
+                elif writer is None:
+                    raise NotReady("the broker is starting")
+                else:
+                    partition = self._context.partitions.get(PartitionId(*share.key[1:]))
+                    if partition.high_watermark < dead.end:  # the records would seem to be gone (C2)
+                        raise NotReady("the new leader cannot read the records yet")
+                    rejected = bool(dead.flags & REJECTED)
+                    await writer(group, share.configs, partition, dead.first, dead.end - 1, dead.count, rejected)
+            except FlyqError as error:
+                if failures % _FAILURES_PER_WARNING == 0:
+                    self._warn(share.key, f"dead letters cannot be written: {error.message}", "dead_letters_failed")
+                failures += 1
+                await asyncio.sleep(DEAD_LETTER_RETRY_SECONDS)
+                continue
+            if self._is_current(share):
+                share.finish_dead(dead, "dead_lettered" if has_target else "dropped")
+                self._driver.execute_outputs()
+
+    def _is_current(self, share: SharePartition) -> bool:
+        with suppress(FlyqError):
+            return self._leader.open(share.key, self._driver.moment().now) is share
+        return False
+
+    def _report(self, counts: Counter[ShareKey], text: str, event: str) -> None:
+        for key, count in counts.items():
+            self._warn(key, f"{count:,} {text}", event)
+        counts.clear()
+
+    def _warn(self, key: ShareKey, text: str, event: str) -> None:
+        if (topic := self._leader.image.topic_by_id(key[1])) is not None:
+            text = f"share group {group_text(key[0])!r} in {topic.name}-{key[2]}: {text}"
+            _log.warning("%s", text, extra={"fields": {"event": event}})
+            self.report(text, topic.name)

@@ -1,0 +1,351 @@
+"""The locks and attempts of one share group in one partition, on its leader, without I/O (Q5-Q9, Q14).
+
+Records from `next` on were never delivered. Those below it are finished unless they are in a run. Work is proportional
+to the number of runs, not of records.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from math import inf
+from operator import attrgetter
+
+from msgspec.structs import astuple, replace
+
+from flyq.groups.members import Moment
+from flyq.groups.share.inputs import Demand, Holder, LogView, ShareKey, settings_of
+from flyq.metadata.commands.group_commands import Checkpoint
+from flyq.metadata.image.group_image import NO_CONFIGS, OffsetEntry
+from flyq.model.errors import InvalidRecordState, InvalidRequest
+from flyq.model.limits import MAX_UNFINISHED_RECORDS
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acknowledgement, Acquired, SessionLocks
+from flyq.model.share_runs import (
+    DEAD,
+    LOCKED,
+    MAX_DELIVERY_COUNT,
+    REJECTED,
+    SESSION,
+    UNANSWERED,
+    Run,
+    decode_runs,
+    encode_runs,
+    runs_below,
+)
+
+DISCONNECT_SECONDS = 5.0
+"""How long a native lock outlives its connection, so that the worker can reconnect and renew it."""
+MAX_ACKNOWLEDGED_RECORDS = 25 * MAX_UNFINISHED_RECORDS
+_EXPIRE = 0
+"""The action for a lock that ends without an acknowledgement."""
+_END = attrgetter("end")
+
+
+class LiveRun(Run, eq=False):
+    """A run with the state that is not stored. It is not delivered again before checkpoint `needs_seq` is (Q5)."""
+
+    expires_at: float = 0.0
+    holder: Holder | None = None
+    needs_seq: int = 0
+
+
+class SharePartition:
+    """The state that a leader loaded from `entry`. If a recovery lost records, `lost_from` is the first of them (Q10).
+
+    `report` is called for every change that must be stored, with an outcome (or "") and a number of records.
+
+    Attributes:
+        origin: The Raft index of the start offset or reset from which this state descends.
+        seq: The number of the last checkpoint taken. `stored_seq` is the last that is known to be stored.
+        dirty: The state has changed since the last checkpoint was taken, or that checkpoint failed.
+        delayed_until_ms: When the record at `next` is due, if the last fetch found it delayed, or else 0.
+    """
+
+    def __init__(
+        self,
+        key: ShareKey,
+        leader_epoch: int,
+        entry: OffsetEntry,
+        lost_from: int | None,
+        expires_at: float,
+        report: Callable[[ShareKey, str, int], None],
+    ) -> None:
+        self.key, self.leader_epoch, self.origin = key, leader_epoch, entry.index
+        self.seq = self.stored_seq = entry.seq
+        self.configs, self.settings = NO_CONFIGS, settings_of(NO_CONFIGS)
+        self.max_unfinished = MAX_UNFINISHED_RECORDS
+        self.dirty = self._backlog = False
+        self.delayed_until_ms = 0
+        self._report = report
+        self.next = entry.offset if entry.share is None else entry.share.next
+        runs = [] if entry.share is None else decode_runs(entry.offset, entry.share)
+        if lost_from is not None:
+            self.next, runs = min(self.next, lost_from), runs_below(runs, lost_from)
+        self.runs = [self._inherit(run, expires_at) for run in runs]
+        self.unfinished = sum(run.end - run.first for run in self.runs)
+        self.locked = sum(run.end - run.first for run in self.runs if run.flags & LOCKED)
+        self._retry_ms: float = 0 if self.runs else inf  # no retry is due before this time
+
+    def _inherit(self, stored: Run, expires_at: float) -> LiveRun:
+        run = LiveRun(*astuple(stored))
+        run.expires_at = expires_at
+        if run.flags & SESSION:  # Kafka clients drop their acknowledgements when the leader changes
+            run.give_back()
+            self.changed()
+        return run
+
+    # -- checkpoints ----------------------------------------------------------------------------------------
+
+    def changed(self, outcome: str = "", records: int = 0) -> None:
+        """Request a checkpoint."""
+        self.dirty = True
+        self._report(self.key, outcome, records)
+
+    @property
+    def needed_seq(self) -> int:
+        """The first checkpoint that has every change so far."""
+        return self.seq + self.dirty
+
+    def checkpoint(self) -> Checkpoint:
+        """Take the next checkpoint."""
+        self.seq, self.dirty = self.seq + 1, False
+        offset, state = encode_runs(self.runs, self.next)
+        state = replace(state, at_limit=self.unfinished >= self.max_unfinished, backlog=self._backlog)
+        return Checkpoint(*self.key, self.leader_epoch, self.origin, self.seq, offset, state)
+
+    # -- deliveries -----------------------------------------------------------------------------------------
+
+    def may_have_work(self, log_end: int, wall_ms: int) -> bool:
+        """Return False if `acquire` would certainly find nothing."""
+        if self.locked >= self.settings.max_locks:
+            return False
+        is_open = self.next < log_end and self._room() > 0 and self.delayed_until_ms <= wall_ms
+        return is_open or self._retry_ms <= wall_ms
+
+    def acquire(self, demand: Demand, log: LogView, token: int, moment: Moment) -> list[Acquired]:
+        """Lock one suspect, or else due retries and then new records."""
+        self.trim(log.start)
+        wanted = min(demand.records, self.settings.max_locks - self.locked)
+        due = self._due_retries(log.end, moment.wall_ms)
+        suspects = [run for run in due if self._is_suspect(run, demand.attempts)]
+        if suspects and demand.takes_suspect() and (runs := self._take_retries(suspects, min(wanted, 1), log)):
+            return [self._lock(runs[0], demand, token, moment.now)]
+        runs = self._take_retries([run for run in due if not self._is_suspect(run, demand.attempts)], wanted, log)
+        runs += self._take_new(wanted - sum(run.end - run.first for run in runs), log, moment.wall_ms)
+        self._backlog = self.next < log.end and not self.delayed_until_ms and self._room() > 0
+        return [self._lock(run, demand, token, moment.now) for run in runs]
+
+    def holds_suspect(self, holder: Holder) -> bool:
+        return any(run.holder is holder and self._is_suspect(run, 0) for run in self.runs)
+
+    def _is_suspect(self, run: Run, attempts: int) -> bool:
+        used = run.count - (run.flags & LOCKED)
+        return bool(run.flags & UNANSWERED) and used >= (attempts or self.settings.attempts) - 2
+
+    def _room(self) -> int:
+        return self.max_unfinished - self.unfinished
+
+    def _due_retries(self, log_end: int, wall_ms: int) -> list[LiveRun]:
+        if self._retry_ms > wall_ms:
+            return []
+        waiting = [run for run in self.runs if not run.flags & (LOCKED | DEAD)]
+        self._retry_ms = min([run.due_ms for run in waiting], default=inf)
+        return [run for run in waiting if run.due_ms <= wall_ms and run.first < log_end and self._is_settled(run)]
+
+    def _is_settled(self, run: LiveRun) -> bool:
+        return run.needs_seq <= self.stored_seq
+
+    def _take_retries(self, candidates: Sequence[LiveRun], wanted: int, log: LogView) -> list[LiveRun]:
+        taken: list[LiveRun] = []
+        for candidate in candidates:
+            offset, end = candidate.first, min(candidate.end, log.end)
+            while offset < end and wanted > 0 and (span := log.find(offset)) is not None:
+                if span.first > offset:
+                    self._finish(offset, offset := min(span.first, end), "removed")
+                    continue
+                stop = log.take(offset, min(span.end, end, offset + wanted))
+                if stop == offset:
+                    return taken
+                taken += self.runs[self._isolate(offset, stop)]
+                offset, wanted = stop, wanted - (stop - offset)
+            if wanted <= 0:
+                break
+        return taken
+
+    def _take_new(self, wanted: int, log: LogView, wall_ms: int) -> list[LiveRun]:
+        taken: list[LiveRun] = []
+        wanted, self.delayed_until_ms = min(wanted, self._room()), 0
+        while wanted > 0 and self.next < log.end and (span := log.find(self.next)) is not None:
+            if span.first > self.next:
+                self.next = span.first
+                self.changed()
+                continue
+            if span.due_ms > wall_ms:
+                self.delayed_until_ms = span.due_ms
+                break
+            count = log.take(self.next, min(span.end, self.next + wanted)) - self.next
+            if not count:
+                break
+            if taken and taken[-1].end == self.next:
+                taken[-1].end += count
+            else:
+                taken.append(LiveRun(self.next, self.next + count))
+                self.runs.append(taken[-1])
+            self.next, self.unfinished, wanted = self.next + count, self.unfinished + count, wanted - count
+        return taken
+
+    def _lock(self, run: LiveRun, demand: Demand, token: int, now: float) -> Acquired:
+        run.flags |= LOCKED | SESSION if isinstance(demand.holder, SessionLocks) else LOCKED
+        run.count, run.token, run.due_ms = min(run.count + 1, MAX_DELIVERY_COUNT), token, 0
+        run.holder, run.expires_at = demand.holder, now + self.settings.lock_ms / 1000
+        self.locked += run.end - run.first
+        self.changed("delivered", run.end - run.first)
+        return Acquired(run.first, run.end - 1, run.count, token, self._is_suspect(run, demand.attempts))
+
+    # -- acknowledgements -----------------------------------------------------------------------------------
+
+    def acknowledge(
+        self, holder: Holder, acknowledgements: Sequence[Acknowledgement], log_start: int, moment: Moment
+    ) -> list[tuple[int, int, int]]:
+        """Apply acknowledgements, and return the (first, last, token) of the records that `holder` had not locked.
+
+        For a Kafka session, such a record raises `InvalidRecordState` instead, and nothing is applied.
+        """
+        _check_ranges(acknowledgements)
+        self.trim(log_start)
+        if isinstance(holder, SessionLocks):
+            self._check_session(holder, acknowledgements, log_start)
+        refused = []
+        for ack in acknowledgements:
+            held, lost = self._match(holder, ack, log_start)
+            refused += [(first, end - 1, ack.token) for first, end in lost]
+            for first, end in held:
+                if ack.action == ACCEPT:
+                    self._finish(first, end, "accepted")
+                    continue
+                for run in self.runs[self._isolate(first, end)]:
+                    if ack.action == RENEW:
+                        run.holder, run.expires_at = holder, moment.now + self.settings.lock_ms / 1000
+                    else:
+                        self._unlock(run, ack.action, moment.wall_ms + ack.delay_ms if ack.delay_ms else 0)
+        return refused
+
+    def _check_session(self, session: Holder, acknowledgements: Sequence[Acknowledgement], log_start: int) -> None:
+        for ack in acknowledgements:
+            if ack.action == RENEW and not self.settings.session_renewals:
+                raise InvalidRecordState("the group's share.renew.acknowledge.enable is false")
+            if lost := self._match(session, ack, log_start)[1]:
+                raise InvalidRecordState(
+                    f"this session has no lock on offset {lost[0][0]}: it was acknowledged, the leader has changed, or "
+                    f"the lock expired after {self.settings.lock_ms} ms (share.record.lock.duration.ms)"
+                )
+
+    def _match(
+        self, holder: Holder, ack: Acknowledgement, log_start: int
+    ) -> tuple[list[tuple[int, int]], list[tuple[int, int]]]:
+        """Return the (first, end) ranges to which an acknowledgement applies, and those that refuse it."""
+        held: list[tuple[int, int]] = []
+        lost: list[tuple[int, int]] = []
+        may_repeat = ack.action == ACCEPT and not isinstance(holder, SessionLocks)
+        offset, end = max(ack.first, log_start), ack.last + 1
+        position = bisect_right(self.runs, offset, key=_END)
+        while offset < end:
+            run = self.runs[position] if position < len(self.runs) else None
+            if offset >= self.next:
+                stop, ranges = end, lost
+            elif run is None or offset < run.first:  # finished
+                stop, ranges = min(end, self.next if run is None else run.first), [] if may_repeat else lost
+            else:
+                stop, ranges = min(end, run.end), held if self._holds(run, holder, ack.token) else lost
+                position += 1
+            ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == offset else offset, stop))
+            offset = stop
+        return held, lost
+
+    def _holds(self, run: LiveRun, holder: Holder, token: int) -> bool:
+        if isinstance(holder, SessionLocks):
+            return run.holder is holder
+        return run.flags & (LOCKED | SESSION) == LOCKED and run.token == token
+
+    def _unlock(self, run: LiveRun, action: int, due_ms: int = 0) -> None:
+        if action == RETURN:
+            run.give_back()
+        elif action == REJECT:
+            run.flags = DEAD | REJECTED
+        elif run.flags & SESSION:
+            run.flags = DEAD if run.count >= self.settings.attempts else UNANSWERED
+        else:
+            run.flags = 0 if action == RELEASE else UNANSWERED
+        run.token, run.holder, run.due_ms, run.needs_seq = 0, None, due_ms, self.seq + 1
+        self.locked -= run.end - run.first
+        self._retry_ms = min(self._retry_ms, due_ms)
+        self.changed({RELEASE: "released", _EXPIRE: "expired"}.get(action, ""), run.end - run.first)
+
+    # -- time, retention and dead letters -------------------------------------------------------------------
+
+    def expire(self, now: float) -> None:
+        """End the locks that have timed out or lost their holder."""
+        for run in self.runs if self.locked else ():
+            if (holder := run.holder) is not None and holder.closed:
+                if isinstance(holder, SessionLocks):
+                    self._unlock(run, RETURN if holder.clean else _EXPIRE)
+                else:
+                    run.holder, run.expires_at = None, min(run.expires_at, now + DISCONNECT_SECONDS)
+            if run.flags & LOCKED and run.expires_at <= now:
+                self._unlock(run, _EXPIRE)
+
+    def trim(self, log_start: int) -> None:
+        """Finish the records that the log no longer has (Q9)."""
+        if self.runs and self.runs[0].first < log_start:
+            self._finish(0, log_start, "removed")
+        if self.next < log_start:
+            self.changed("removed", log_start - self.next)
+            self.next, self.delayed_until_ms = log_start, 0
+
+    def dead_records(self, most: int) -> Run | None:
+        """Return the first records that await their dead letter. Only a stored verdict counts, as it is final."""
+        found: Run | None = None
+        for run in self.runs if self.unfinished > self.locked else ():
+            if not (run.flags & DEAD and self._is_settled(run)):
+                continue
+            if found is None:
+                found = Run(run.first, run.first, run.count, run.flags)
+            if (run.first, run.count, run.flags) != (found.end, found.count, found.flags):
+                break
+            found.end = min(run.end, found.first + most)
+        return found
+
+    def finish_dead(self, records: Run, outcome: str) -> None:
+        """Finish the result of `dead_records`, after it was copied or dropped (Q7)."""
+        self._finish(records.first, records.end, outcome)
+
+    def _finish(self, first: int, end: int, outcome: str) -> None:
+        where, count = self._isolate(first, end), 0
+        for run in self.runs[where]:
+            count += run.end - run.first
+            if run.flags & LOCKED:
+                self.locked -= run.end - run.first
+        del self.runs[where]
+        self.unfinished -= count
+        self.changed(outcome, count)
+
+    def _isolate(self, first: int, end: int) -> slice:
+        """Split runs at both offsets, and return the position of the runs between them."""
+        return slice(self._split(first), self._split(end))
+
+    def _split(self, offset: int) -> int:
+        position = bisect_right(self.runs, offset, key=_END)
+        if position == len(self.runs) or (run := self.runs[position]).first >= offset:
+            return position
+        self.runs.insert(position + 1, replace(run, first=offset))
+        run.end = offset
+        return position + 1
+
+
+def _check_ranges(acknowledgements: Sequence[Acknowledgement]) -> None:
+    if any(ack.last < ack.first for ack in acknowledgements):
+        raise InvalidRequest("an acknowledgement's last offset is below its first")
+    # Bounds the work, which many wide ranges that overlap would multiply.
+    covered = sum(min(ack.last - ack.first + 1, MAX_UNFINISHED_RECORDS) for ack in acknowledgements)
+    if covered > MAX_ACKNOWLEDGED_RECORDS:
+        raise InvalidRequest(f"a request can acknowledge at most {MAX_ACKNOWLEDGED_RECORDS} records of a partition")

@@ -1,0 +1,143 @@
+"""Messages of share groups, whose members lock and acknowledge single records (Q1-Q14).
+
+Offset ranges include both `first` and `last`. The native protocol does not expose the `Kafka...` requests.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, ClassVar
+
+from msgspec import Meta, Struct, field
+
+from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST, MAX_UNFINISHED_RECORDS, MIB
+from flyq.model.messages.core import Formats, Id, Message, Millis, Number, PartitionRef, PartitionResult, Size
+from flyq.model.messages.group import GroupHeartbeatRequest, GroupId, MemberId
+from flyq.model.messages.kafka_group import ConsumerHeartbeatRequest
+
+ACCEPT, RELEASE, REJECT, RENEW, RETURN = 1, 2, 3, 4, 5
+"""Values of `Acknowledgement.action`. The first four are Kafka's. `RETURN` releases without using an attempt."""
+
+
+class ShareHeartbeatRequest(GroupHeartbeatRequest):
+    """Joins, stays in or leaves a share group. The response's `assigned` has all partitions of the member's topics."""
+
+    share: ClassVar[bool] = True
+
+
+class ShareFetchRequest(Message):
+    """Locks and returns records of partitions that this broker leads. It ends the member's previous fetch there.
+
+    Attributes:
+        max_records: The limit for all partitions together. 0 only ends the previous fetch.
+        max_bytes: An approximate limit. The first record is returned whatever its size.
+        attempts: The worker's limit on deliveries, which decides when a record is a suspect (Q6). 0 is the group's.
+        has_suspect: The worker holds a suspect, and must not get another.
+    """
+
+    group: GroupId
+    member: MemberId
+    partitions: Annotated[list[PartitionRef], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
+    max_records: Number = 1
+    max_wait_ms: Millis = 0
+    max_bytes: Size = MIB
+    formats: Formats = (3, 2)
+    attempts: Number = 0
+    has_suspect: bool = False
+
+
+class Acquired(Message):
+    """Locked records, one at every offset of the range. `count` includes this delivery, and `token` names the lock."""
+
+    first: int
+    last: int
+    count: int = 1
+    token: int = 0
+    suspect: bool = False
+
+
+class ShareFetchResult(PartitionResult):
+    """The next `size` bytes of the payload are batches that hold exactly the `acquired` records, in offset order."""
+
+    size: int = 0
+    acquired: list[Acquired] = field(default_factory=list)
+
+
+class ShareFetchResponse(Message):
+    """The partitions that have records or an error. A lock ends `lock_ms` after its delivery or last renewal."""
+
+    partitions: list[ShareFetchResult] = field(default_factory=list)
+    lock_ms: Millis = 0
+
+
+class Acknowledgement(Message):
+    """An action on records that were delivered with `token`. After a release, they wait for `delay_ms`."""
+
+    first: Id
+    last: Id
+    action: Annotated[int, Meta(ge=ACCEPT, le=RETURN)] = ACCEPT
+    token: Id = 0
+    delay_ms: Millis = 0
+
+
+class AcknowledgedPartition(PartitionRef):
+    """One partition's acknowledgements, which apply in this order."""
+
+    acknowledgements: Annotated[list[Acknowledgement], Meta(max_length=MAX_UNFINISHED_RECORDS)]
+
+
+class ShareAcknowledgeRequest(Message):
+    """Acknowledges records at their leader, which responds once the result is stored (Q3). It is safe to repeat.
+
+    With `flush`, the leader stores the result at once instead of within 100 ms. Renewals need not be stored.
+    """
+
+    group: GroupId
+    partitions: Annotated[list[AcknowledgedPartition], Meta(max_length=MAX_PARTITIONS_PER_REQUEST)]
+    flush: bool = False
+    timeout_ms: Millis = 10_000
+
+
+class ShareAcknowledgeResult(PartitionResult):
+    """`refused` has the (first, last, token) of records whose lock had ended. The other acknowledgements applied."""
+
+    refused: list[tuple[int, int, int]] = field(default_factory=list)
+
+
+class ShareAcknowledgeResponse(Message):
+    """One result per partition, in request order."""
+
+    partitions: list[ShareAcknowledgeResult] = field(default_factory=list)
+    lock_ms: Millis = 0
+
+
+class SessionLocks(Struct, eq=False):
+    """Identifies a Kafka share session as the holder of locks (Q5). The listener creates one for each session.
+
+    Attributes:
+        closed: The session has ended, and so do its locks. The listener sets this, or the leader does (Q10).
+        clean: Set with `closed` if the client closed the session, so that its records use no attempt.
+        origins: For each partition that has delivered records, which log and which reset they came from (Q10).
+    """
+
+    closed: bool = False
+    clean: bool = False
+    origins: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+
+
+class KafkaShareHeartbeatRequest(ConsumerHeartbeatRequest):
+    """A `ShareHeartbeatRequest` with the member epochs and subscriptions of KIP-848."""
+
+    share: ClassVar[bool] = True
+
+
+class KafkaShareFetchRequest(ShareFetchRequest, kw_only=True):
+    """`serial` marks a client that fetches from one broker at a time, and must not wait long at an idle one (Q11)."""
+
+    session: SessionLocks
+    serial: bool = False
+
+
+class KafkaShareAcknowledgeRequest(ShareAcknowledgeRequest, kw_only=True):
+    """Has no tokens. A partition's acknowledgements all apply, or it fails with `InvalidRecordState`."""
+
+    session: SessionLocks

@@ -1,0 +1,266 @@
+"""Share groups on a real broker, together with its other features (Q1-Q14)."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from contextlib import ExitStack
+
+import pytest
+
+import flyq
+from flyq import errors
+from flyq.model.messages import offset as o
+from flyq.model.messages import share as sh
+from flyq.model.messages.core import PartitionRef
+from flyq.model.messages.group import JOIN, GroupHeartbeatRequest
+from flyq.model.request import Peer, ServiceRequest
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
+from tests.support import backups
+from tests.support.cluster import TIMEOUT
+from tests.support.kafka import kafka_broker
+from tests.support.raw_transactions import COMMITTED, END, EVERYTHING, transaction_writer
+from tests.support.share_members import ShareMember, check, jobs_of
+
+TP = flyq.TopicPartition("t", 0)
+
+
+@pytest.fixture
+async def broker(tmp_path):
+    async with kafka_broker(tmp_path) as broker:
+        yield broker
+
+
+@pytest.fixture
+async def client(broker):
+    async with flyq.connect(broker.address) as client:
+        yield client
+
+
+@pytest.fixture
+async def writer(broker):
+    async with transaction_writer(broker.address, "t") as writer:
+        yield writer
+
+
+@pytest.fixture
+async def join():
+    with ExitStack() as stack:
+
+        async def join(server, topic="t", group=b"g"):
+            host, port = server.address.rsplit(":", 1)
+            connection = await ClientConnection.open(host, int(port))
+            stack.callback(connection.close)
+            return await ShareMember(connection, topic, group).join()
+
+        yield join
+
+
+def values(count, size=0):
+    return [b"%d" % number + bytes(size) for number in range(count)]
+
+
+def attempts(jobs):
+    return sorted((job.offset, job.attempt) for job in jobs)
+
+
+@pytest.mark.parametrize(("magic", "formats"), [(3, (3,)), (2, (2, 3)), (3, (2,))])
+async def test_workers_share_a_batch_and_retry_single_records(broker, writer, join, magic, formats):
+    await writer.write(None, *values(300, 200), magic=magic)
+    first, second = await join(broker), await join(broker)
+    some, rest = await first.take(7, formats=formats), await second.take(293, formats=formats)
+    assert [job.value for job in some + rest] == values(300, 200)
+    assert await first.acknowledge(some[1::2], sh.RELEASE) == await first.acknowledge(some[::2] + rest) == []
+    retried = await second.take(3, formats=formats)
+    assert attempts(retried) == [(1, 2), (3, 2), (5, 2)]
+    assert await first.acknowledge(some) == [1, 3, 5]
+    await second.acknowledge(retried)
+    assert ((stored := await first.stored()).offset, stored.share.unfinished) == (300, 0)
+
+
+async def test_the_oldest_live_fetch_gets_the_next_record(broker, writer, join):
+    members = [await join(broker) for _ in range(4)]
+    fetches = []
+    for member in members:
+        fetches.append(member.start_fetch(5))
+        await member.call(apis.LIST_GROUPS, o.ListGroupsRequest())  # the fetch has arrived
+    assert await members[0].fetch(0) == jobs_of(*await fetches[0]) == []
+    members[1].connection._transport.write_eof()
+    assert jobs_of(*await fetches[1]) == []
+    await writer.write(None, b"a")
+    assert attempts(jobs_of(*await fetches[2])) == [(0, 1)]
+    await members[3].leave()
+    with pytest.raises(errors.UnknownMember):
+        await fetches[3]
+
+
+async def test_a_lost_connection_ends_its_locks(broker, client, writer, join, monkeypatch):
+    monkeypatch.setattr("flyq.groups.share.partition.DISCONNECT_SECONDS", 0)
+    await client.admin.alter_group("g", {"share.record.lock.duration.ms": "1h"})
+    await writer.write(None, b"a", b"b")
+    lost, other = await join(broker), await join(broker)
+    await other.acknowledge((await lost.take(2))[:1], sh.RENEW)
+    lost.connection.close()
+    assert attempts(await other.fetch(2)) == [(1, 2)]
+
+
+async def test_isolation_levels(broker, client, writer, join):
+    await writer.write_sample()
+    await writer.write("open", b"open")
+    await client.admin.alter_group("all", {"share.isolation.level": "READ_UNCOMMITTED"})
+    for group, expected in ((b"g", COMMITTED), (b"all", [*EVERYTHING, (END, b"open")])):
+        member = await join(broker, group=group)
+        assert [job[:2] for job in await member.take(len(expected))] == expected
+        assert await member.fetch(1, 0) == []
+
+
+async def test_deleted_records_are_finished_and_reported(broker, client, writer, join):
+    await writer.write(None, *values(6))
+    member = await join(broker)
+    jobs = await member.take(2)
+    await client.admin.delete_records({TP: 4})
+    assert await member.acknowledge(jobs) == []
+    assert attempts(await member.take(2)) == [(4, 1), (5, 1)]
+    assert broker.core._services.queues.counts[b"g", "removed"] == 4
+
+
+async def test_compacted_offsets_are_skipped(broker, client, join):
+    await client.admin.create_topics({"orders": {"configs": {"cleanup.policy": "compact", "segment.bytes": 4096}}})
+    await backups.produce(client, "abacde")
+    await backups.compact(client, 0)
+    member = await join(broker, "orders")
+    assert [job.offset for job in await member.take(5)] == [1, 2, 3, 4, 5]
+
+
+async def test_consumers_and_workers_cannot_mix(broker, client, writer, join):
+    member = await join(broker)
+    with pytest.raises(errors.InvalidRequest, match="group g is a share group"):
+        check(await member.call(apis.GROUP_HEARTBEAT, GroupHeartbeatRequest(b"g", b"c", JOIN, 1, topics=["t"])))
+    await member.leave()
+    offsets = [o.OffsetCommitPartition(writer.topic_id, 0, 0, previous=0)]
+    for group, code in ((b"g", errors.WrongGroupType.code), (b"c", 0)):
+        response = await member.call(apis.OFFSET_COMMIT, o.OffsetCommitRequest(group, b"c", 0, 1, offsets))
+        assert response.partitions[0].error == code
+    with pytest.raises(errors.WrongGroupType, match="group c is a consumer group"):
+        await join(broker, group=b"c")
+
+
+async def test_resets_and_deletion_discard_the_state(broker, client, writer, join):
+    await writer.write(None, *values(4))
+    await client.admin.reset_group_offsets("g", {TP: 2})
+    member = await join(broker)
+    old = await member.take(2)
+    await member.leave()
+    await client.admin.reset_group_offsets("g", {TP: 1})
+    assert attempts(await (await member.join()).take(3)) == [(1, 1), (2, 1), (3, 1)]
+    assert await member.acknowledge(old) == [2, 3]
+    await member.leave()
+    await client.admin.delete_groups(["g"])
+    assert [job.offset for job in await (await member.join()).take(4)] == [0, 1, 2, 3]
+    waiting = member.start_fetch(1)
+    await client.admin.delete_topics(["t"])
+    assert (await waiting)[0].partitions[0].error
+
+
+async def test_a_restart_keeps_locks_and_a_restore_returns_them(tmp_path, join):
+    async with backups.broker(tmp_path / "a") as client:
+        await client.admin.create_topics(["t"])
+        await backups.produce(client, "abcde", topic="t")
+        member = await join(client)
+        jobs = await member.take(4)
+        await member.acknowledge(jobs[2:3], sh.RELEASE)
+        await member.acknowledge(jobs[1::2])
+        await client.admin.create_backup(tmp_path / "backup")
+    async with backups.broker(tmp_path / "a") as client:
+        member = await join(client)
+        assert attempts(await member.take(2)) == [(2, 2), (4, 1)]
+        assert await member.acknowledge(jobs[:1], sh.RENEW) == []
+    async with backups.broker(tmp_path / "b") as client:
+        await client.admin.restore_backup(tmp_path / "backup")
+        assert attempts(await (await join(client)).take(3)) == [(0, 1), (2, 2), (4, 1)]
+
+
+async def test_records_that_reuse_lost_offsets_are_delivered(tmp_path, join):
+    async with backups.broker(tmp_path) as client:
+        await client.admin.create_topics(["orders"])
+        await backups.produce(client, "abcd")
+        member = await join(client, "orders")
+        jobs = await member.take(4)
+        await member.acknowledge(jobs[1:3])
+    [segment] = tmp_path.glob("**/orders*/*.log")
+    segment.write_bytes(segment.read_bytes()[:7000])
+    async with backups.broker(tmp_path) as client:
+        [state], [node] = await client.admin.describe_partitions(), (await client.admin.describe_cluster()).brokers
+        await client.admin.recover_partition(state, node, "test")
+        await backups.produce(client, "xyz", b"new")
+        member = await join(client, "orders")
+        assert [job[:3] for job in await member.take(3)] == [(offset, b"new", 1) for offset in (2, 3, 4)]
+        assert await member.acknowledge(jobs) == [2, 3]
+
+
+async def test_a_delayed_topic(broker, client, join):
+    with pytest.raises(errors.InvalidConfig, match="LogAppendTime"):
+        await client.admin.create_topics({"t": {"configs": {"share.delay.ms": 300}}})
+    assert broker.core.image.feature_level < 9
+    configs = {"share.delay.ms": 300, "message.timestamp.type": "LogAppendTime"}
+    await client.admin.create_topics({"t": {"configs": configs}})
+    member, before = await join(broker), time.time()
+    await backups.produce(client, "a", topic="t")
+    await member.take(1)
+    assert time.time() - before >= 0.299
+
+
+async def test_a_read_quota_shrinks_fetches_and_never_delays_acknowledgements(broker, client, writer, join):
+    await writer.write(None, *values(3, 100_000))
+    await client.admin.alter_quota("default", {"bytes_out_per_second": 1_024})
+    member = await join(broker)
+    [job] = await member.fetch(3)
+    held = member.start_fetch(3)
+    assert await member.acknowledge([job]) == []
+    assert not held.done()
+    held.cancel()
+
+
+async def test_a_damaged_batch_is_reported_and_not_skipped(tmp_path, broker, writer, join):
+    for value in (b"before", b"damaged", b"after"):
+        await writer.write(None, value)
+    [segment] = [path for path in tmp_path.rglob("*.log") if b"damaged" in path.read_bytes()]
+    with segment.open("r+b") as file:
+        file.seek(segment.read_bytes().index(b"damaged"))
+        file.write(b"D")
+    member = await join(broker)
+    await member.acknowledge(await member.take(1))
+    with pytest.raises(errors.CorruptLog):
+        await member.fetch(5)
+    assert (await member.stored()).offset == 1
+
+
+async def test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried(broker, client, writer, monkeypatch):
+    async def execute(message):
+        result = broker.core.execute(ServiceRequest(Peer(), message))
+        return await result if inspect.isawaitable(result) else result
+
+    async def write_dead_letters(group, configs, partition, *records):
+        calls.append(records)
+        if len(calls) == 1:
+            raise errors.NotEnoughReplicas
+
+    monkeypatch.setattr("flyq.broker.services.queues.upkeep.DEAD_LETTER_RETRY_SECONDS", 0)
+    calls, session, queues = [], sh.SessionLocks(), broker.core._services.queues
+    queues.write_dead_letters = write_dead_letters
+    for age_days in (3, 1):
+        writer.first_timestamp = int(time.time() - age_days * 86_400) * 1000
+        await writer.write(None, b"a", b"b")
+    configs = {"share.auto.offset.reset": "by_duration:P2D", "errors.deadletterqueue.topic.name": "dead"}
+    await client.admin.alter_group("g", configs)
+    [key] = check((await execute(sh.KafkaShareHeartbeatRequest(b"g", b"m", JOIN, topics=["t"]))).message).assigned
+    reply = await execute(sh.KafkaShareFetchRequest(b"g", b"m", [PartitionRef(*key)], 9, 60_000, session=session))
+    assert attempts(jobs_of(reply.message, reply.payload[0])) == [(2, 1), (3, 1)]
+    rejected = [sh.AcknowledgedPartition(*key, [sh.Acknowledgement(2, 3, sh.REJECT)])]
+    check((await execute(sh.KafkaShareAcknowledgeRequest(b"g", rejected, session=session))).message.partitions[0])
+    async with asyncio.timeout(TIMEOUT):
+        while broker.core.image.groups.group(b"g").offsets[key].offset < 4:  # noqa: ASYNC110 - no event reports this
+            await asyncio.sleep(0.01)
+    assert calls == [(2, 3, 1, True)] * 2
