@@ -14,6 +14,8 @@ import threading
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
+from flyq.host.threads import ModuleLock
+
 
 class HostAddress(NamedTuple):
     """An address family for `socket.socket`, and a socket address for `connect`."""
@@ -23,7 +25,7 @@ class HostAddress(NamedTuple):
 
 
 _in_flight: dict[tuple[str, int], Future[list[HostAddress]]] = {}
-_lock = threading.Lock()
+_lock = ModuleLock()
 
 
 async def look_up(host: str, port: int) -> list[HostAddress]:
@@ -37,7 +39,7 @@ async def look_up(host: str, port: int) -> list[HostAddress]:
 def _shared_lookup(host: str, port: int) -> Future[list[HostAddress]]:
     """Return the in-flight lookup for this host and port, starting one if needed."""
     key = (host, port)
-    with _lock:
+    with _lock.get():
         future = _in_flight.get(key)
         if future is None:
             future = Future()
@@ -64,7 +66,7 @@ def _run_lookup(key: tuple[str, int], future: Future[list[HostAddress]]) -> None
 
 def _forget_lookup(key: tuple[str, int]) -> None:
     """Remove the in-flight entry, so that later callers start a new lookup."""
-    with _lock:
+    with _lock.get():
         _in_flight.pop(key, None)
 
 
@@ -75,8 +77,6 @@ def _getaddrinfo(host: str, port: int, flags: int = 0) -> list[HostAddress]:
 
 def _after_fork() -> None:
     """Reset the state in a forked child, which does not inherit the lookup threads."""
-    global _lock
-    _lock = threading.Lock()
     _in_flight.clear()
 
 

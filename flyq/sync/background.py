@@ -13,9 +13,11 @@ import signal
 import threading
 from asyncio import _get_running_loop
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar
 
+from flyq.host import threads
 from flyq.model.errors import ClientClosed, ClientForked, UsageError
 from flyq.sync.call import Call
 from flyq.sync.child_exit import at_child_exit
@@ -47,13 +49,14 @@ class Background:
     """
 
     def __init__(self) -> None:
-        self.loop = asyncio.new_event_loop()
-        self.loop.set_default_executor(DaemonExecutor())
         self.forked = False
         self.stopped = False
         self.open_clients: set[Closable] = set()
-        self._thread = threading.Thread(target=self._run_loop, name="flyq-sync", daemon=True)
+        self._gevent_thread = threading.get_native_id() if threads.are_greenlets() else None
+        created: Future[asyncio.AbstractEventLoop] = Future()
+        self._thread = threading.Thread(target=self._run_loop, args=(created,), name="flyq-sync", daemon=True)
         self._thread.start()
+        self.loop = created.result()
 
     # -- calls --------------------------------------------------------------------------------------------
 
@@ -71,6 +74,8 @@ class Background:
             )
         if _get_running_loop() is not None:
             raise_blocking_in_loop()
+        if self._gevent_thread is not None and self._gevent_thread != threading.get_native_id():
+            raise UsageError("under gevent, use flyq.sync from greenlets only, not from gevent's native thread pool")
 
     def run(self, call: Callable[P, Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `call(...)` in the loop and wait for its result. Raises `TimeoutError` if `flyq.sync.timeout` expires."""
@@ -102,9 +107,16 @@ class Background:
 
     # -- lifecycle ----------------------------------------------------------------------------------------
 
-    def _run_loop(self) -> None:
-        signal.pthread_sigmask(signal.SIG_BLOCK, _MAIN_THREAD_SIGNALS)
-        asyncio.set_event_loop(self.loop)
+    def _run_loop(self, created: Future[asyncio.AbstractEventLoop]) -> None:
+        if self._gevent_thread is None:
+            signal.pthread_sigmask(signal.SIG_BLOCK, _MAIN_THREAD_SIGNALS)
+        try:
+            self.loop = threads.new_event_loop()
+        except Exception as error:  # for example, no file descriptor is left
+            created.set_exception(error)
+            return
+        self.loop.set_default_executor(DaemonExecutor())
+        created.set_result(self.loop)
         try:
             self.loop.run_forever()
             remaining = asyncio.all_tasks(self.loop)
@@ -138,7 +150,7 @@ class Background:
 
 
 _current: Background | None = None
-_start_lock = threading.Lock()
+_start_lock = threads.ModuleLock()
 _inherited: list[Background] = []
 """Loops inherited through forks. This list prevents their garbage collection, which is unsafe while the parent
 process still runs them."""
@@ -147,7 +159,7 @@ process still runs them."""
 def current() -> Background:
     """Return the process's background loop, starting it on first use."""
     global _current
-    with _start_lock:
+    with _start_lock.get():
         if _current is None:
             _current = Background()
             at_child_exit(_at_exit)
@@ -170,9 +182,8 @@ def _at_exit() -> None:
 
 
 def _after_fork() -> None:
-    """Reset the state in a forked child, which has neither the loop's thread nor any thread that held the lock."""
-    global _current, _start_lock
-    _start_lock = threading.Lock()
+    """Reset the state in a forked child, in which the loop does not run."""
+    global _current
     if _current is not None:
         _current.forked = True
         _inherited.append(_current)

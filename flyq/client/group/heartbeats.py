@@ -14,6 +14,7 @@ from flyq.client.cluster.cluster import Cluster
 from flyq.client.events import Notifier
 from flyq.client.group.member import FindCoordinator, Send
 from flyq.client.group.membership import Membership
+from flyq.host.threads import new_event_loop
 from flyq.model.errors import (
     BrokerUnreachable,
     FlyqError,
@@ -58,11 +59,11 @@ class Heartbeats:
         self._cluster: Cluster | None = None
         self._drivers: set[_Driver] = set()
         self._stop: asyncio.Event | None = None
-        self._started = threading.Event()
 
     def add(self, membership: Membership) -> None:
         """Send heartbeats for a membership until it has left its group. May be called from any thread."""
         if self._thread is None:
+            self._started = threading.Event()  # not sooner, because gevent may patch after the client is created
             self._thread = threading.Thread(target=self._run, name="flyq-heartbeats", daemon=True)
             self._thread.start()
             self._started.wait()
@@ -94,7 +95,7 @@ class Heartbeats:
 
     def _run(self) -> None:
         try:
-            with asyncio.Runner() as runner:
+            with asyncio.Runner(loop_factory=new_event_loop) as runner:
                 runner.run(self._main())
         finally:
             self._started.set()  # unblocks `add` if startup failed

@@ -19,6 +19,7 @@ from flyq import TopicPartition, sync
 from flyq.model import errors as e
 from flyq.sync import background
 from tests.integration.sync.conftest import Program
+from tests.integration.sync.test_producing import read
 from tests.support.timeouts import HANG_SECONDS, LONG_MS
 
 
@@ -229,6 +230,37 @@ def test_forks_while_threads_produce(client: sync.Client, topic: str, address: s
             thread.join(30)
     assert report == [cluster] * 10
     assert end_of(client, topic) == len(sent)
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
+@pytest.mark.parametrize("method", ["send", "send_nowait", "send_many"])
+def test_a_used_client_reconnects_in_a_child(client: sync.Client, topic: str, method: str) -> None:
+    producer, admin, closed = client.producer(linger_ms=60_000), client.admin, client.producer()
+    closed.close()
+    for _ in range(100):
+        producer.send(topic, b"parent")
+
+    def send() -> None:
+        assert producer.buffered_bytes == 0
+        getattr(producer, method)(topic, [b"child"] if method == "send_many" else b"child")
+        producer.flush()
+
+    def work() -> str:
+        send()
+        assert topic in admin.describe_topics()
+        with pytest.raises(e.ClientClosed):
+            closed.send(topic, b"closed")
+        with pytest.raises(e.ClientForked, match="would fence"):
+            transactional.transaction()
+        of_grandchild = in_child(send)
+        client.close()
+        return of_grandchild
+
+    with client.producer(transactional_id=topic) as transactional:
+        assert in_child(work) == "None"
+    producer.flush()
+    assert end_of(client, topic) == 102
+    assert sorted(record.value for record in read(client, topic, 102)) == [b"child"] * 2 + [b"parent"] * 100
 
 
 # -- signals and the end ----------------------------------------------------------------------------------
