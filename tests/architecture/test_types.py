@@ -35,6 +35,7 @@ CASES = ROOT / "tests" / "typing_cases"
 CACHE = ROOT / ".mypy_cache" / "examples"
 
 BLOCK = re.compile(r"^( *)```py(?:thon)?\b[^\n]*\n(.*?)^\1```", re.MULTILINE | re.DOTALL)
+DJANGO_IMPORT = re.compile(r"from django\b.*")  # Django has no type annotations
 FIXTURE = re.compile(r"(def \w+\([^)]*?)\bflyq_(broker|cluster)\b(?!:)")
 # Examples need no annotations. The bodies of their functions are still checked.
 FOOTER = "\n# mypy: allow-untyped-defs, allow-incomplete-defs, allow-untyped-calls\n"
@@ -68,7 +69,7 @@ def test_mypy_accepts_the_examples_and_rejects_the_mistakes(tmp_path: Path) -> N
     names = []
     for name, source in modules():
         names.append(name)
-        (tmp_path / name).write_text(source)
+        (tmp_path / name).write_text(DJANGO_IMPORT.sub(r"\g<0>  # type: ignore[import-untyped]", source))
     assert len(set(names)) == len(names), "two examples have the same file name"
     assert {"README_md_0.py", "docs_guides_groups_md_0.py", "worker.py"} <= set(names)
     command = [sys.executable, "-m", "mypy", "--config-file=", "--strict", "--follow-imports=silent"]

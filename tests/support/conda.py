@@ -20,6 +20,7 @@ PACKAGES = {
     "kube-controller-manager": "kubernetes-server=1.34.3",
     "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
+    "postgres": "postgresql=18.6",
     "weed": "seaweedfs=4.18",
 }
 """The pinned package that provides each program. `@` marks another version of a program."""

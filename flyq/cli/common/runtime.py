@@ -75,6 +75,19 @@ class Target(NamedTuple):
 
         return client_tls(settings.authority, settings.certificate, settings.key)
 
+    def options(self) -> dict[str, Any]:
+        """Return the keyword arguments of `flyq.connect`. Reads the TLS files."""
+        settings = self.settings
+        return {
+            "client_id": settings.client_id,
+            "request_timeout_ms": settings.timeout_ms,
+            "connect_timeout_ms": min(10_000, settings.timeout_ms),
+            "ssl": self.tls(),
+            "user": settings.user,
+            "password": settings.password,
+            "token": settings.token,
+        }
+
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[Client]:
         """Yield a connected client. Raises `BrokerUnreachable` with the addresses that were tried."""
@@ -86,18 +99,7 @@ class Target(NamedTuple):
         """Return a client that is not started yet."""
         from flyq.client.api import connect
 
-        settings = self.settings
-        return connect(
-            settings.bootstrap_servers,
-            client_id=settings.client_id,
-            request_timeout_ms=settings.timeout_ms,
-            connect_timeout_ms=min(10_000, settings.timeout_ms),
-            ssl=await asyncio.to_thread(self.tls),
-            user=settings.user,
-            password=settings.password,
-            token=settings.token,
-            on_state=on_state,
-        )
+        return connect(self.settings.bootstrap_servers, **await asyncio.to_thread(self.options), on_state=on_state)
 
     def run(self, function: Callable[Concatenate[Client, P], Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Connect, await `function(client, *args, **kwargs)` on a new event loop, and disconnect."""

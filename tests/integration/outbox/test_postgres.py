@@ -1,0 +1,249 @@
+"""The outbox and the Django example on PostgreSQL, with real relay, web, worker and broker processes."""
+
+import contextlib
+import itertools
+import json
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+import flyq
+from flyq.errors import UsageError
+from flyq.host.ports import free_ports
+from flyq.outbox import publish_pending
+from flyq.outbox.sqlalchemy import SqlAlchemyStore, add_tables, apublish, publish
+from tests.support.commands import ROOT, environment
+from tests.support.postgres import Postgres
+
+pytestmark = pytest.mark.privileged
+EXAMPLE = ROOT / "examples" / "django_orders"
+
+
+@pytest.fixture(scope="module")
+def postgres(tmp_path_factory):
+    server = Postgres(tmp_path_factory.mktemp("postgres"))
+    server.start()
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def engine(postgres):
+    url = f"postgresql+psycopg://test@127.0.0.1:{postgres.port}/{postgres.create_database()}"
+    engine, metadata = sa.create_engine(url, pool_pre_ping=True), sa.MetaData()
+    add_tables(metadata)
+    metadata.create_all(engine)
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def spawn(tmp_path):
+    """Start a Python module, whose output goes to the file `log` of the returned process."""
+    processes = []
+
+    def spawn(command, **variables):
+        log = tmp_path / f"{len(processes)}.log"
+        with log.open("w") as output:
+            arguments = [sys.executable, "-m", *command.split()]
+            process = subprocess.Popen(
+                arguments, cwd=EXAMPLE, env=environment(**variables), stdout=output, stderr=output
+            )
+        process.log = log
+        processes.append(process)
+        return process
+
+    yield spawn
+    for process in processes:
+        process.kill()
+        process.wait()
+        print(process.args, process.log.read_text()[-3000:], sep="\n")
+
+
+def until(condition):
+    deadline = time.monotonic() + 180
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.05)
+    return result
+
+
+def scalar(engine, query):
+    with engine.connect() as connection:
+        return connection.scalar(sa.text(query))
+
+
+def test_a_row_that_commits_after_a_higher_id_is_published(engine, flyq_broker):
+    flyq_broker.create_topic("orders")
+    with flyq.sync.connect(flyq_broker.bootstrap_servers) as client, engine.connect() as one, engine.connect() as two:
+        publish(one, "orders", "id 1")
+        publish(two, "orders", "id 2")
+        for connection in (two, one):
+            connection.commit()
+            publish_pending(client, SqlAlchemyStore(engine))
+    assert [record.value for record in flyq_broker.read_records("orders")] == [b"id 2", b"id 1"]
+
+
+async def test_async_sessions_and_autocommit(engine):
+    async_engine = create_async_engine(engine.url)
+    async with AsyncSession(async_engine) as session, session.begin():
+        with pytest.raises(UsageError, match="await apublish"):
+            publish(session, "orders", "not awaited")
+        await apublish(session, "orders", "awaited")
+    await async_engine.dispose()
+    with engine.connect() as connection, pytest.raises(UsageError, match="autocommit"):
+        publish(connection.execution_options(isolation_level="AUTOCOMMIT"), "orders", "alone")
+    assert [row.value for row in SqlAlchemyStore(engine).oldest(9, ["t"], [("orders", b"k"), ("t", None)])] == [
+        b"awaited"
+    ]
+
+
+def test_two_relays_publish_each_row_once_and_in_order_through_crashes(postgres, engine, flyq_cluster, spawn):
+    flyq_cluster.create_topic("orders", partitions=3)
+    with engine.begin() as connection:
+        connection.execute(sa.text("CREATE TABLE accounts AS SELECT id, 0 AS version FROM generate_series(0, 4) id"))
+    stop = threading.Event()
+
+    def write(stride):
+        update = sa.text("UPDATE accounts SET version = version + 1 WHERE id = :id RETURNING version")
+        for number in itertools.count(0, stride):
+            with contextlib.suppress(sa.exc.OperationalError), engine.connect() as connection:
+                publish(connection, "orders", str(connection.scalar(update, {"id": number % 5})), key=str(number % 5))
+                stop.wait(0.01 * stride)  # other writers commit higher ids meanwhile
+                (connection.commit if number % 7 else connection.rollback)()
+            if stop.is_set():
+                return
+
+    def start_relay():
+        relay = spawn(
+            f"flyq outbox relay --poll-ms 1 -b {flyq_cluster.bootstrap_servers}", DATABASE_URL=str(engine.url)
+        )
+        until(lambda: "joining" in relay.log.read_text())
+        return relay
+
+    def wait_for_progress():
+        flyq_cluster.read_records("orders", scalar(engine, "SELECT sum(version) FROM accounts") + 20, timeout=180)
+
+    with ThreadPoolExecutor() as pool, contextlib.ExitStack() as stack:
+        stack.callback(stop.set)
+        first = start_relay()
+        writers = [pool.submit(write, stride) for stride in (1, 2, 3)]
+        wait_for_progress()
+        second = start_relay()
+        first.kill()
+        wait_for_progress()
+        third = start_relay()
+        second.send_signal(signal.SIGSTOP)
+        flyq_cluster.kill(leader := flyq_cluster.leader("orders"))
+        wait_for_progress()
+        second.send_signal(signal.SIGCONT)
+        flyq_cluster.restart(leader)
+        flyq_cluster.kill(flyq_cluster.leader("orders", 1))
+        postgres.stop()
+        postgres.start()
+        wait_for_progress()
+    for writer in writers:
+        writer.result()
+    until(lambda: scalar(engine, "SELECT count(*) = 0 FROM flyq_outbox"))
+
+    published = defaultdict(list)
+    for record in flyq_cluster.read_records("orders", scalar(engine, "SELECT sum(version) FROM accounts")):
+        published[int(record.key)].append(int(record.value))
+    versions = scalar(engine, "SELECT array_agg(version ORDER BY id) FROM accounts")
+    assert published == {key: list(range(1, last + 1)) for key, last in enumerate(versions)}
+    for relay in (second, third):
+        relay.terminate()
+        assert relay.wait(120) == 0
+
+
+TRACED_SETTINGS = """
+import atexit, json, os
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from shop.settings import *
+
+exporter, provider = InMemorySpanExporter(), TracerProvider()
+provider.add_span_processor(SimpleSpanProcessor(exporter))
+trace.set_tracer_provider(provider)
+
+@atexit.register
+def write_spans():
+    with open(f"{os.path.dirname(__file__)}/{os.getpid()}.spans", "w") as file:
+        json.dump([(span.context.trace_id, span.name) for span in exporter.get_finished_spans()], file)
+"""
+TRACED_WSGI = """
+from opentelemetry.instrumentation.django import DjangoInstrumentor
+DjangoInstrumentor().instrument()
+from shop.wsgi import application
+"""
+
+
+def test_the_django_example_handles_every_order_through_an_outage(postgres, flyq_cluster, spawn, tmp_path):
+    (tmp_path / "traced_settings.py").write_text(TRACED_SETTINGS)
+    (tmp_path / "traced_wsgi.py").write_text(TRACED_WSGI)
+    database, ports = postgres.create_database(), free_ports(2)
+    variables = {"PGHOST": "127.0.0.1", "PGPORT": str(postgres.port), "PGUSER": "test", "PGDATABASE": database}
+    variables |= {
+        "DJANGO_SETTINGS_MODULE": "traced_settings",
+        "PYTHONPATH": f"{ROOT}:{tmp_path}",
+        "HOME": str(tmp_path),
+    }
+    variables |= {"FLYQ_BOOTSTRAP_SERVERS": flyq_cluster.bootstrap_servers}
+    assert spawn("django migrate", **variables).wait() == 0
+    flyq_cluster.create_topic("orders", partitions=3)
+    commands = [
+        f"gunicorn traced_wsgi --workers 2 --worker-class {kind} --timeout 180 --bind 127.0.0.1:{port}"
+        for kind, port in zip(("sync", "gevent"), ports, strict=True)
+    ]
+    commands += ["flyq outbox relay", "flyq worker shop.handlers:create_invoice --topic orders --group billing"]
+    processes = [spawn(command, **variables) for command in commands]
+    until(lambda: all("Listening at" in process.log.read_text() for process in processes[:2]))
+    saved = []
+
+    with (
+        httpx.Client(timeout=180, trust_env=False) as http,
+        ThreadPoolExecutor(8) as pool,
+        postgres.connect(database) as db,
+    ):
+
+        def order(number):
+            body = {"customer": f"customer-{number % 7}", "cents": 100 + number}
+            url = f"http://127.0.0.1:{ports[number % 2]}/orders"
+            return http.post(url, json=body, headers={"Connection": "close"}).raise_for_status().json()["id"]
+
+        def is_every_order_handled():
+            return sorted(saved) == [row[0] for row in db.execute("SELECT order_id FROM shop_invoice ORDER BY 1")]
+
+        saved += pool.map(order, range(20))
+        until(is_every_order_handled)
+        during = pool.map(order, range(40))
+        saved.append(next(during))
+        for broker in flyq_cluster.broker_ids:
+            flyq_cluster.kill(broker)
+        saved += [*during, *pool.map(order, range(20))]
+        for broker in flyq_cluster.broker_ids:
+            flyq_cluster.restart(broker)
+        saved += pool.map(order, range(20))
+        until(is_every_order_handled)
+
+    for process in processes:
+        process.terminate()
+    assert [process.wait(120) for process in processes] == [0] * 4
+    assert len(flyq_cluster.read_records("orders")) == len(saved) == 100
+    traces = defaultdict(set)
+    for path in tmp_path.glob("*.spans"):
+        for trace_id, name in json.loads(path.read_text()):
+            if name.endswith("orders"):
+                traces[trace_id].add(name)
+    assert list(traces.values()) == [{"POST orders", "send orders", "process orders"}] * len(saved)
