@@ -30,7 +30,6 @@ from flyq.model.errors import (
 )
 from flyq.model.messages.core import Message, ProduceRequest
 from flyq.net.closing import Action, Event, State, keeps_lingering, transition
-from flyq.net.congestion import LARGE_RESPONSE_BYTES, avoid_bbr_on_loopback
 from flyq.net.connection import FrameConnection, shared_receive_buffer
 from flyq.net.deadlines import Deadlines
 from flyq.net.eager_future import EagerFuture, outcome
@@ -65,7 +64,7 @@ class BaseServerConnection(FrameConnection, Generic[T]):
 
     __slots__ = (
         "_arrived_at", "_cancel_wait", "_deadlines", "_early_data", "_failure", "_has_acks0_writes",
-        "_has_sent_large_response", "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key",
+        "_has_written", "_in_flight", "_linger_timer", "_outbox", "_produce_key",
         "_reading", "_registry", "_scheduler", "_serving", "_state", "_throttle", "_unsent", "_waiting",
         "_waiting_for_budget", "_writes_in_flight", "peer",
     )  # fmt: skip
@@ -92,7 +91,6 @@ class BaseServerConnection(FrameConnection, Generic[T]):
         self._early_data = _NO_DATA
         self._deadlines = Deadlines(self.last_received)
         self._unsent = 0  # the buffered response bytes that this connection has added to `registry.unsent`
-        self._has_sent_large_response = False
         self._serving = False
         self._state = State.OPEN
         self._failure: FlyqError | None = None  # the error to report to the client
@@ -288,12 +286,6 @@ class BaseServerConnection(FrameConnection, Generic[T]):
             self._transport.write(data)
             if self._writing_paused:
                 self._count_unsent()
-
-    def send_buffers(self, buffers: Sequence[Buffer]) -> None:
-        if not self._has_sent_large_response and sum(map(len, buffers)) >= LARGE_RESPONSE_BYTES and self._transport:
-            self._has_sent_large_response = True
-            avoid_bbr_on_loopback(self._transport)
-        super().send_buffers(buffers)
 
     # -- closing ------------------------------------------------------------------------------------------
 
