@@ -43,7 +43,7 @@ ROUNDS ?= 50
 BUILD_INPUTS := pyproject.toml $(shell find flyq -name '*.pyx' -o -name '*.pxd')
 
 # The first interpreter that is new enough and can make virtual environments.
-FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3 python; do \
+FIND_PYTHON = for p in $(PYTHON) python3.11 python3.12 python3.13 python3.14 python3.15 python3 python; do \
 	if $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$p; break; fi; done
 
 .PHONY: demo test test-slow test-pure lint docs kafka-compat sim sim-mutants planted fuzz fuzz-asan chaos powercut corrupt bench bench-compare bench-transactions failover soak clean

@@ -14,6 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from flyq.host import ports
 from flyq.testing import pytest_plugin
+from tests.support import skips
 from tests.support.port_rotation import PortRotation
 from tests.support.seed import SEED
 
@@ -55,6 +56,7 @@ def pytest_configure(config: pytest.Config) -> None:
         ports.LOWEST = 10_000 + size * int(worker["workerid"].removeprefix("gw"))
         ports.HIGHEST = ports.LOWEST + size
     ports._random = PortRotation()
+    config.pluginmanager.register(skips)
     if not config.pluginmanager.is_registered(pytest_plugin):  # the installed FlyQ may lack the entry point
         config.pluginmanager.register(pytest_plugin)
 

@@ -21,6 +21,7 @@ PACKAGES = {
     "kube-scheduler": "kubernetes-server=1.34.3",
     "kubectl": "kubernetes-client=1.34.3",
     "postgres": "postgresql=18.6",
+    "python": "python=3.15.1",
     "weed": "seaweedfs=4.18",
 }
 """The pinned package that provides each program. `@` marks another version of a program."""

@@ -1,0 +1,47 @@
+"""The accelerator builds on the newest Python, and the client and a cluster pass their tests there."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from flyq.host import ports
+from tests.support import conda
+from tests.support.commands import ROOT, environment
+
+TESTS = [
+    "tests/integration/test_client_consumer.py",
+    "tests/integration/test_client_group_runs.py",
+    "tests/integration/test_client_mid_batch.py",
+    "tests/integration/test_client_producer.py",
+    "tests/integration/test_client_transactions.py",
+    "tests/integration/test_producer_lookups.py",
+    "tests/integration/sync",
+    "tests/integration/cluster/test_kills.py",
+]
+MAIN = """
+import sys, pytest
+from flyq.host import accelerator, ports
+
+assert accelerator.ENABLED
+ports.LOWEST, ports.HIGHEST = map(int, sys.argv[1:3])
+sys.exit(pytest.main(sys.argv[3:]))
+"""
+
+
+@pytest.mark.privileged
+def test_newest_python(tmp_path):
+    source, python = tmp_path / "source", tmp_path / "venv/bin/python"
+    shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "__pycache__", "*.so", "build"))
+    variables = environment(PYTHONPATH="", PYTHONDONTWRITEBYTECODE="", FLYQ_NO_EXTENSIONS="", CFLAGS="--optimize=0 -g0")
+
+    def run(*command):
+        result = subprocess.run(list(map(str, command)), cwd=source, env=variables, capture_output=True, text=True)
+        assert result.returncode == 0, result.stdout[-20_000:] + result.stderr[-5_000:]
+        return result.stdout
+
+    run(conda.program("python"), "-m", "venv", tmp_path / "venv")
+    run(python, "-m", "pip", "install", "--no-compile", "-e", ".[fast]", "pytest", "pytest-asyncio", "hypothesis")
+    options = ["-m", "not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
+    summary = run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options, *TESTS).splitlines()[-1]
+    assert "passed" in summary and "skipped" not in summary
