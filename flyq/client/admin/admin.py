@@ -1053,7 +1053,7 @@ class Admin:
         await self._security.alter_user(name, password, validate_only=validate_only)
 
     async def rotate_password(
-        self, name: str, password: str, *, overlap_ms: int = 7 * 86_400_000, validate_only: bool = False
+        self, name: str, password: str, *, overlap_ms: int | timedelta = 7 * 86_400_000, validate_only: bool = False
     ) -> None:
         """Change a user's password, and keep the previous one and its connections valid for a time.
 
@@ -1069,7 +1069,7 @@ class Admin:
             UnknownUser: The user does not exist.
             InvalidRequest: The user already has two other valid passwords.
         """
-        await self._security.rotate_password(name, password, overlap_ms=overlap_ms, validate_only=validate_only)
+        await self._security.rotate_password(name, password, overlap_ms=to_ms(overlap_ms), validate_only=validate_only)
 
     async def revoke_previous_password(self, name: str, *, validate_only: bool = False) -> None:
         """Revoke the password that `rotate_password` kept valid, if any, and close its connections.
