@@ -159,19 +159,28 @@ def create_cluster_parts(config: BrokerConfig, setup: PeerSetup) -> ClusterParts
     own_member = config.cluster.entry(broker_id)
     # After `flyq admin cluster grow`, Raft rejects peers that have a different voter set (RF21).
     voters = setup.voters if config.cluster.grown else ()
+    raft = TlsTransport(
+        setup.identity,
+        setup.raft_listen,
+        setup.raft_peers,
+        setup.tls,
+        insecure=insecure,
+        announce=True,
+        voters=voters,
+        accept_unknown=True,
+    )
     return ClusterParts(
         voters=setup.voters,
-        raft=TlsTransport(
-            setup.identity,
-            setup.raft_listen,
-            setup.raft_peers,
+        raft=raft,
+        network=PeerNetwork(
+            broker_id,
+            setup.identity.cluster_id,
+            setup.listen,
+            setup.peers,
             setup.tls,
             insecure=insecure,
             announce=True,
-            voters=voters,
-        ),
-        network=PeerNetwork(
-            broker_id, setup.identity.cluster_id, setup.listen, setup.peers, setup.tls, insecure=insecure, announce=True
+            recovery=raft.recovery,
         ),
         endpoints={
             "peer": BrokerEndpoint(own_member.host, own_member.port),

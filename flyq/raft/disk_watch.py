@@ -32,7 +32,7 @@ class DiskWatch:
 
     def __init__(self, fs: FileSystem, directory: str, clock: Clock, election_ms: int | None) -> None:
         self._fs, self._directory, self._clock = fs, directory, clock
-        self._election_ms = election_ms
+        self.election_ms = election_ms
         self._available_bytes: int | None = None
         self._last_warning_at = float("-inf")
         self.on_sync: Callable[[float], None] = lambda seconds: None
@@ -108,11 +108,11 @@ class DiskWatch:
     def record_sync(self, seconds: float) -> None:
         """Report the duration of a durable write, and warn if it is long enough to disrupt elections."""
         self.on_sync(seconds)
-        if self._election_ms is None:
+        if self.election_ms is None:
             return
         now = self._clock.monotonic()
         if (
-            seconds * MIN_SYNCS_PER_ELECTION_TIMEOUT * 1000 <= self._election_ms
+            seconds * MIN_SYNCS_PER_ELECTION_TIMEOUT * 1000 <= self.election_ms
             or now < self._last_warning_at + WARNING_INTERVAL_SECONDS
         ):
             return
@@ -122,7 +122,7 @@ class DiskWatch:
             "elections; use a faster disk or longer timeouts",
             self._directory,
             seconds * 1000,
-            self._election_ms,
+            self.election_ms,
             MIN_SYNCS_PER_ELECTION_TIMEOUT,
             extra={"fields": {"event": "raft_slow_disk", "ms": round(seconds * 1000)}},
         )

@@ -26,6 +26,7 @@ from flyq.raft.interfaces import FailureCallback
 from flyq.raft.machine_types import (
     AppendGroup,
     Event,
+    HistorySeen,
     Leadership,
     PeerDown,
     PeerUp,
@@ -47,7 +48,7 @@ _log = logging.getLogger("flyq.raft")
 
 TICK_SECONDS = 0.02
 SOLE_VOTER_TICK_SECONDS = 1.0
-"""A sole voter has no heartbeats or election timeouts; its timer only expires proposals and checks the writer."""
+"""A sole voter without peers sends no heartbeats; its timer only expires proposals and checks the writer."""
 LATE_SECONDS = 0.2
 """A timer this late means that the event loop stalled. No broker code may block the loop for this long (RF16)."""
 
@@ -92,10 +93,10 @@ class Driver:
         self._unwritten: list[tuple[int, int]] = []
         self._watchers: list[tuple[Callable[[], bool], asyncio.Future[None]]] = []
         self._scheduled = self._stopped = False
-        self._tick_seconds = TICK_SECONDS if engine.machine.other_voters else SOLE_VOTER_TICK_SECONDS
-        self._timer_due_at = clock.monotonic() + self._tick_seconds
-        self._timer: asyncio.TimerHandle | None = self._loop.call_later(self._tick_seconds, self._on_timer)
-        if not engine.machine.other_voters:
+        self.on_voters_changed: Callable[[], None] = lambda: None
+        self._voters = engine.machine.voters
+        self._start_timer()
+        if self._alone:
             self.wake()
 
     # -- turns ----------------------------------------------------------------------------------------------
@@ -123,8 +124,7 @@ class Driver:
         """Stop running turns and wake the callers of `until`. Idempotent."""
         self._stopped = True
         self._writer.put(self._deferred.take_steps())
-        if self._timer is not None:
-            self._timer.cancel()
+        self._timer.cancel()
         for _, future in self._watchers:
             if not future.done():
                 future.set_result(None)
@@ -154,8 +154,13 @@ class Driver:
         if not self._stopped:
             self._guarded(self._release_deferred)
         if not self._stopped:
-            self._timer_due_at = self._clock.monotonic() + self._tick_seconds
-            self._timer = self._loop.call_later(self._tick_seconds, self._on_timer)
+            self._start_timer()
+
+    def _start_timer(self) -> None:
+        self._alone: bool = not self._process_ids and not self.engine.machine.other_voters
+        self._tick_seconds: float = SOLE_VOTER_TICK_SECONDS if self._alone else TICK_SECONDS
+        self._timer_due_at = self._clock.monotonic() + self._tick_seconds
+        self._timer: asyncio.TimerHandle = self._loop.call_later(self._tick_seconds, self._on_timer)
 
     def _release_deferred(self) -> None:
         self._writer.put(self._deferred.take_steps())
@@ -211,8 +216,7 @@ class Driver:
         if ready.steps:
             self._track_steps(ready.steps)
             # A sole voter ticks too rarely to hold anything back.
-            alone = not self.engine.machine.other_voters
-            self._writer.put(ready.steps if alone else self._deferred.filter_steps(ready.steps))
+            self._writer.put(ready.steps if self._alone else self._deferred.filter_steps(ready.steps))
         if ready.messages:
             self._send(self._deferred.filter_messages(ready.messages))
         if ready.restore is not None:
@@ -223,6 +227,10 @@ class Driver:
         self._applier.commit(self.engine.machine, ready.commit)
         if ready.leadership is not None:
             self._report_leadership(ready.leadership)
+        if self._voters != self.engine.machine.voters:
+            self._voters = self.engine.machine.voters
+            _log.info("the Raft voters are %s", list(self._voters), extra={"fields": {"event": "raft_voters"}})
+            self._loop.call_soon(self.on_voters_changed)
 
     def _send(self, outgoing: Sequence[tuple[int, messages.Message]]) -> None:
         previous, body = None, b""
@@ -321,13 +329,24 @@ class Driver:
 
     def own_hello(self) -> Hello:
         """See `Receiver.own_hello`."""
-        return msgspec.structs.replace(self.hello, rejoin=not self.engine.machine.full_member)
+        machine = self.engine.machine
+        changed = machine.log.voters_changed or machine.recovery > 0
+        return msgspec.structs.replace(
+            self.hello, rejoin=not machine.full_member, voters_changed=changed, recovery=machine.recovery
+        )
+
+    def peer_history(self, hello: Hello) -> None:
+        """See `Receiver.peer_history`."""
+        self.handle(HistorySeen(hello.node_id, hello.recovery))
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `Receiver.peer_connected`."""
         self._process_ids[peer] = hello.process_id
         self._deferred.connection_changed(peer)
-        self.handle(PeerUp(peer, hello.incarnation, hello.process_id, hello.rejoin))
+        self.handle(PeerUp(peer, hello.incarnation, hello.process_id, hello.rejoin, hello.recovery))
+        if self._alone and not self._stopped:
+            self._timer.cancel()
+            self._start_timer()
 
     def peer_message(self, peer: int, body: bytes) -> None:
         """See `Receiver.peer_message`."""

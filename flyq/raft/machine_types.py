@@ -1,7 +1,7 @@
 """Inputs and outputs of the Raft machine.
 
 Times are microseconds of a monotonic clock that keeps running while the host is suspended. Indexes start at 1. A node
-that is not in `RaftConfig.voters` is an observer (RF20). The writer is the thread that executes the machine's disk
+that is not a voter is an observer (RF20). The writer is the thread that executes the machine's disk
 operations, which are called steps. The driver is the code that feeds events to the machine and acts on its outputs.
 A node that has lost its Raft state must rejoin: it does not vote until it is a full member again (RF18).
 """
@@ -29,6 +29,8 @@ from flyq.raft.messages import Message
 
 MS = 1000
 """Microseconds per millisecond."""
+SKIPPED_TERMS = 1_000
+"""Terms skipped when an operator accepts a loss, because the missing nodes may have used later terms (RF19, V9)."""
 
 
 class RaftBroken(FlyqError):
@@ -49,8 +51,9 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     node_id: int
     voters: tuple[int, ...]
+    """The founding voters. They apply until the log has a voter entry (V1)."""
     observer: bool = False
-    """This node follows the log and is not one of `voters` (RF20)."""
+    """This node is not one of the founding voters (RF20)."""
     election_min_ms: int = 1000
     election_max_ms: int = 2000
     heartbeat_ms: int = 100
@@ -63,8 +66,6 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """
     writer_stall_ms: int = 2000
     """The writer counts as stalled if it completes no step for this long (RF1c)."""
-    rejoin_query_ms: int = 200
-    """How often a rejoining node repeats its query for its peers' terms (RF18)."""
     first_election_wait_ms: int = 5000
     """How long a new cluster's first election waits for absent voters (RF22).
 
@@ -112,6 +113,8 @@ class SnapshotData(msgspec.Struct, frozen=True):
     index: int
     term: int
     body: bytes
+    voters: tuple[int, ...] = ()
+    """Those of the last voter entry up to `index`; empty if there is none."""
 
 
 class LoadedState(msgspec.Struct, frozen=True):
@@ -134,6 +137,8 @@ class LoadedState(msgspec.Struct, frozen=True):
     loss_accepted: bool = False
     is_new_node: bool = False
     """The node has not voted since `cluster init` or `cluster grow` wrote its files (RF22)."""
+    recovery: int = 0
+    """The id of the last forced recovery, or 0 (V9)."""
 
 
 # -- events: the machine's inputs -----------------------------------------------------------------------------
@@ -188,13 +193,27 @@ class PeerUp(msgspec.Struct, frozen=True):
     """`peer` has connected and sent its hello. Any older connection to it must be reported as lost first.
 
     `incarnation` is a stored number that changes when the peer restarts, and `process_id` is random at every start.
-    `rejoin` is set while the peer is rejoining.
+    `rejoin` is set while the peer is rejoining. `recovery` is the id of its last forced recovery (V9).
     """
 
     peer: int
     incarnation: int
     process_id: bytes
     rejoin: bool
+    recovery: int = 0
+
+
+class HistorySeen(msgspec.Struct, frozen=True):
+    """The hello of `peer` shows that the voters have changed (V8, V9). Precedes the connection's `PeerUp`, if any."""
+
+    peer: int
+    recovery: int
+
+
+class RosterChanged(msgspec.Struct, frozen=True):
+    """From now on, a leader replicates only to `nodes`, the founders and the voters (V10)."""
+
+    nodes: frozenset[int]
 
 
 class PeerDown(msgspec.Struct, frozen=True):
@@ -230,6 +249,8 @@ Event: TypeAlias = (
     | SnapshotTaken
     | PeerUp
     | PeerDown
+    | HistorySeen
+    | RosterChanged
     | IncarnationSeen
     | TransferRequest
     | Stalled
@@ -299,7 +320,33 @@ class NoteCommit(msgspec.Struct, frozen=True):
     commit: int
 
 
-Step: TypeAlias = AppendGroup | Truncate | StoreTerm | InstallSnapshot | SaveSnapshot | SetMemberMarker | NoteCommit
+class StoreRecovery(msgspec.Struct, frozen=True):
+    """Store the id of the forced recovery whose log this node is about to copy (V9)."""
+
+    seq: int
+    generation: int
+    recovery: int
+
+
+class MarkSuperseded(msgspec.Struct, frozen=True):
+    """Record that the log is not the cluster's. This step, and every later start, fails with `reason` (V8, V9)."""
+
+    seq: int
+    generation: int
+    reason: str
+
+
+Step: TypeAlias = (
+    AppendGroup
+    | Truncate
+    | StoreTerm
+    | InstallSnapshot
+    | SaveSnapshot
+    | SetMemberMarker
+    | NoteCommit
+    | StoreRecovery
+    | MarkSuperseded
+)
 
 
 # -- outputs ---------------------------------------------------------------------------------------------------
@@ -315,6 +362,10 @@ class Result(enum.Enum):
     """Nothing was done."""
     BUSY = "busy"
     """Nothing was done."""
+    INVALID_CHANGE = "invalid-change"
+    """The voters cannot change in this way. Nothing was done."""
+    UNSAFE_CHANGE = "unsafe-change"
+    """The voters cannot change now. Nothing was done."""
     UNKNOWN = "unknown"
     """The proposal may have been committed, or may still be."""
 
@@ -326,6 +377,8 @@ class Outcome(msgspec.Struct, frozen=True):
     result: Result
     index: int = 0
     leader: int | None = None
+    reason: str = ""
+    """Why a change of the voters was refused."""
 
 
 class Leadership(msgspec.Struct, frozen=True):

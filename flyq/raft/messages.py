@@ -28,7 +28,8 @@ from flyq.model.limits import (
     RAFT_BATCH_ENTRIES,
     RAFT_CHUNK_BYTES,
 )
-from flyq.raft.journal_format import KINDS, Entry
+from flyq.raft.journal_format import KIND_VOTERS, KINDS, Entry
+from flyq.raft.voter_set import decode_voters
 
 U62: TypeAlias = Annotated[int, Meta(ge=0, le=2**62)]
 U32: TypeAlias = Annotated[int, Meta(ge=0, le=2**32 - 1)]
@@ -82,7 +83,7 @@ class VoteReply(_Wire, frozen=True):
 class Append(msgspec.Struct, frozen=True, gc=False):
     """The leader's entries after `prev_index`. An append without entries is a heartbeat or a probe.
 
-    `last_index` is the end of the leader's log, which a rejoining node must reach (RF18).
+    `last_index` is the end of the leader's log, which a rejoining node must pass (V7).
     """
 
     term: int
@@ -127,6 +128,8 @@ class SnapshotChunk(_Wire, frozen=True):
     last_index: U62
     sent_at: U62
     data: Annotated[bytes, Meta(max_length=RAFT_CHUNK_BYTES)]
+    voters: bytes = b""
+    """The snapshot's encoded voters. Omitted if empty, which is the form that 0.3.0 reads (V11)."""
 
 
 class SnapshotReply(_Wire, frozen=True):
@@ -147,7 +150,7 @@ class TimeoutNow(_Wire, frozen=True):
 
 
 class TermQuery(_Wire, frozen=True):
-    """A rejoining node's request for a peer's term (RF18). The request does not change the peer's term."""
+    """Announces a rejoin, without changing the peer's term. Only nodes up to 0.3.0 need the response (V11)."""
 
     term: U62
     nonce: U62
@@ -200,10 +203,11 @@ class _WireAppend(_Wire, frozen=True):
 _HEAD_SIZE = struct.Struct(">H")
 _ENTRY = struct.Struct(">QBI")
 MAX_HEAD = 1024
-"""The size limit of a head, in bytes. The largest valid head has about 200."""
+"""The size limit of a head, in bytes. The largest valid head has about 350."""
 
 _APPEND = 4
 _CHUNK = 6
+_CHUNK_DATA = SnapshotChunk.__struct_fields__.index("data")
 _TYPES: dict[int, type[_Wire]] = {
     1: Hello,
     2: VoteRequest,
@@ -230,7 +234,7 @@ def encode(message: Message) -> bytes:
             parts += (_ENTRY.pack(entry.term, entry.kind, len(entry.command)), entry.command)
         return _pack_message(_APPEND, fields, *parts)
     if isinstance(message, SnapshotChunk):
-        return _pack_message(_CHUNK, fields[:-1], message.data)
+        return _pack_message(_CHUNK, fields[:_CHUNK_DATA] + ([message.voters] if message.voters else []), message.data)
     return _pack_message(_TYPE_IDS[type(message)], fields)
 
 
@@ -253,13 +257,15 @@ def decode(data: Buffer) -> Message:
     kind = _TYPES[value[0]]
     fields = value[1:]
     if kind is SnapshotChunk:
-        fields, payload = [*fields, bytes(payload)], payload[:0]
+        fields, payload = [*fields[:_CHUNK_DATA], bytes(payload), *fields[_CHUNK_DATA:]], payload[:0]
     try:
         message = msgspec.convert(fields, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         raise MalformedFrame(f"invalid Raft message of type {kind.__name__.lstrip('_')}: {error}") from None
     if isinstance(message, _WireAppend):
         return _decode_append(message, payload)
+    if isinstance(message, SnapshotChunk) and len(fields) > _CHUNK_DATA + 1:
+        decode_voters(message.voters)
     if payload:
         raise MalformedFrame(f"{len(payload)} bytes follow a Raft message of type {kind.__name__}")
     return message  # type: ignore[return-value]  # every other class in _TYPES is a Message
@@ -296,6 +302,8 @@ def _decode_append(wire: _WireAppend, payload: memoryview) -> Append:
             )
         term = entry_term
         entries.append(Entry(index, entry_term, kind, bytes(payload[start:position])))
+        if kind == KIND_VOTERS:
+            decode_voters(entries[-1].command)
     if position != len(payload):
         raise MalformedFrame(f"{len(payload) - position} bytes follow the entries of an append")
     if wire.last_index < wire.prev_index + wire.count:

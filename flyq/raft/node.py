@@ -10,25 +10,27 @@ import contextlib
 import logging
 import random
 import secrets
+from collections.abc import Callable, Iterable
 
 import msgspec
 
 from flyq.host.clock import Clock, SystemClock
 from flyq.host.filesystem import FileSystem
 from flyq.model.errors import BrokerShuttingDown, FlyqError, InvalidRequest, NotReady, OutcomeUnknown
-from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES
+from flyq.model.limits import JOURNAL_SNAPSHOT_BYTES, MAX_COMMAND_BYTES, MAX_NODE_ID
 from flyq.net.peer.transport import PROCESS_ID_SIZE, Hello, Transport
 from flyq.raft.applier import Applier, state_machine_failure
 from flyq.raft.core.raft_log import ENTRY_COST
 from flyq.raft.disk_watch import DiskWatch
 from flyq.raft.driver import Driver
 from flyq.raft.interfaces import Applied, AppliedCallback, FailureCallback, RestoredCallback, StateMachine
-from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP
+from flyq.raft.journal_format import KIND_COMMAND, KIND_NOOP, KIND_VOTERS
 from flyq.raft.machine_types import (
     IncarnationSeen,
     LoadedState,
     RaftConfig,
     Role,
+    RosterChanged,
     Status,
     StepDone,
     TransferRequest,
@@ -38,6 +40,7 @@ from flyq.raft.store.journal import RandomBytes
 from flyq.raft.store.member_store import MemberStore
 from flyq.raft.store.store import RaftStore
 from flyq.raft.tickets import TicketTable, not_leader
+from flyq.raft.voter_set import MAX_VOTERS, encode_voters
 from flyq.raft.writer import ClusterWriter
 
 _log = logging.getLogger("flyq.raft")
@@ -53,6 +56,7 @@ class ClusterNode:
         incarnation: A number that identifies this run of the broker, and must be higher than in every earlier run. A
             peer that has seen an earlier run with the same or a higher number makes this node rejoin (RF19).
         proposal_seconds: How long a proposal may wait to commit before it fails with `OutcomeUnknown`.
+        raise_format: See `MemberStore`. Called in the writer thread.
     """
 
     _writer_class = ClusterWriter
@@ -74,8 +78,13 @@ class ClusterNode:
         random_bytes: RandomBytes = secrets.token_bytes,
         snapshot_bytes: int = JOURNAL_SNAPSHOT_BYTES,
         proposal_seconds: float = 30.0,
+        raise_format: Callable[[], None] = lambda: None,
     ) -> None:
         self.node_id = config.node_id
+        self.on_voters_changed: Callable[[], None] = lambda: None
+        """Called on the event loop soon after `voters` changes."""
+        self._raise_format = raise_format
+        self._roster: RosterChanged | None = None
         self._fs, self._directory = fs, directory
         self._config = config.validate()
         self._hello = Hello(cluster_id, config.node_id, incarnation, random_bytes(PROCESS_ID_SIZE))
@@ -163,7 +172,8 @@ class ClusterNode:
             self._hello.cluster_id,
             self.node_id,
             random_bytes=self._random_bytes,
-            has_peers=len(self._config.voters) > 1,
+            has_peers=self._config.voters != (self.node_id,),
+            raise_format=self._raise_format,
         )
         loaded = await writer.call(store.load_member)
         if loaded.loss_accepted:
@@ -194,7 +204,18 @@ class ClusterNode:
         self._driver = Driver(engine, *parts)
         # Count the existing journal towards the next snapshot, or a broker that restarts often would never take one.
         self._driver.appended_bytes = self._store.journal.size
+        self._driver.on_voters_changed = self._voters_changed
+        self._update_disk_watch()
+        if self._roster is not None:
+            self._driver.handle(self._roster)
         return self._driver
+
+    def _voters_changed(self) -> None:
+        self._update_disk_watch()
+        self.on_voters_changed()
+
+    def _update_disk_watch(self) -> None:
+        self.disk.election_ms = self._config.election_min_ms if len(self.voters) > 1 else None
 
     async def _join_cluster(self, driver: Driver) -> None:
         await self._transport.start(driver)
@@ -206,7 +227,7 @@ class ClusterNode:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._config.election_min_ms / 1000):
                 await self._tickets.drained()
-        if self._has_leader_role() and len(self._config.voters) > 1:
+        if self._has_leader_role() and len(self.voters) > 1:
             driver.handle(TransferRequest())
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.election_max_ms / 1000):
@@ -302,6 +323,53 @@ class ClusterNode:
 
     def _has_leader_role(self) -> bool:
         return self._failure is None and self._require_driver().engine.machine.role is Role.LEADER
+
+    # -- voters ---------------------------------------------------------------------------------------------
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The voters in effect, sorted, whether or not their entry is committed (V1). Before `start`, the founders."""
+        return self._driver.engine.machine.voters if self._driver else tuple(sorted(self._config.voters))
+
+    @property
+    def committed_voters(self) -> tuple[int, ...]:
+        """The voters at the commit index, sorted."""
+        return self._driver.engine.machine.committed_voters if self._driver else self.voters
+
+    @property
+    def voters_changed(self) -> bool:
+        """Whether the log has a voter entry."""
+        return self._driver is not None and self._driver.engine.machine.log.voters_changed
+
+    @property
+    def recovery(self) -> int:
+        """The id of the last forced recovery, or 0 (V9)."""
+        return self._driver.engine.machine.recovery if self._driver else 0
+
+    def ready_nodes(self) -> set[int]:
+        """The leader and the nodes that are caught up with it (V3); empty unless this node leads."""
+        engine = self._require_driver().engine
+        return engine.machine.ready_nodes(engine.now())
+
+    def set_roster(self, nodes: Iterable[int]) -> None:
+        """Replicate only to `nodes`, the founders and the voters (V10). Until the first call, every peer qualifies."""
+        self._roster = RosterChanged(frozenset(nodes))
+        if self._driver is not None:
+            self._driver.handle(self._roster)
+
+    async def change_voters(self, voters: Iterable[int]) -> None:
+        """Make `voters` the voter set, and return once that is committed. Every node must support it (V11).
+
+        Raises:
+            InvalidRequest: The set does not differ by exactly one voter, or lacks this node (V2).
+            NotAvailable: The change is not safe now (V2, V3). Nothing was changed.
+            FlyqError: The errors of `propose`.
+        """
+        self._check_open()
+        ids = set(voters)
+        if not 0 < len(ids) <= MAX_VOTERS or not 0 <= min(ids) <= max(ids) <= MAX_NODE_ID:
+            raise InvalidRequest(f"the voters must be 1 to {MAX_VOTERS} ids from 0 to {MAX_NODE_ID}")
+        await self._submit(KIND_VOTERS, encode_voters(ids))
 
     # -- proposals ------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotLeader, OutcomeUnknown
+from flyq.model.errors import BrokerBusy, FlyqError, InvalidRequest, NotAvailable, NotLeader, OutcomeUnknown
 from flyq.model.limits import PROPOSAL_OVERHEAD
 from flyq.raft.interfaces import Applied
 from flyq.raft.machine_types import Outcome, Result
@@ -16,6 +16,8 @@ _ERRORS_BY_RESULT: dict[Result, Callable[[Outcome], FlyqError]] = {
     Result.NOT_LEADER: lambda outcome: not_leader(outcome.leader),
     Result.TOO_LARGE: lambda outcome: InvalidRequest("the command exceeds the size limit"),
     Result.BUSY: lambda outcome: BrokerBusy("too many metadata commands are pending; try again"),
+    Result.INVALID_CHANGE: lambda outcome: InvalidRequest(outcome.reason),
+    Result.UNSAFE_CHANGE: lambda outcome: NotAvailable(outcome.reason),
     Result.UNKNOWN: lambda outcome: OutcomeUnknown(
         "leadership was lost or the request timed out before the command was confirmed; read the state again"
     ),

@@ -41,6 +41,7 @@ from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
+from flyq.storage.datadir.directory import raise_directory_format
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.manager import OpenReport
 
@@ -113,7 +114,9 @@ class ClusterControlPlane(ControlPlane):
             on_failure=context.on_failure,
             incarnation=context.logs.incarnation_tracker.incarnation,
             clock=context.clock,
+            raise_format=partial(raise_directory_format, context.fs, context.data_dir),
         )
+        self._node.set_roster(())
         self._node.disk.on_sync = self._journal_flushed
         self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
         self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
@@ -235,6 +238,7 @@ class ClusterControlPlane(ControlPlane):
         """Update the peer addresses of the peer and Raft transports. Raises `FlyqError` if this broker must stop."""
         check_not_removed(image, self._broker_id)
         self._voter_check.check_image(image)
+        self._node.set_roster(image.roster.added)
         # `roster.added` holds the brokers that were added as observers.
         members = {*self._other_voters, *image.roster.added} - {self._broker_id}
         for name, transport in (("peer", self._parts.network), ("raft", self._parts.raft)):

@@ -6,7 +6,6 @@ import asyncio
 import ipaddress
 import logging
 from collections import Counter
-from collections.abc import Collection
 from typing import cast
 
 from flyq.model.errors import FlyqError
@@ -33,8 +32,8 @@ class RefusedError(Exception):
         self.transient = transient
 
 
-async def verify_certificate(link: Link, local: Identity, members: Collection[int]) -> int:
-    """Wait for the TLS handshake and return the member id in the peer's certificate. Raises `RefusedError`."""
+async def verify_certificate(link: Link, local: Identity) -> int:
+    """Wait for the TLS handshake and return the node id in the peer's certificate. Raises `RefusedError`."""
     try:
         identity = await link.secured()
     except TimeoutError:
@@ -49,16 +48,14 @@ async def verify_certificate(link: Link, local: Identity, members: Collection[in
         raise RefusedError(Refusal.CLUSTER, f"the certificate is for cluster {identity.cluster_id!r}")
     if identity.node_id == local.node_id:
         raise RefusedError(Refusal.DUPLICATE, f"another process has the certificate of this node, {identity}")
-    if identity.node_id not in members:
-        raise RefusedError(Refusal.IDENTITY, f"node {identity.node_id} is not a member of this cluster")
     return identity.node_id
 
 
-async def verify_hello(link: Link, local: Identity, members: Collection[int], peer: int | None) -> Hello:
+async def verify_hello(link: Link, local: Identity, peer: int | None) -> Hello:
     """Wait for the peer's hello, validate it and return it. Raises `RefusedError`.
 
     The hello is the first frame that each side sends. It must name this cluster and the node id `peer`. If `peer` is
-    None (no TLS), any member other than this node is accepted.
+    None (no TLS), any other node is accepted.
     """
     try:
         hello = await link.receive_hello()
@@ -79,8 +76,6 @@ async def verify_hello(link: Link, local: Identity, members: Collection[int], pe
         raise RefusedError(Refusal.IDENTITY, f"the hello names node {hello.node_id}, expected {peer}")
     if hello.node_id == local.node_id:
         raise RefusedError(Refusal.DUPLICATE, f"another process uses node id {local.node_id}")
-    if hello.node_id not in members:
-        raise RefusedError(Refusal.IDENTITY, f"node {hello.node_id} is not a member of this cluster")
     return hello
 
 

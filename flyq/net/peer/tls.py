@@ -72,8 +72,10 @@ class TlsTransport:
 
     `peers` are the other nodes. Port 0 in `listen` picks a free port. Without `tls`, traffic is plaintext and only a
     peer's first frame (`Hello`) identifies it; this requires a loopback address or `insecure`. `on_refused` is called
-    when all of a peer's addresses refuse the TCP connection. `voters` are the Raft voter ids, or empty if no voter was
-    ever added; both ends of a link must have the same value.
+    when all of a peer's addresses refuse the TCP connection. For `voters`, see `Hello`.
+
+    With `accept_unknown`, every node of the cluster that was not removed may connect (V10). A peer may then not know
+    this node at all, so `announce` applies whenever there is no link.
     """
 
     def __init__(
@@ -89,10 +91,13 @@ class TlsTransport:
         on_refused: Callable[[int], None] | None = None,
         announce: bool = False,
         voters: tuple[int, ...] = (),
+        accept_unknown: bool = False,
     ) -> None:
         self.identity = identity
         self._announce = announce
         self._voters = voters
+        self._accept_unknown = accept_unknown
+        self._removed: set[int] = set()
         self._settings = settings
         self._refusals = Refusals(settings.name)
         self._insecure = insecure
@@ -128,6 +133,10 @@ class TlsTransport:
         """The number of accepted connections that are not yet authenticated."""
         return len(self._unauthenticated)
 
+    def recovery(self) -> int:
+        """The recovery id in this node's hello (V9)."""
+        return self._receiver.own_hello().recovery if self._receiver is not None else 0
+
     async def bind(self) -> None:
         """Bind the port ahead of `start`, because peers may already know it. Raises `ConfigError`."""
         name = self._settings.name
@@ -149,6 +158,7 @@ class TlsTransport:
 
     def set_peer(self, node_id: int, address: Address | None) -> None:
         """Add or update a peer. Both `address` and the configured address are tried: either may be outdated."""
+        self._removed.discard(node_id)
         current_addresses = self._peers.get(node_id)
         addresses = [
             candidate
@@ -162,7 +172,10 @@ class TlsTransport:
 
     def remove_peer(self, node_id: int) -> None:
         """Refuse new connections from the peer, and abort its current link after `REMOVAL_SECONDS`."""
-        if self._peers.pop(node_id, None) is not None:
+        was_member = self._is_member(node_id)
+        self._peers.pop(node_id, None)
+        self._removed.add(node_id)
+        if was_member:
             asyncio.get_running_loop().call_later(REMOVAL_SECONDS, self.disconnect, node_id)
 
     async def start(self, receiver: Receiver) -> None:
@@ -243,10 +256,22 @@ class TlsTransport:
         peer: int | None = None
         try:
             if self._tls is not None:
-                peer = await verify_certificate(link, self.identity, self._peers)
+                peer = await verify_certificate(link, self.identity)
+                if not self._local_hello().voters_changed:
+                    self._check_member(peer)
             link.trust()
-            hello = await verify_hello(link, self.identity, self._peers, peer)
+            hello = await verify_hello(link, self.identity, peer)
             peer = hello.node_id
+            own = self._local_hello()
+            try:
+                self._check_member(peer)
+                self._check_history(hello)
+            except RefusedError:
+                # Even a removed or replaced node must learn that it is running a second cluster (V8, V9).
+                if (own.recovery, own.voters_changed) > (hello.recovery, hello.voters_changed):
+                    link.send_hello(own)
+                    await link.close(0.5)
+                raise
             try:
                 await self._resolve_duplicate(peer, hello)
             except RefusedError as error:
@@ -292,33 +317,36 @@ class TlsTransport:
     async def _announce_to(self, peer: int) -> None:
         failures = 0
         await asyncio.sleep(ANNOUNCE_SECONDS)
-        while not self._stopped and peer in self._peers and peer not in self._accepted_peers:
+        while not self._stopped and peer in self._peers and (self._accept_unknown or peer not in self._accepted_peers):
             try:
-                await self._dial(peer, failures)
+                if (link := self._links.get(peer)) is not None:
+                    await asyncio.shield(link.closed)
+                else:
+                    await self._dial(peer, failures)
             except RefusedError as error:
                 failures += 1
                 self._record_refusal(error, peer, "dialed")
             await asyncio.sleep(ANNOUNCE_SECONDS * (0.5 + self._rng.random()))
 
     async def _dial(self, peer: int, first_ip_index: int) -> bool:
-        """Connect to `peer` and run the link until it closes. Returns False if no TCP connection was made."""
+        """Connect to `peer` and run the link until it closes. Returns False if the next attempt should back off."""
         link = Link(self._settings, self._tls.client if self._tls is not None else None, server=False)
         if not await self._connect(peer, link, first_ip_index):
             link.abort()
             return False
         try:
-            if (
-                self._tls is not None
-                and (actual_id := await verify_certificate(link, self.identity, self._peers)) != peer
-            ):
+            if self._tls is not None and (actual_id := await verify_certificate(link, self.identity)) != peer:
                 raise RefusedError(Refusal.IDENTITY, f"found node {actual_id} at the address of node {peer}")
             link.trust()
             link.send_hello(self._local_hello())
-            hello = await verify_hello(link, self.identity, self._peers, peer)
+            hello = await verify_hello(link, self.identity, peer)
+            self._check_member(peer)
+            self._check_history(hello)
             self._check_voters(hello)
             await self._resolve_duplicate(peer, hello)
             await self._run(link, peer, hello)
-            return True
+            # A peer whose voters have changed may have sent its hello only to refuse this node.
+            return not hello.voters_changed or self._local_hello().voters_changed
         except RefusedError:
             # Try the peer's other address first next time: this one may be outdated and now used by another process.
             self._peers.get(peer, []).reverse()
@@ -341,8 +369,29 @@ class TlsTransport:
             self._on_refused(peer)
         return False
 
+    def _is_member(self, peer: int) -> bool:
+        return peer in self._peers or (self._accept_unknown and peer not in self._removed)
+
+    def _check_member(self, peer: int) -> None:
+        if not self._is_member(peer):
+            raise RefusedError(Refusal.IDENTITY, f"node {peer} is not a member of this cluster")
+
+    def _check_history(self, hello: Hello) -> None:
+        """Report changed voters to the receiver, and refuse a peer on the other side of a forced recovery (V9)."""
+        assert self._receiver is not None
+        recovery = self.recovery()
+        if hello.voters_changed:
+            self._receiver.peer_history(hello)
+        if hello.recovery != recovery:
+            outdated = f"node {hello.node_id}" if hello.recovery < recovery else "this node"
+            raise RefusedError(
+                Refusal.RECOVERY,
+                f"the cluster was recovered by force without {outdated}, which joins if its raft directory is empty",
+                transient=True,
+            )
+
     def _check_voters(self, hello: Hello) -> None:
-        if hello.voters != self._voters:
+        if hello.voters != self._voters and not hello.voters_changed and not self._local_hello().voters_changed:
             peer_voters, local_voters = (list(voters) or "of `cluster init`" for voters in (hello.voters, self._voters))
             raise RefusedError(
                 Refusal.VOTERS,
@@ -376,7 +425,7 @@ class TlsTransport:
 
     async def _run(self, link: Link, peer: int, hello: Hello) -> None:
         """Register an authenticated link and deliver its messages until it closes."""
-        if self._stopped or link.closed.done() or peer not in self._peers:
+        if self._stopped or link.closed.done() or not self._is_member(peer):
             return
         assert self._receiver is not None
         earlier = self._links.get(peer)
@@ -409,7 +458,11 @@ class TlsTransport:
 
     def _tick(self) -> None:
         late = max(0.0, asyncio.get_running_loop().time() - self._tick_due)
+        recovery = self.recovery()
         for link in list(self._links.values()):
+            if link.hello is not None and link.hello.recovery != recovery:  # this node has just adopted another
+                link.abort()
+                continue
             link.round_trips.busy_seconds += late
             link.keep_alive(check_timeout=late < STALL_SECONDS)
         self._schedule_tick()

@@ -40,12 +40,16 @@ class Hello(msgspec.Struct, frozen=True):
     rejoin: bool = False
     """Set by a Raft node that is not a full member yet, because it may have lost votes and log entries (RF18)."""
     voters: tuple[int, ...] = ()
-    """The Raft voter ids, or empty if the cluster has only its initial voters. Both sides must agree (RF21)."""
+    """The founding voters after `cluster grow`, else empty. Both sides must agree, unless `voters_changed` (RF21)."""
     duplicate: bool = False
     """Set in a reply to refuse the connecting node, because another process has the same node id.
 
     Older FlyQ versions treat such a reply as a malformed hello.
     """
+    voters_changed: bool = False
+    """Whether the sender has a voter entry or a recovery id (V8). Releases up to 0.3.0 refuse such a hello."""
+    recovery: int = 0
+    """The id of the last forced recovery. Both sides must agree (V9)."""
 
 
 class Refusal(enum.Enum):
@@ -63,6 +67,8 @@ class Refusal(enum.Enum):
     """The peer speaks another version of the protocol."""
     VOTERS = "voters"
     """The peer has another voter set."""
+    RECOVERY = "recovery"
+    """One side's metadata is from before a forced recovery."""
     DUPLICATE = "duplicate"
     """Another process with this node id is connected and alive."""
     FRAME = "frame"
@@ -74,6 +80,10 @@ class Receiver(Protocol):
 
     def own_hello(self) -> Hello:
         """Return the hello to send on a new link."""
+        ...
+
+    def peer_history(self, hello: Hello) -> None:
+        """Handle a member's hello that has `voters_changed` set, before its link is accepted or refused."""
         ...
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
@@ -113,6 +123,8 @@ def encode_hello(hello: Hello, protocol: int = PROTOCOL_VERSION) -> bytes:
     if hello.duplicate:
         return encode([protocol, _DUPLICATE])
     fields = [protocol, hello.cluster_id, hello.node_id, hello.incarnation, hello.process_id, hello.rejoin]
+    if hello.voters_changed:
+        return encode([*fields, list(hello.voters), hello.recovery])
     return encode([*fields, list(hello.voters)] if hello.voters else fields)
 
 
@@ -139,12 +151,16 @@ def decode_hello(body: bytes | memoryview, protocol: int = PROTOCOL_VERSION) -> 
             "another running process has this broker's id. If this broker was replaced (flyq admin brokers replace), "
             "stop it and never start it again; two brokers must not share an id"
         )
-    voters = fields.pop() if len(fields) == 7 and type(fields[6]) is list and fields[6] else []
+    changed = len(fields) == 8
+    recovery = fields.pop() if changed else 0
+    if type(recovery) is not int or not 0 <= recovery < 2**63:
+        raise InvalidRequest("a hello's recovery id is out of range")
+    voters = fields.pop() if len(fields) == 7 and type(fields[6]) is list and (fields[6] or changed) else []
     if any(type(voter) is not int for voter in voters):
         raise InvalidRequest("a hello's voters must be node ids")
     if [type(field) for field in fields[1:]] != [str, int, int, bytes, bool]:
         raise InvalidRequest("a hello must contain cluster id, node id, incarnation, process id and rejoin flag")
-    hello = msgspec.structs.replace(Hello(*fields[1:]), voters=tuple(voters))
+    hello = msgspec.structs.replace(Hello(*fields[1:]), voters=tuple(voters), voters_changed=changed, recovery=recovery)
     if len(hello.cluster_id.encode()) > MAX_CLUSTER_ID or not 0 <= hello.node_id <= MAX_NODE_ID:
         raise InvalidRequest("a hello's cluster id or node id is out of range")
     if not 0 <= hello.incarnation < 2**63 or len(hello.process_id) != PROCESS_ID_SIZE:

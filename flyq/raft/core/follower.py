@@ -14,6 +14,7 @@ from flyq.raft.core.peers import Peers
 from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.machine_types import SnapshotData
 from flyq.raft.messages import Append, AppendReply, SnapshotChunk, SnapshotReply
+from flyq.raft.voter_set import decode_voters
 
 
 class Follower:
@@ -108,6 +109,7 @@ class Follower:
         received.clear()
         if crc32c(body) != chunk.crc:
             return 0
-        self._state.install(SnapshotData(chunk.index, chunk.snapshot_term, body))
+        voters = decode_voters(chunk.voters) if chunk.voters else ()
+        self._state.install(SnapshotData(chunk.index, chunk.snapshot_term, body, voters))
         self.verified = max(self.verified, chunk.index)
         return chunk.size

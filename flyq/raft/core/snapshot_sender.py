@@ -7,6 +7,7 @@ from fastcrc.crc32 import iscsi as crc32c
 from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.machine_types import MS
 from flyq.raft.messages import SnapshotChunk, SnapshotReply
+from flyq.raft.voter_set import encode_voters
 
 RESEND_HEARTBEATS = 5
 """An unacknowledged chunk is sent again after this many heartbeat intervals."""
@@ -35,8 +36,10 @@ class SnapshotSender:
                 data = snapshot.body[offset : offset + state.config.chunk_bytes]
         elif not heartbeat:
             return None
-        size, last = len(snapshot.body), state.log.last_index
-        return SnapshotChunk(state.term, snapshot.index, snapshot.term, size, self._crc, offset, last, now, data)
+        size, last, voters = len(snapshot.body), state.log.last_index, encode_voters(snapshot.voters)
+        return SnapshotChunk(
+            state.term, snapshot.index, snapshot.term, size, self._crc, offset, last, now, data, voters
+        )
 
     def on_reply(self, response: SnapshotReply) -> None:
         """Continue from the follower's offset."""

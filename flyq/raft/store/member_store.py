@@ -1,6 +1,6 @@
 """Execute a cluster member's Raft steps on its files (RF2 to RF5, RF18).
 
-    <data>/raft/marker  term  snapshot  journal  hints  copied
+    <data>/raft/marker  term  snapshot  journal  hints  copied  history  superseded
 
 A step is one disk write that the Raft machine requests. `MemberStore` extends `RaftStore` with a term file and with
 truncation of the journal (the Raft log). The marker file shows that the node is a full member. Without the marker,
@@ -12,22 +12,25 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from flyq.host.filesystem import FileSystem
-from flyq.model.errors import CorruptState, InvalidRequest
-from flyq.raft.journal_format import RESTORE_ADVICE
+from flyq.model.errors import CorruptState, InvalidRequest, StorageFull
+from flyq.raft.journal_format import KIND_VOTERS, RESTORE_ADVICE
 from flyq.raft.machine_types import (
     AppendGroup,
     InstallSnapshot,
     LoadedState,
+    MarkSuperseded,
     NoteCommit,
     SaveSnapshot,
     SetMemberMarker,
     Step,
+    StoreRecovery,
     StoreTerm,
     Truncate,
 )
+from flyq.raft.store.history import HISTORY_BYTES, decode_history, encode_history
 from flyq.raft.store.journal import RandomBytes, check_free_space, replace
 from flyq.raft.store.marker import encode_marker
 from flyq.raft.store.store import RaftStore, rejoin_advice
@@ -38,10 +41,16 @@ ACCEPT_LOSS_FILE = "rejoin.accept-loss"
 The operator thereby accepts losing the entries that only those peers have. The next start deletes the file."""
 COPIED_FILE = "copied"
 """A copy of the term file, made by `cluster grow`. While the two files are equal, the node has not voted (RF22)."""
+SUPERSEDED_FILE = "superseded"
+"""Says why this log is not the cluster's. The node does not start while the file exists (V8, V9)."""
 
 
 class MemberStore(RaftStore):
-    """A cluster member's files. Call `initialise` once for a new cluster, and `load_member` at every start."""
+    """A cluster member's files. Call `initialise` once for a new cluster, and `load_member` at every start.
+
+    `raise_format` must make older releases refuse the data directory. It is called before a voter entry is stored,
+    which they would drop as a torn write (V11).
+    """
 
     def __init__(
         self,
@@ -52,11 +61,15 @@ class MemberStore(RaftStore):
         *,
         random_bytes: RandomBytes = secrets.token_bytes,
         has_peers: bool = True,
+        raise_format: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__(fs, directory, cluster_id, node_id, random_bytes=random_bytes)
         self._term_path = f"{directory}/term"
         self._copied_path = f"{directory}/{COPIED_FILE}"
-        self._atomic_files.append(self._term_path)
+        self._history_path = f"{directory}/history"
+        self._superseded_path = f"{directory}/{SUPERSEDED_FILE}"
+        self._atomic_files += [self._term_path, self._history_path]
+        self._raise_format = raise_format
         self._has_peers = has_peers
 
     # -- start ------------------------------------------------------------------------------------------------
@@ -84,6 +97,8 @@ class MemberStore(RaftStore):
             FlyqError: `CorruptState`, `ForeignFolder`, `ReadOnlyFolder`, `StorageFull` or `StorageFailed`.
         """
         with self._with_rejoin_advice(), self._translate_os_errors():
+            if self._fs.exists(self._superseded_path):
+                raise self._superseded(self._fs.read_bytes(self._superseded_path).decode(errors="replace"))
             full_member = self._fs.exists(self._marker_path)
             loss_accepted = self._consume_accept_loss_file()
             if full_member:
@@ -102,7 +117,24 @@ class MemberStore(RaftStore):
             # rejoin (RF22), so the accept-loss file applies to it too.
             is_new_node = full_member and (state.term == 0 or self._is_unused_copy())
             loss_accepted &= is_new_node or not full_member
-            return LoadedState(state.term, state.vote, snapshot, entries, hint, full_member, loss_accepted, is_new_node)
+            return LoadedState(
+                state.term,
+                state.vote,
+                snapshot,
+                entries,
+                hint,
+                full_member,
+                loss_accepted,
+                is_new_node,
+                self._load_recovery(),
+            )
+
+    def _load_recovery(self) -> int:
+        path = self._history_path
+        return decode_history(self._fs.read_bytes(path, limit=HISTORY_BYTES), path) if self._fs.exists(path) else 0
+
+    def _superseded(self, reason: str) -> CorruptState:
+        return CorruptState(f"{self._directory} is superseded: {reason}")
 
     def _is_unused_copy(self) -> bool:
         fs = self._fs
@@ -136,21 +168,41 @@ class MemberStore(RaftStore):
             StorageFull: The node's state is unchanged. Retry this step before any other; only `SaveSnapshot` may be
                 skipped instead.
             StorageFailed: The error is fatal (RF2).
+            CorruptState: The step is `MarkSuperseded`.
         """
         with self._with_rejoin_advice(), self._translate_os_errors():
             match step:
                 case AppendGroup():
+                    if any(entry.kind == KIND_VOTERS for entry in step.entries):
+                        self._prepare_for_voters()
                     self._append(step.entries)
                 case Truncate():
                     self.journal.truncate_from(step.index)
                 case StoreTerm():
                     self._write_term(TermVote(step.term, step.vote))
                 case InstallSnapshot() | SaveSnapshot():
-                    self.save_snapshot(step.snapshot.index, step.snapshot.term, step.snapshot.body)
+                    snapshot = step.snapshot
+                    if snapshot.voters:
+                        self._prepare_for_voters()
+                    self.save_snapshot(snapshot.index, snapshot.term, snapshot.body, snapshot.voters)
                 case SetMemberMarker():
                     self._set_marker(step.full_member)
                 case NoteCommit():
                     self._hints.note(min(step.commit, self.journal.end_index))
+                case StoreRecovery():
+                    self._write_history(step.recovery)
+                case MarkSuperseded():
+                    with contextlib.suppress(StorageFull):  # the node must stop even so
+                        replace(self._fs, self._superseded_path, step.reason.encode())
+                    raise self._superseded(step.reason)
+
+    def _prepare_for_voters(self) -> None:
+        if not self._fs.exists(self._history_path):
+            self._write_history(0)
+
+    def _write_history(self, recovery: int) -> None:
+        self._raise_format()
+        replace(self._fs, self._history_path, encode_history(recovery))
 
     def _write_term(self, state: TermVote) -> None:
         data = encode_term(*self._identity, state)
@@ -172,6 +224,9 @@ class MemberStore(RaftStore):
         try:
             yield
         except CorruptState as error:
-            if not self._has_peers:
+            advice = rejoin_advice(self._directory)
+            if self._fs.exists(self._history_path):  # the damaged files say who the voters are
+                advice += f". If this is the only broker, {RESTORE_ADVICE}"
+            elif not self._has_peers:
                 raise
-            raise CorruptState(error.message.replace(RESTORE_ADVICE, rejoin_advice(self._directory))) from error
+            raise CorruptState(error.message.replace(RESTORE_ADVICE, advice)) from error

@@ -2,6 +2,7 @@
 
     file = "FLYQSNAP" version:u16 cluster_size:u16 index:u64 term:u64 body_size:u64 body_crc:u32 cluster_id crc:u32 body
 
+In version 2, which is written only once the voters have changed, `body` starts with `voters_size:u16 voters` (V1).
 Big-endian, CRC-32C. The file is replaced atomically and is durable before the Raft journal is truncated.
 """
 
@@ -12,12 +13,14 @@ import struct
 import msgspec
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.model.errors import CorruptState
+from flyq.model.errors import CorruptState, MalformedFrame
 from flyq.model.limits import MAX_CLUSTER_ID
 from flyq.raft.journal_format import RESTORE_ADVICE
+from flyq.raft.voter_set import decode_voters, encode_voters
 
 MAGIC = b"FLYQSNAP"
 VERSION = 1
+VERSION_WITH_VOTERS = 2
 
 _HEADER = struct.Struct(">8sHHQQQI")
 _CRC = struct.Struct(">I")
@@ -30,15 +33,17 @@ class Snapshot(msgspec.Struct, frozen=True):
     index: int
     term: int
     body: bytes
+    voters: tuple[int, ...] = ()
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:
     """Encode the contents of a snapshot file."""
     cluster = snapshot.cluster_id.encode()
-    body_crc = crc32c(snapshot.body)
-    numeric_fields = (snapshot.index, snapshot.term, len(snapshot.body), body_crc)
-    head = _HEADER.pack(MAGIC, VERSION, len(cluster), *numeric_fields) + cluster
-    return b"".join([head, _CRC.pack(crc32c(head)), snapshot.body])
+    version, body = VERSION, snapshot.body
+    if voters := encode_voters(snapshot.voters):
+        version, body = VERSION_WITH_VOTERS, len(voters).to_bytes(2) + voters + body
+    head = _HEADER.pack(MAGIC, version, len(cluster), snapshot.index, snapshot.term, len(body), crc32c(body)) + cluster
+    return b"".join([head, _CRC.pack(crc32c(head)), body])
 
 
 def decode_snapshot(data: bytes, path: str) -> Snapshot:
@@ -50,9 +55,9 @@ def decode_snapshot(data: bytes, path: str) -> Snapshot:
     start = end + _CRC.size
     if cluster_size > MAX_CLUSTER_ID or len(data) < start or crc32c(data[:end]) != _CRC.unpack_from(data, end)[0]:
         raise CorruptState(f"{path} is damaged: header checksum mismatch; {RESTORE_ADVICE}")
-    if version != VERSION:
+    if version not in (VERSION, VERSION_WITH_VOTERS):
         raise CorruptState(
-            f"{path} has format version {version}, but this FlyQ reads {VERSION}; start the version that wrote it"
+            f"{path} has format version {version}, but this FlyQ reads 1 and 2; start the version that wrote it"
         )
     if len(data) - start != size:
         raise CorruptState(
@@ -61,4 +66,11 @@ def decode_snapshot(data: bytes, path: str) -> Snapshot:
     body = data[start:]
     if crc32c(body) != body_crc:
         raise CorruptState(f"{path} is damaged: state checksum mismatch; {RESTORE_ADVICE}")
-    return Snapshot(data[_HEADER.size : end].decode("utf-8", "replace"), index, term, body)
+    voters: tuple[int, ...] = ()
+    if version == VERSION_WITH_VOTERS:
+        state_start = 2 + int.from_bytes(body[:2])
+        try:
+            voters, body = decode_voters(body[2:state_start]), body[state_start:]
+        except MalformedFrame as error:
+            raise CorruptState(f"{path} is damaged: {error.message}; {RESTORE_ADVICE}") from None
+    return Snapshot(data[_HEADER.size : end].decode("utf-8", "replace"), index, term, body, voters)

@@ -139,7 +139,7 @@ class RaftStore(ABC):
     def execute(self, step: Step) -> None:
         """Execute one step (a disk write) for Raft. Raises `StorageFull` (nothing changed) or `StorageFailed`."""
 
-    def save_snapshot(self, index: int, term: int, body: bytes) -> None:
+    def save_snapshot(self, index: int, term: int, body: bytes, voters: tuple[int, ...] = ()) -> None:
         """Make a snapshot durable, then compact the journal (RF5). A snapshot older than the stored one is ignored.
 
         Raises:
@@ -150,7 +150,7 @@ class RaftStore(ABC):
             return
         with self._translate_os_errors():
             if index > self._snapshot_index:
-                data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body))
+                data = encode_snapshot(Snapshot(self._identity.cluster_id, index, term, body, voters))
                 check_free_space(self._fs, self._snapshot_path, len(data) + self.journal.size)
                 replace(self._fs, self._snapshot_path, data)
                 self._snapshot_index = index
@@ -235,7 +235,7 @@ class RaftStore(ABC):
                 f"{self._identity.cluster_id!r}"
             )
         self._snapshot_index = snapshot.index
-        return SnapshotData(snapshot.index, snapshot.term, snapshot.body)
+        return SnapshotData(snapshot.index, snapshot.term, snapshot.body, snapshot.voters)
 
     def _make_durable(self) -> None:
         """Sync the loaded files (RF3a) and remove temporary ones. `Journal.open` has already synced the journal."""

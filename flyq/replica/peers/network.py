@@ -19,6 +19,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol
 
+import msgspec
+
 from flyq.host.filesystem import Buffer
 from flyq.model.errors import (
     BrokerBusy,
@@ -115,7 +117,7 @@ class PeerNetwork:
 
     `peers` maps broker ids to peer addresses. Port 0 in `listen` picks a free port. Buffers must not be modified
     after they are passed in for sending. With `announce`, this broker also connects to peers with higher ids, which may
-    not know its current address.
+    not know its current address. `recovery` returns Raft's recovery id, which peers must share (V9).
     """
 
     def __init__(
@@ -129,12 +131,14 @@ class PeerNetwork:
         insecure: bool = False,
         announce: bool = False,
         incarnation: int = 0,
+        recovery: Callable[[], int] = lambda: 0,
         settings: LinkSettings = PEER,
         transport: PeerTransport | None = None,
         random_bytes: Callable[[int], bytes] = secrets.token_bytes,
         rng: random.Random | None = None,
     ) -> None:
         self.me = me
+        self._recovery = recovery
         self._hello = Hello(cluster_id, me, incarnation, random_bytes(PROCESS_ID_SIZE))
         self._tls_transport: TlsTransport | None = None
         if transport is None:
@@ -253,7 +257,11 @@ class PeerNetwork:
 
     def own_hello(self) -> Hello:
         """See `transport.Receiver`."""
-        return self._hello
+        recovery = self._recovery()
+        return msgspec.structs.replace(self._hello, voters_changed=recovery > 0, recovery=recovery)
+
+    def peer_history(self, hello: Hello) -> None:
+        """Only Raft acts on a peer's history."""
 
     def peer_connected(self, peer: int, hello: Hello) -> None:
         """See `transport.Receiver`."""

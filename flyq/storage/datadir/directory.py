@@ -27,6 +27,8 @@ FORMAT_VERSION = 1
 GROWN_FORMAT_VERSION = 2
 """The format after `flyq admin cluster grow` has added Raft voters. Older FlyQ versions would ignore the `voters` file
 that lists them, so this version number makes them refuse to open the directory (RF21)."""
+VOTER_ENTRY_FORMAT_VERSION = 3
+"""The format once Raft stores a voter entry, which releases up to 0.3.0 would drop as a torn write (V11)."""
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))
@@ -58,10 +60,10 @@ def read_directory_meta(fs: FileSystem, data_dir: str) -> DirectoryMeta | None:
     except OSError as error:
         raise StorageFailed(f"{path} cannot be read: {error}; check the disk") from error
     version = content.get("format_version") if isinstance(content, dict) else None
-    if isinstance(version, int) and version > GROWN_FORMAT_VERSION:
+    if isinstance(version, int) and version > VOTER_ENTRY_FORMAT_VERSION:
         raise CorruptState(
             f"{data_dir} has data format {version}, written by a newer FlyQ; this version supports formats up to "
-            f"{GROWN_FORMAT_VERSION}: run the newer version or use another directory"
+            f"{VOTER_ENTRY_FORMAT_VERSION}: run the newer version or use another directory"
         )
     try:
         return msgspec.convert(content, DirectoryMeta)
@@ -98,6 +100,16 @@ def write_directory_meta(
     """Write `flyq.meta` durably. This must be the last step in initializing a directory."""
     meta = DirectoryMeta(version, cluster_id, broker_id)
     write_checked(fs, f"{data_dir}/{DIRECTORY_META}", _KIND, msgspec.to_builtins(meta))
+
+
+def raise_directory_format(fs: FileSystem, data_dir: str) -> None:
+    """Make releases without voter entries refuse the directory. Raises `StorageFull` or another `FlyqError`."""
+    meta = read_directory_meta(fs, data_dir)
+    if meta is None:
+        raise CorruptState(f"{data_dir}/{DIRECTORY_META} is missing; restore it from a backup of this directory")
+    if meta.format_version < VOTER_ENTRY_FORMAT_VERSION:
+        with translate_os_errors("raising the data format", data_dir):
+            write_directory_meta(fs, data_dir, meta.cluster_id, meta.broker_id, VOTER_ENTRY_FORMAT_VERSION)
 
 
 def lock_data_directory(fs: FileSystem, data_dir: str) -> DirectoryLock:

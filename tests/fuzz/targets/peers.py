@@ -8,7 +8,7 @@ from flyq.broker.cluster import cluster_consensus, membership, metadata_check
 from flyq.model.cbor import decode, encode
 from flyq.net.peer import frame as transport_frame
 from flyq.net.peer import transport
-from flyq.raft import journal_format, messages
+from flyq.raft import journal_format, messages, voter_set
 from flyq.records.builder import encode_batch
 from flyq.replica.core import messages as replica
 from flyq.replica.peers import wire
@@ -81,12 +81,17 @@ def _dump_raft(parts: Any) -> bytes:
 
 
 def _raft_messages() -> list[bytes]:
-    entries = tuple(journal_format.Entry(5 + i, 1, 0, b"c") for i in range(2))
-    others = [example(kind) for kind in get_args(messages.Message) if kind is not messages.Append]
+    voters = voter_set.encode_voters((1, 2))
+    entries = journal_format.Entry(5, 1, 0, b"c"), journal_format.Entry(6, 1, journal_format.KIND_VOTERS, voters)
+    others = [
+        example(kind) for kind in get_args(messages.Message) if kind not in (messages.Append, messages.SnapshotChunk)
+    ]
+    others += [messages.SnapshotChunk(3, 4, 1, 9, 7, 0, 6, 77, b"state", encoded) for encoded in (b"", voters)]
     return [messages.encode(message) for message in (messages.Append(3, 4, 1, 4, 6, 77, entries), *others)]
 
 
 _HELLO = transport.Hello("fuzz", 1, 5, bytes(transport.PROCESS_ID_SIZE), False)
+_RECOVERED_HELLO = transport.Hello("fuzz", 1, 5, _HELLO.process_id, voters=(1,), voters_changed=True, recovery=9)
 _PROPOSED = [7, {"topic_id": 3}, 0, "", {}]
 
 TARGETS = (
@@ -101,7 +106,12 @@ TARGETS = (
     ),
     Target("replication", _replication, _replication_frames()),
     Target("raft-messages", _raft, _raft_messages(), tree=Tree(_load_raft, _dump_raft)),
-    Target("hello", transport.decode_hello, [transport.encode_hello(_HELLO)], tree=CBOR),
+    Target(
+        "hello",
+        transport.decode_hello,
+        [transport.encode_hello(_HELLO), transport.encode_hello(_RECOVERED_HELLO)],
+        tree=CBOR,
+    ),
     Target("heartbeat", membership.decode_heartbeat, [encode([membership.VERSION, 1, 2, 3])], tree=CBOR),
     Target(
         "metadata-check",

@@ -6,8 +6,8 @@ import re
 
 from fastcrc.crc32 import iscsi as crc32c
 
-from flyq.raft import hints, journal_format
-from flyq.raft.store import marker, snapshot, term_file
+from flyq.raft import hints, journal_format, voter_set
+from flyq.raft.store import history, marker, snapshot, term_file
 from tests.fuzz.target import Target, seal_end
 
 _CLUSTER = "fuzz"
@@ -60,8 +60,10 @@ TARGETS = (
     Target(
         "snapshot",
         lambda data: snapshot.decode_snapshot(data, "s"),
-        [snapshot.encode_snapshot(snapshot.Snapshot(_CLUSTER, 5, 1, b"body"))],
+        [snapshot.encode_snapshot(snapshot.Snapshot(_CLUSTER, 5, 1, b"body", voters)) for voters in ((), (1, 2))],
     ),
+    Target("voter_set", voter_set.decode_voters, [voter_set.encode_voters((1, 2, 3))]),
+    Target("history", lambda data: history.decode_history(data, "h"), [history.encode_history(7)], seal=seal_end),
     Target("hints", lambda data: hints.highest_hinted_commit(data, _CLUSTER), [hints.encode_hint(_CLUSTER, 9) * 3], ()),
     Target(
         "marker",

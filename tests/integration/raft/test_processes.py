@@ -18,7 +18,6 @@ FAST = {"election_min_ms": 500, "election_max_ms": 800, "lease_ms": 450, "fallba
 """Twice as fast as what is shipped, so that tests are."""
 SHORT_TIMEOUTS = {
     "election_min_ms": 300, "election_max_ms": 450, "lease_ms": 280, "fallback_ms": 350, "heartbeat_ms": 30,
-    "rejoin_query_ms": 50,
 }  # fmt: skip
 """Where one more election, because the machine is busy, harms nothing that is shown."""
 

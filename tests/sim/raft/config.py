@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 MS = 1000
 SECOND = 1000 * MS
@@ -51,7 +51,12 @@ class Swarm:
     codec: bool
     """Whether messages are encoded and decoded in transit."""
     observers: int = 0
-    """Nodes that do not vote, numbered after the `nodes` voters."""
+    """Nodes that start as observers, numbered after the `nodes` founders."""
+    change_every: int = 0
+    """The mean time between attempts to change the voters, or 0 for none."""
+    interrupt_change: float = 0.0
+    """The probability that a leader is stopped or cut off during its change."""
+    fewest_voters: int = 1
 
 
 def quiet(nodes: int = 3) -> Swarm:
@@ -97,4 +102,22 @@ def swarm(rng: random.Random, observers: int = 0) -> Swarm:
         election_max_ms=rng.choice((1050, 1300, 2000)),
         codec=rng.random() < 0.2,
         observers=observers,
+    )
+
+
+def world_of(seed: int, rng: random.Random) -> Swarm:
+    """Draw a seed's parameters. Two seeds of three change the voters, with fewer other faults so that some commit."""
+    world = swarm(rng, observers=(0, 1, 0, 3)[seed % 4])
+    if seed % 3 == 0:
+        return world
+    founders = rng.choice((1, 3, 3, 5))
+    return replace(
+        world,
+        nodes=founders,
+        observers=max(0, rng.choice((3, 4, 5, 5, 6)) - founders),
+        fault_every=rng.choice((300, 800, 2000)) * MS,
+        propose_every=rng.choice((80, 400, 400, 2000)) * MS,
+        change_every=rng.choice((50, 100, 300)) * MS,
+        interrupt_change=rng.choice((0.0, 0.3, 0.7)),
+        fewest_voters=rng.choice((1, 2, 3)),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 
-from flyq.raft.machine_types import TransferRequest
+from flyq.raft.machine_types import Role, TransferRequest
 from tests.sim.raft.checks import demand
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, SECOND
@@ -16,6 +16,35 @@ class FaultyCluster(Cluster):
 
     def begin(self) -> None:
         self.after(self.world.fault_every, "fault")
+        if self.world.change_every:
+            self.after(self.world.change_every, "change")
+
+    def _on_change(self) -> None:
+        """Ask every node that acts as a leader for changes of the voters, including ones that it must refuse."""
+        if self.healed:
+            return
+        rng = self.rng
+        self.after(int(self.world.change_every * 2 * rng.random()) + 1, "change")
+        for node in self.nodes:
+            if node.machine is None or node.machine.role is not Role.LEADER or self.now < node.paused_until:
+                continue
+            for _ in range(rng.choice((1, 1, 2, 3))):
+                toggled = rng.sample(range(len(self.nodes)), 2 if rng.random() < 0.1 else 1)
+                voters = tuple({*node.machine.voters} ^ {*toggled})
+                too_few = len(voters) < min(self.world.fewest_voters, len(node.machine.voters))
+                if too_few or not self._keeps_majority(voters, None):
+                    continue
+                if self.change(node, *toggled) and rng.random() < self.world.interrupt_change:
+                    self.after(rng.choice((0, 0, 1, 5, 50)) * MS, "interrupt_change", node)
+
+    def _on_interrupt_change(self, leader: Node) -> None:
+        if self.healed:
+            return
+        self.count("interrupted changes")
+        if self.rng.random() < 0.4:
+            self.stop(leader, power=self.rng.random() < 0.7)
+        else:
+            self._cut_off([leader, *self.rng.sample(self.nodes, self.rng.choice((0, 1, 1, 2)))], 4 * SECOND)
 
     def _on_fault(self) -> None:
         if self.healed:
@@ -34,8 +63,11 @@ class FaultyCluster(Cluster):
         """
         for member in self.nodes:
             member.fs.heal()  # the others are unimpaired
-        leader = next(n for n in self.voters if n.machine is not None and n.machine.has_lease(n.clock(self.now)))
-        node = self.rng.choice((leader, self.rng.choice(self.voters)))
+        leader = next(n for n in self.nodes if n.machine is not None and n.machine.has_lease(n.clock(self.now)))
+        voters = self.voters_of(leader)
+        if min(map(len, self._possible_voters())) < 3:
+            return  # every voter is needed
+        node = self.rng.choice((leader, self.rng.choice(voters)))
         until = self.now + 30 * SECOND
         if self.rng.random() < 0.5:
             node.writer_stuck_until = until
@@ -111,7 +143,10 @@ class FaultyCluster(Cluster):
 
     def do_split(self) -> None:
         side = self.rng.sample(self.nodes, self.rng.randint(1, len(self.nodes) - 1))
-        until = self.now + self._random_duration()
+        self._cut_off(side, self._random_duration())
+
+    def _cut_off(self, side: list[Node], duration: int) -> None:
+        until = self.now + duration
         for a in side:
             for b in self.nodes:
                 if b not in side:
@@ -142,8 +177,8 @@ class FaultyCluster(Cluster):
         """A disk is replaced by the directory that `cluster init` wrote, sometimes during a blackout (RF22)."""
         node = self._pick_node()
         # A majority of empty logs cannot be told from a new cluster.
-        empty = sum(n is node or not (n.disk.base or n.disk.terms) for n in self.voters)
-        if node in self.voters and self._may_lose(node) and empty < self.checker.majority:
+        empty = sum(n is node or not (n.disk.base or n.disk.terms) for n in self.founders)
+        if node in self.founders and self._may_lose(node) and 2 * empty < len(self.founders):
             if self.rng.random() < 0.5:
                 self.do_blackout()
             self.reinstall(node)
@@ -156,10 +191,23 @@ class FaultyCluster(Cluster):
         # The incarnation keeps rising, so that RF19 does not notice.
         node.full_on_disk, node.reinstalled, node.interrupted = True, True, []
 
+    def _possible_voters(self) -> list[tuple[int, ...]]:
+        """The committed voters, and every set that may still commit."""
+        last, last_term = len(self.checker.committed) - 1, self.checker.committed[-1][0]
+        pending = [voters for index, term, voters in self.proposed_voters if index > last and term >= last_term]
+        return [self.checker.voters, *pending]
+
     def _may_lose(self, node: Node) -> bool:
+        return all(
+            node.number not in voters or self._keeps_majority(voters, node) for voters in self._possible_voters()
+        )
+
+    def _keeps_majority(self, voters: tuple[int, ...], losing: Node | None) -> bool:
         """A voter that has not voted yet may still have to rejoin, so it counts as lost."""
-        lost = sum(n is node or not n.full_on_disk or not n.disk.term or n.is_leaving() for n in self.voters)
-        return node not in self.voters or lost < self.checker.majority
+        nodes = [self.nodes[number] for number in voters]
+        return 2 * sum(n is losing or not n.full_on_disk or not n.disk.term or n.is_leaving() for n in nodes) < len(
+            nodes
+        )
 
     def _lose_disk(self, node: Node) -> None:
         if node.machine is not None:

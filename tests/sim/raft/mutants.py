@@ -25,11 +25,12 @@ from flyq.raft.core.persistent_state import PersistentState
 from flyq.raft.core.progress import Progress
 from flyq.raft.core.rejoin import Rejoin
 from flyq.raft.journal_format import Entry, scan
-from flyq.raft.machine_types import LoadedState, Step, StoreTerm, Truncate
+from flyq.raft.machine_types import LoadedState, RaftBroken, Step, StoreTerm, Truncate
 from flyq.raft.store import store as store_module
 from flyq.raft.store.journal import HeaderCheck, Journal
 from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.run import STEPS, run_seed
+from tests.sim.raft.voter_mutants import SCHEDULED
 from tests.support.mutation import Edit, check_detection
 
 
@@ -143,9 +144,7 @@ EDITS = {
         PersistentState, "install", "self._queued_index =", "self.commit = self._queued_index ="
     ),
     "LeaseByReceipt": Edit(Leader, "on_reply", "response.sent_at", "now"),
-    "MarkerWithoutTarget": Edit(
-        Rejoin, "_store_vote", "= self._state.vote_seq", "= self.marker_seq = self._state.set_marker(True)"
-    ),
+    "MarkerWithoutTarget": Edit(Rejoin, "on_match", "min(match, self._state.commit) >= index", "True"),
     "ReinstalledVotes": Edit(PersistentState, "__init__", "loaded.is_new_node and", "False and"),
     "NewNodeFollows": Edit(
         FirstElectionGuard, "missed_first_election", "isinstance(message, (Append, SnapshotChunk))", "False"
@@ -160,27 +159,34 @@ EDITS = {
         "            if progress.match > before:",
     ),
     "ObserverReplacesLeadersDisk": Edit(Library, "advance_commit", "self._other_voters", "self.match"),
-    "ObserverExtendsLease": Edit(
-        Leader, "on_reply", "if voter and not", "if self._acked_send_times.setdefault(peer, -1) and not"
+    "ObserverExtendsLease": Edit(Leader, "_quorum_time", "self._peers.voters", "self.progress"),
+    "ObserverCampaigns": Edit(
+        Election, "on_timeout", "self.step_down(now)", "self._start_round(Role.PRE_CANDIDATE, (0, 0))"
     ),
-    "ObserverCampaigns": Edit(Election, "on_timeout", "self._config.observer", "False"),
-    "ObserverAskedToVote": Edit(
-        Election, "_start_round", "self._peers.by_id", "(*self._peers.by_id, *self._peers.observers)"
+    "ObserverAskedToVote": Edit(Election, "_start_round", "self._peers.voters", "self._peers.by_id"),
+    "ObserverForgottenByLeader": Edit(
+        Leader, "replicate", "self._peers.receives_log(peer)", "peer in self._peers.voters"
     ),
-    "ObserverForgottenByNewLeader": Edit(Leader, "__init__", "in peers.observers", "in ()"),
 }
-# Random seeds do not find these two; scripted scenarios in tests/unit/raft/test_cluster_scenarios.py do.
+# Random seeds do not find this one; a scripted scenario in tests/unit/raft/test_cluster_scenarios.py does.
 OLD_REPLIES_COUNT = Edit(Leader, "on_reply", "response.term != self._state.term", "False")
-REJOIN_QUERIES_ONE_PEER = Edit(Rejoin, "on_term_reply", "if len(self._responses)", "if members or len(self._responses)")
 STORES = {
     store.__name__: store
     for store in (VoteNotStored, TermNotLoaded, RejoinSkipped, TruncationForgotten, NoSyncAtStartup)
 }
-MUTANTS = (*EDITS, *STORES)
+MUTANTS = (*EDITS, *STORES, *SCHEDULED)
 
 
 def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> tuple[int, str] | None:
     """Return the first seed that detects the mutant and the violation, or None if it survives."""
+    if name in SCHEDULED:
+        schedule, edit = SCHEDULED[name]
+        try:
+            with edit.applied():
+                schedule()
+        except (AssertionError, RaftBroken) as error:
+            return first, f"{schedule.__name__}: {error}"
+        return None
     for seed in range(first, first + seeds):
         try:
             with EDITS[name].applied() if name in EDITS else nullcontext():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import random
 from collections import deque
 
@@ -21,7 +20,7 @@ from flyq.raft.machine_types import (
     StepDone,
 )
 from flyq.raft.store.member_store import MemberStore
-from tests.sim.raft.checks import Disk
+from tests.sim.raft.checks import Disk, demand
 from tests.sim.raft.config import MS
 from tests.sim.raft.machine_model import Chain
 from tests.support.sim_filesystem import SimFileSystem
@@ -60,6 +59,7 @@ class Node:
         self.tick_at: int | None = None
         self.seen_commit = 0
         self.starts = 0
+        self.format_raised = False
         self.full_on_disk = True
         self.reinstalled = False
         """From a reinstallation until the node has removed its marker."""
@@ -69,7 +69,12 @@ class Node:
         self._new_store().initialise()
 
     def _new_store(self) -> MemberStore:
-        return self.make_store(self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes)
+        return self.make_store(
+            self.fs, DIRECTORY, CLUSTER, self.number, random_bytes=self.rng.randbytes, raise_format=self.raise_format
+        )
+
+    def raise_format(self) -> None:
+        self.format_raised = True
 
     def clock(self, now: int) -> int:
         """Return the node's local time. Each node has a different clock skew."""
@@ -86,7 +91,8 @@ class Node:
         self.interrupted = []
         self.disk = Disk()
         self.disk.load(loaded)
-        self.ahead = copy.deepcopy(self.disk)
+        self.ahead = Disk()
+        self.ahead.load(loaded)
         self.full_on_disk = loaded.full_member
         self.reinstalled &= loaded.full_member
         self.machine = self.make(config, loaded, self.clock(now), self.rng.random)
@@ -141,6 +147,7 @@ class Node:
                 self.store.execute(step)
         for step in self.writing:
             self.disk.done(step)
+        demand(self.format_raised or not self.disk.voters(), "V11: voters are stored in the old data format")
         self.writing = []
         return StepDone(last.seq, last.generation)
 
@@ -156,7 +163,7 @@ class Node:
         self.fs.sync_all("/d")
         self.disk = Disk()
         self.process_id = b""
-        self.full_on_disk = False
+        self.full_on_disk = self.format_raised = False
 
     # -- state machine ----------------------------------------------------------------------------------------
 

@@ -33,7 +33,7 @@ def run_seed(
         if seed % 5 == 0:
             cluster.check_service()
     except Exception as error:
-        description = "\n".join([*(str(event) for event in list(cluster.trace)[-60:]), cluster.describe()])
+        description = "\n".join([*(str(event) for event in cluster.trace[-60:]), cluster.describe()])
         raise AssertionError(
             f"seed {seed} failed at step {cluster.steps}: {type(error).__name__}: {error}\n{description}\n"
             f"replay: python -m tests.sim.raft.run --first {seed} --seeds 1 --steps {steps}"
@@ -69,6 +69,7 @@ def main() -> int:
         steps += cluster.steps
         counts.update(cluster.counts)
         counts["acknowledged"] += len(cluster.checker.acknowledged)
+        counts["voter changes"] += len(cluster.checker.changes)
     took = time.monotonic() - began
     print(", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
     print(

@@ -21,7 +21,7 @@ def grow(cluster: FaultyCluster, *, rejoin: bool = True) -> None:
     for node in cluster.nodes[3:] if rejoin else ():
         require_rejoin(node.fs, DIRECTORY)
         node.full_on_disk = False
-    cluster.voters, cluster.checker.majority = cluster.nodes, 3
+    cluster.founders, cluster.checker.voters = cluster.nodes, (0, 1, 2, 3, 4)
 
 
 def grow_with_a_stale_majority(*, rejoin: bool) -> FaultyCluster:

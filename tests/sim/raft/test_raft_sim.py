@@ -14,7 +14,7 @@ from flyq.raft.store.member_store import MemberStore
 from tests.sim.raft.checks import Violation
 from tests.sim.raft.config import quiet
 from tests.sim.raft.faults import FaultyCluster
-from tests.sim.raft.mutants import EDITS, MUTANTS, OLD_REPLIES_COUNT, REJOIN_QUERIES_ONE_PEER, STORES, hunt
+from tests.sim.raft.mutants import EDITS, MUTANTS, OLD_REPLIES_COUNT, STORES, hunt
 from tests.sim.raft.run import run_seed
 from tests.support.mutation import Edit
 from tests.support.seed import FIRST
@@ -60,7 +60,7 @@ def test_regression_seeds(seed: int, description: str) -> None:
     assert run_seed(seed).checker.acknowledged, description
 
 
-ALL_EDITS = {**EDITS, "OldRepliesCount": OLD_REPLIES_COUNT, "RejoinQueriesOnePeer": REJOIN_QUERIES_ONE_PEER}
+ALL_EDITS = {**EDITS, "OldRepliesCount": OLD_REPLIES_COUNT}
 
 
 @pytest.mark.parametrize("name", ALL_EDITS)

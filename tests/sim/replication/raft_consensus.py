@@ -229,4 +229,4 @@ class Member(RaftNode):
         for member in members:
             disks = (member.disk, *history.wiped.get(member.number, ()))
             votes += any(disk.term > term or (disk.term, disk.vote) == (term, self.number) for disk in disks)
-        demand(votes >= history.majority, f"RF8: {self.number} leads term {term} with {votes} votes")
+        demand(2 * votes > len(history.voters), f"RF8: {self.number} leads term {term} with {votes} votes")

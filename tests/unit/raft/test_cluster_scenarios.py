@@ -15,7 +15,7 @@ from flyq.raft.machine_types import Received, Role, TransferRequest
 from flyq.raft.messages import AppendReply
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.config import MS, quiet
-from tests.sim.raft.mutants import OLD_REPLIES_COUNT, REJOIN_QUERIES_ONE_PEER
+from tests.sim.raft.mutants import EDITS, OLD_REPLIES_COUNT
 from tests.sim.raft.node import DIRECTORY, Node
 
 
@@ -291,14 +291,14 @@ def forgotten_majority() -> Cluster:
 
 
 def test_a_wiped_node_does_not_help_an_old_leader_to_forget() -> None:
-    """RF18: it queries all other nodes, not only those it can reach."""
+    """V7: the old leader cannot commit without it."""
     c = forgotten_majority()
     c.heal()
 
 
-def test_a_wiped_node_that_polls_only_some_peers_would_be_unsafe() -> None:
+def test_a_wiped_node_that_trusts_any_leader_would_be_unsafe() -> None:
     """The same with the rule switched off: what the two others committed is replaced."""
-    with pytest.raises(AssertionError), REJOIN_QUERIES_ONE_PEER.applied():
+    with pytest.raises(AssertionError), EDITS["MarkerWithoutTarget"].applied():
         forgotten_majority()
 
 
@@ -311,16 +311,16 @@ def test_two_wiped_of_five_come_back() -> None:
     c.heal()
 
 
-def test_a_wiped_node_waits_until_all_others_have_said_their_term() -> None:
+def test_a_wiped_node_waits_until_the_others_commit_without_it() -> None:
     c = cluster()
     lost, other = followers(c)
     first = leading(c)
     wipe(c, lost)
-    cut(c, lost, other, 20_000)
+    cut(c, first, other, 20_000)
     c.run_for(15_000)
     assert lost.machine is not None and not lost.machine.full_member
     c.run_for(10_000)
-    assert lost.machine.full_member and leading(c) is first
+    assert lost.machine.full_member
     c.heal()
 
 

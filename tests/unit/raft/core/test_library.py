@@ -19,13 +19,15 @@ from flyq.raft.core import library
 from flyq.raft.core.elections import Election
 from flyq.raft.core.library import Library, _Journal, _SyncObj
 from flyq.raft.core.machine import Machine
-from flyq.raft.journal_format import KIND_COMMAND, Entry
+from flyq.raft.journal_format import KIND_COMMAND, KIND_VOTERS, Entry
 from flyq.raft.machine_types import LoadedState, PeerUp, Propose, RaftBroken, Result, Role, SnapshotData, Stalled, Tick
-from flyq.raft.messages import Append, VoteReply
+from flyq.raft.messages import Append, TimeoutNow, VoteReply
+from flyq.raft.voter_set import encode_voters
 from tests.sim.raft.mutants import EDITS, LIBRARY_EDITS, OLD_REPLIES_COUNT, RECEIVE
 from tests.sim.raft.run import run_seed
+from tests.sim.raft.voter_mutants import SCHEDULED
 from tests.support.mutation import Edit
-from tests.support.raft_bench import LONG, Bench, follower, log, vote_request, without_leader_contact
+from tests.support.raft_bench import LONG, Bench, follower, log, process_id, vote_request, without_leader_contact
 from tests.unit.raft.core import test_machine_appends as appends
 from tests.unit.raft.core import test_machine_elections as elections
 
@@ -38,6 +40,33 @@ def test_a_sole_voter_leads_and_commits_only_what_is_durable() -> None:
     assert (bench.machine.has_lease(bench.now), bench.commit) == (True, 0)
     bench.write()
     assert bench.commit == 3
+
+
+def test_a_removed_node_does_not_campaign() -> None:
+    bench = follower()
+    bench.receive(1, Append(1, 0, 0, 1, 1, bench.now, (Entry(1, 1, KIND_VOTERS, encode_voters((1, 2))),)))
+    bench.receive(1, TimeoutNow(1))
+    assert bench.machine.role is Role.FOLLOWER
+
+
+def test_an_observers_vote_does_not_count() -> None:
+    bench = follower()
+    bench.feed(PeerUp(3, 1, process_id(3), False))
+    bench.receive(1, TimeoutNow(1))
+    bench.write()
+    bench.receive(3, VoteReply(2, 1, False, True))
+    assert bench.machine.role is Role.CANDIDATE
+
+
+def test_a_promoted_observer_keeps_its_match_index() -> None:
+    bench = Bench()
+    bench.feed(PeerUp(3, 1, process_id(3), False))
+    bench.lead()
+    bench.write()
+    bench.accept(1, 1)
+    bench.accept(3, 1)
+    bench.feed(Propose(1, encode_voters(range(4)), LONG, KIND_VOTERS))
+    assert bench.machine.progress[3].match == 1
 
 
 def test_a_long_backlog_is_not_scanned() -> None:
@@ -219,6 +248,18 @@ GUARDS = {
         Edit(Election, "_count_pre_vote", "campaign())", "campaign()); self._check_won()"),
         test_a_sole_voter_leads_and_commits_only_what_is_durable,
     ),
+    "concurrent-changes": SCHEDULED["V2ConcurrentChanges"][::-1],
+    "change-forgotten": SCHEDULED["V1ChangeForgotten"][::-1],
+    "snapshot-ahead": SCHEDULED["V1SnapshotAhead"][::-1],
+    "removal-ignored": (
+        Edit(Election, "_can_campaign", "not in state.log.voters", "is None"),
+        test_a_removed_node_does_not_campaign,
+    ),
+    "any-vote-counts": (
+        Edit(Election, "on_vote_reply", "peer not in self._peers.voters", "False"),
+        test_an_observers_vote_does_not_count,
+    ),
+    "progress-dropped": (Edit(Library, "_change", "] = indexes", "]"), test_a_promoted_observer_keeps_its_match_index),
     "sole-voter-commit": (
         Edit(Library, "campaign", "_UNLIMITED", "self._state.commit"),
         test_a_sole_voter_leads_and_commits_only_what_is_durable,
@@ -246,7 +287,8 @@ def test_methods_that_pickle_or_change_membership_are_disabled() -> None:
     methods = {name: inspect.getsource(value) for name, value in vars(SyncObj).items() if inspect.isfunction(value)}
     enabled = {name for name, source in methods.items() if unsafe.search(source) and name not in vars(_SyncObj)}
     # Sending pickles an entry above the batch size, and receiving unpickles only messages with these two keys.
-    assert enabled == {"__init__", RECEIVE, "_SyncObj__sendAppendEntries"}
+    # The library reaches `__doChangeCluster` only through disabled methods; FlyQ calls it with the log's voters.
+    assert enabled == {"__init__", RECEIVE, "_SyncObj__sendAppendEntries", "_SyncObj__doChangeCluster"}
     assert not re.search(r"\b(transmission|serialized)\b", inspect.getsource(library))
     raft = Bench().machine._library._raft
     assert raft.conf.appendEntriesBatchSizeBytes == 2**62

@@ -6,9 +6,9 @@ import pytest
 
 from flyq.model.errors import ConfigError
 from flyq.model.limits import MAX_COMMAND_BYTES
-from flyq.raft.core.rejoin import FORCED_REJOIN_DELAY_MS, FORCED_REJOIN_SKIPPED_TERMS
+from flyq.raft.core.rejoin import FORCED_REJOIN_DELAY_MS
 from flyq.raft.machine_types import (
-    AppendGroup,
+    SKIPPED_TERMS,
     LoadedState,
     PeerDown,
     PeerUp,
@@ -22,7 +22,6 @@ from flyq.raft.messages import (
     AppendReply,
     RejoinDemand,
     TermQuery,
-    TermReply,
     VoteReply,
     VoteRequest,
 )
@@ -120,11 +119,6 @@ def wiped(voters: int = 3) -> Bench:
     return Bench(voters, LoadedState(full_member=False))
 
 
-def report_term(bench: Bench, peer: int, term: int, *, rejoin: bool = False) -> None:
-    query = [m for to, m in bench.sent if isinstance(m, TermQuery) and to == peer][-1]
-    bench.receive(peer, TermReply(term, query.nonce, rejoin))
-
-
 def test_a_wiped_node_gives_no_vote_and_no_acknowledgement_that_counts() -> None:
     bench = without_leader_contact(wiped())
     bench.receive(1, vote_request(4))
@@ -137,59 +131,33 @@ def test_a_wiped_node_gives_no_vote_and_no_acknowledgement_that_counts() -> None
     assert bench.take(VoteRequest) == []
 
 
-def test_a_wiped_node_comes_back_by_the_five_steps() -> None:
+def test_a_wiped_node_comes_back_once_a_new_entry_is_committed_and_durable() -> None:
     bench = wiped()
-    bench.wait(1)
-    report_term(bench, 1, 6)
-    bench.append(1, 6, (0, 0), 6, last=3)
+    bench.append(1, 6, (0, 0), 6, 6, commit=2)
+    bench.append(1, 6, (2, 6), 6, commit=2)
     bench.write()
-    assert bench.machine.status().full_member is False
-    report_term(bench, 2, 4)
-    assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(6, 0)]
-    bench.append(1, 6, (1, 6), 6, last=3)
+    bench.append(2, 7, (3, 6), 7, commit=4)  # a new term needs a new entry
     bench.write()
-    assert not any(isinstance(s, SetMemberMarker) for s in bench.write()), (
-        "the target was not shown after T was durable"
-    )
-    bench.append(1, 6, (2, 6), last=3)
-    bench.append(1, 6, (2, 6), 6, last=5)
-    steps = [bench.write(1)[0] for _ in range(1)]
-    assert isinstance(steps[0], AppendGroup)
-    assert [s.full_member for s in bench.steps if isinstance(s, SetMemberMarker)] == [True]
-    assert bench.take(AppendReply)[-1].rejoin
-    bench.write()
+    bench.append(2, 7, (4, 7), 7, commit=5)
+    assert not any(isinstance(s, SetMemberMarker) for s in bench.steps)
+    bench.write(1)
+    assert bench.last_reply().rejoin
+    vote, marker = bench.write()[-2:]
+    assert isinstance(vote, StoreTerm) and (vote.term, vote.vote) == (7, 0)
+    assert isinstance(marker, SetMemberMarker)
     assert not bench.last_reply().rejoin
-    assert bench.machine.full_member
 
 
-def test_a_wiped_node_waits_for_all_peers() -> None:
-    bench = wiped(5)
-    bench.wait(1)
-    for peer in (1, 2, 3):
-        report_term(bench, peer, 2)
-    assert bench.steps == []
-    bench.feed(PeerDown(3), PeerUp(3, 2, b"another life of 3", False))
-    report_term(bench, 4, 2)
-    assert bench.steps == [], "what 3 said in its former life is void"
-
-
-def test_two_wiped_of_five_come_back_three_would_not() -> None:
-    bench = wiped(5)
-    bench.wait(1)
-    report_term(bench, 1, 0, rejoin=True)
-    for peer in (2, 3, 4):
-        report_term(bench, peer, 3)
-    assert [(s.term, s.vote) for s in bench.steps if isinstance(s, StoreTerm)] == [(3, 0)]
-    bench = wiped(5)
-    bench.wait(1)
-    for peer in (1, 2):
-        report_term(bench, peer, 0, rejoin=True)
-    for peer in (3, 4):
-        report_term(bench, peer, 3)
-    assert bench.steps == []
-    bench.take(TermQuery)
-    bench.wait(250)
-    assert {to for to, m in bench.sent if isinstance(m, TermQuery)} == {1, 2}, "they are asked again"
+def test_a_peer_that_never_finishes_its_rejoin_costs_one_entry_a_second() -> None:
+    bench = Bench()
+    term = bench.lead()
+    for _ in range(20):
+        last = bench.machine.log.last_index
+        bench.write()
+        bench.accept(2, last)
+        bench.receive(1, AppendReply(term, True, last, last, last, 0, bench.now, True))
+        bench.wait(100)
+    assert bench.machine.log.last_index == 3
 
 
 def test_a_leader_does_not_count_a_rejoining_node() -> None:
@@ -238,16 +206,16 @@ def test_a_demand_to_rejoin_takes_the_marker_away() -> None:
 def test_an_operator_can_end_a_rejoin_for_which_one_broker_is_missing() -> None:
     """RF19: only after that node had time to respond, and with its vote used up for all terms it may have voted in."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
-    bench.wait(1)
-    report_term(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
+    bench.receive(1, vote_request(6, pre_vote=True))
     bench.write()
     assert not bench.machine.full_member
     bench.wait(1000)
+    bench.receive(1, vote_request(6, pre_vote=True))
     bench.write()
     assert (bench.machine.full_member, bench.machine.term, bench.machine.vote) == (
         True,
-        6 + FORCED_REJOIN_SKIPPED_TERMS,
+        6 + SKIPPED_TERMS,
         0,
     )
 
@@ -256,44 +224,37 @@ def test_an_operator_override_still_needs_a_copy_of_the_metadata() -> None:
     """Alone, or only with other nodes that lost their state, it would start a new cluster in place of the old one."""
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
     bench.wait(FORCED_REJOIN_DELAY_MS + 1000)
-    report_term(bench, 1, 6, rejoin=True)
-    bench.wait(FORCED_REJOIN_DELAY_MS)
-    bench.write()
-    assert not bench.machine.full_member
-    report_term(bench, 2, 6)
-    bench.feed(PeerDown(2))  # it had one, and is gone again
-    bench.wait(FORCED_REJOIN_DELAY_MS)
+    bench.feed(PeerUp(9, 1, process_id(9), False))
+    bench.receive(9, vote_request(6, pre_vote=True))  # the voters are no longer those that this node knows
     bench.write()
     assert not bench.machine.full_member
 
 
 def test_under_a_leader_a_rejoin_without_all_catches_up_first() -> None:
     bench = Bench(5, LoadedState(full_member=False, loss_accepted=True))
-    bench.wait(1)
-    for peer in (1, 2, 3):
-        report_term(bench, peer, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
+    bench.receive(1, vote_request(6, pre_vote=True))
     bench.write()
     bench.append(1, 6, (0, 0), 6, last=2)
     bench.write()
     assert (bench.machine.full_member, bench.machine.term) == (False, 6)
-    bench.append(1, 6, (1, 6), 6)
+    bench.append(1, 6, (1, 6), 6, 6, commit=3)
     bench.write()
     assert (bench.machine.full_member, bench.machine.term) == (True, 6)
 
 
 def test_a_rejoin_without_all_does_not_wait_for_a_leader_that_fell_silent() -> None:
     bench = Bench(boot=LoadedState(full_member=False, loss_accepted=True))
-    bench.wait(1)
-    report_term(bench, 1, 6)
     bench.wait(FORCED_REJOIN_DELAY_MS - 100)
     bench.append(1, 6, (0, 0), last=2)
     bench.wait(500)
+    bench.receive(1, vote_request(6, pre_vote=True))
     bench.write()
     assert not bench.machine.full_member
     bench.wait(2000)
+    bench.receive(1, vote_request(6, pre_vote=True))
     bench.write()
     assert bench.machine.full_member
 
