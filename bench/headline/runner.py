@@ -9,7 +9,7 @@ import time
 import traceback
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 
 from bench.flyq_cluster import FlyqCluster, produce_first_record, running_cluster
 from bench.headline import broker_only, latency
@@ -231,6 +231,24 @@ class Runner:
                 if sum(map(cpu_seconds, pids)) - before < 0.055:
                     break
         os.sync()
+
+
+async def alternate_workloads(
+    runner_type: type[Runner],
+    rows: Sequence[Row],
+    options: Options,
+    deadline: float,
+    report: Callable[[Row, Sample | str], None],
+) -> None:
+    """Alternate the rows of each workload on new brokers, so that Kafka runs only while it is compared."""
+    workloads: dict[tuple[int, str], list[Row]] = {}
+    for row in rows:
+        workloads.setdefault((row.setup.nodes, row.action), []).append(row)
+    for (nodes, action), group in workloads.items():
+        async with aclosing(runner_type(options._replace(nodes=nodes, kafka_listener=True), report)) as runner:
+            for _ in range(1 if action == "start" else options.runs):
+                if time.monotonic() < deadline:
+                    await runner.run(group)
 
 
 def log_failure(error: Exception) -> str:

@@ -6,7 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
 
 import msgspec
@@ -15,7 +15,7 @@ from bench.flyq_cluster import FlyqCluster
 from bench.headline.brokers import Brokers, temporary_topic
 from bench.headline.meter import Sample, verify
 from bench.headline.plan import Row
-from bench.headline.runner import Runner
+from bench.headline.runner import Runner, alternate_workloads
 from bench.options import Options
 from bench.process import Child
 from bench.systems.system import System
@@ -35,15 +35,7 @@ _SURROUNDING_ACKS = 40
 async def measure(
     rows: Sequence[Row], options: Options, deadline: float, report: Callable[[Row, Sample | str], None]
 ) -> None:
-    """Alternate the rows of each workload on new brokers, so that Kafka runs only while it is compared."""
-    workloads: dict[tuple[int, str], list[Row]] = {}
-    for row in rows:
-        workloads.setdefault((row.setup.nodes, row.action), []).append(row)
-    for (nodes, action), group in workloads.items():
-        async with aclosing(TransactionRunner(options._replace(nodes=nodes, kafka_listener=True), report)) as runner:
-            for _ in range(1 if action == "start" else options.runs):
-                if time.monotonic() < deadline:
-                    await runner.run(group)
+    await alternate_workloads(TransactionRunner, rows, options, deadline, report)
 
 
 class TransactionRunner(Runner):

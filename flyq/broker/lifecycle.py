@@ -32,6 +32,7 @@ from flyq.broker.monitoring.history import History
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
+from flyq.broker.native.dead_letters import DeadLetterProducer
 from flyq.broker.native.pipeline import Pipeline
 from flyq.broker.retention_defaults import with_remembered_retention
 from flyq.broker.security import SecurityServices
@@ -347,6 +348,7 @@ class BrokerCore:
                 _combining, partitions.driver.combining, self._services.sharing_reads
             )
         self._pipeline = Pipeline(self._services, cluster, logs.response_size_limit, self.logins)
+        self._services.queues.write_dead_letters = DeadLetterProducer(cluster, self._pipeline).write
         serving_wait = ServingWait(settings.broker_id, partitions, cluster.image)
         control_plane.serve(Method.WAIT_SERVING, serving_wait.handle_call)
         if self._pipeline.forwarding is not None:

@@ -149,6 +149,6 @@ def _encode(call: Call, response: Message, throttled: bool) -> Body:
 
 
 def _with_throttle(call: Call, response: Message, throttled: bool) -> Message:
-    if throttled and (wait := call.throttle_ms()) and "throttle_time_ms" in response.__struct_fields__:
+    if throttled and (wait := call.throttle_ms()) and wait > getattr(response, "throttle_time_ms", wait):
         response = replace(response, throttle_time_ms=wait)
     return response

@@ -20,6 +20,8 @@ from flyq.kafka.handlers import (
     reassignments,
     replicas,
     sasl,
+    share_fetch,
+    share_offsets,
     topics,
     transaction_admin,
     transactions,
@@ -34,12 +36,14 @@ from flyq.kafka.tables.handshake import (
     FinalizedFeature,
     SupportedFeature,
 )
-from flyq.model.feature_levels import HIGHEST_LEVEL, TRANSACTIONS_LEVEL
+from flyq.model.feature_levels import HIGHEST_LEVEL, SHARE_GROUPS_LEVEL, TRANSACTIONS_LEVEL
 
 _API_FAMILIES: tuple[tuple[Api, ...], ...] = (
     group_admin.APIS,
     group_offsets.APIS,
     groups.APIS,
+    share_fetch.APIS,
+    share_offsets.APIS,
     produce.APIS,
     tuple(map(with_stall_detection, transactions.APIS)),
     transaction_admin.APIS,
@@ -66,7 +70,7 @@ def supported_versions(error: Code) -> ApiVersionsResponse:
 def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsResponse:
     """List the API versions and the features.
 
-    `group.version` 1 enables KIP-848, and `transaction.version` 2 enables KIP-890.
+    `group.version` 1 enables KIP-848, `share.version` 2 KIP-932 and KIP-1191, and `transaction.version` 2 KIP-890.
     """
     software = request.client_software_name
     call.session.is_librdkafka = "rdkafka" in software or software.startswith("confluent-kafka")
@@ -75,9 +79,11 @@ def _api_versions(call: Call, request: ApiVersionsRequest) -> ApiVersionsRespons
     # Check what the brokers support, not the cluster's feature level: only the first InitProducerId raises that level,
     # and clients choose their transaction protocol before they send it.
     has_transactions = all(broker.level >= TRANSACTIONS_LEVEL for broker in image.brokers.values())
+    has_share_groups = all(broker.level >= SHARE_GROUPS_LEVEL for broker in image.brokers.values())
     features = (
         ("flyq.feature.level", HIGHEST_LEVEL, level),
         ("group.version", 1, 1),
+        ("share.version", 2, 2 if has_share_groups else 0),
         ("transaction.version", 2, 2 if has_transactions else 0),
     )
     response.supported_features = [SupportedFeature(name, 1, highest) for name, highest, _ in features]

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from flyq.kafka.tables.configs import ConfigEntry, Synonym
 from flyq.metadata.image.group_configs import HEARTBEAT_MS, SESSION_MS
+from flyq.metadata.image.share_configs import DEAD_LETTER_TOPIC, SHARE_DEFAULTS, SHARE_NUMBERS
 from flyq.model.broker_config import BROKER_CONFIG_KEYS
 from flyq.model.kafka_topic_config import KAFKA_ONLY_KEYS, LONG_MAX
 from flyq.model.messages.core import ConfigValue
@@ -39,7 +40,7 @@ _BROKER_NAMES = {
 KAFKA_NAMES = {
     TOPIC: {key: key for key in (*_BROKER_NAMES, *KAFKA_ONLY_KEYS)},
     BROKER: _BROKER_NAMES,
-    GROUP: {key: f"consumer.{key}" for key in (SESSION_MS, HEARTBEAT_MS)},
+    GROUP: {key: f"consumer.{key}" for key in (SESSION_MS, HEARTBEAT_MS)} | {key: key for key in SHARE_DEFAULTS},
 }
 """Kafka's config names, by resource type and FlyQ key. A setting that is not listed is reported under its FlyQ key."""
 FLYQ_KEYS = {kind: {name: key for key, name in names.items()} for kind, names in KAFKA_NAMES.items()}
@@ -52,6 +53,7 @@ _SOURCES = {"topic": 1, "dynamic": 2, "cluster": 3, "broker": 4, "default": 5, "
 _BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _TYPES = {"min.cleanable.dirty.ratio": _DOUBLE, SESSION_MS: _INT, HEARTBEAT_MS: _INT} | dict.fromkeys(LIST_KEYS, _LIST)
 _TYPES |= {"group.min.session.timeout.ms": _INT, "group.max.session.timeout.ms": _INT}
+_TYPES |= dict.fromkeys(SHARE_NUMBERS, _INT) | {DEAD_LETTER_TOPIC: _STRING}
 _LONG_SUFFIXES = (*BROKER_CONFIG_KEYS, ".ms", ".messages", "retention.bytes", "unflushed.bytes")
 _UNLIMITED_VALUES = {"max.compaction.lag.ms": FOREVER, "flush.messages": MAX_FLUSH_MESSAGES}
 """FlyQ's values for "no limit", which Kafka writes as `LONG_MAX`."""

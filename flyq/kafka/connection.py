@@ -50,9 +50,9 @@ _log = logging.getLogger("flyq.kafka")
 
 _COPY_BELOW = 16 * limits.KIB
 """Smaller pieces of a response are joined, which is cheaper than writing them separately."""
-_PRODUCE, _FETCH = 0, 1
+_PRODUCE, _FETCH, _SHARE_FETCH = 0, 1, 78
 _RATES: dict[int, tuple[str, ...]] = {key: OTHER_RATES for key, api in APIS.items() if api.throttled}
-_RATES |= {_PRODUCE: WRITE_RATES, _FETCH: READ_RATES}
+_RATES |= {_PRODUCE: WRITE_RATES, _FETCH: READ_RATES, _SHARE_FETCH: READ_RATES}
 """The rate quotas that apply to each API. As in Kafka, a byte quota does not delay metadata requests and commits."""
 _PIPELINED_APIS = frozenset(key for key, api in APIS.items() if api.pipelined)
 _FLEXIBLE = {
@@ -156,6 +156,7 @@ class KafkaConnection(BaseServerConnection[MutingThrottle]):
         self._counts.open -= 1
         self._session.disconnect = None
         self._session.disconnected = True
+        self._session.broker.share_sessions.disconnected(id(self._session), clean=self._registry.is_closing)
         super().connection_lost(exc)
 
     def check_deadlines(self, now: float) -> None:

@@ -97,7 +97,11 @@ class Code(IntEnum):
     MISMATCHED_ENDPOINT_TYPE = 114
     UNSUPPORTED_ENDPOINT_TYPE = 115
     TRANSACTION_ABORTABLE = 120
+    INVALID_RECORD_STATE = 121
+    SHARE_SESSION_NOT_FOUND = 122
+    INVALID_SHARE_SESSION_EPOCH = 123
     INVALID_REGULAR_EXPRESSION = 128
+    SHARE_SESSION_LIMIT_REACHED = 133
 
 
 Overrides: TypeAlias = Mapping[type[e.FlyqError], Code]
@@ -157,6 +161,9 @@ _CODES: Overrides = {
     e.UnreleasedInstance: Code.UNRELEASED_INSTANCE_ID,
     e.GroupFull: Code.GROUP_MAX_SIZE_REACHED,
     e.UnknownGroup: Code.GROUP_ID_NOT_FOUND,
+    e.WrongGroupType: Code.GROUP_ID_NOT_FOUND,
+    e.InvalidRecordState: Code.INVALID_RECORD_STATE,
+    e.ShareSessionNotFound: Code.SHARE_SESSION_NOT_FOUND,
     e.UnknownUser: Code.RESOURCE_NOT_FOUND,
     e.InvalidTransactionState: Code.INVALID_TXN_STATE,
     e.TransactionAborted: Code.INVALID_TXN_STATE,

@@ -17,6 +17,7 @@ from flyq.kafka.batch_order import BatchOrder
 from flyq.kafka.errors import Code
 from flyq.kafka.lost_brokers import LostBrokers
 from flyq.kafka.served_ids import ServedIds
+from flyq.kafka.share_sessions import ShareSessions
 from flyq.kafka.silent_producers import SilentProducers
 from flyq.kafka.throttle import max_throttle_time
 from flyq.metadata.image.group_image import FIRST_COORDINATOR_EPOCH, OffsetsPartition
@@ -24,9 +25,11 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import InvalidRequest
 from flyq.model.limits import MAX_TRANSACTION_TIMEOUT_MS, MIN_CLASSIC_SESSION_MS
 from flyq.model.listeners import KAFKA, endpoint_name
-from flyq.model.messages.core import Message
+from flyq.model.messages.core import ListOffsetsRequest, ListOffsetsResponse, Message, OffsetQuery, OffsetResult
 from flyq.model.request import Peer, Reply, ServiceRequest, ServiceResult, StageTimer
 from flyq.model.security import Operation, ResourceKind
+from flyq.protocol.apis import LIST_OFFSETS
+from flyq.protocol.request import Request
 from flyq.security.authn.scram import ScramServer
 from flyq.security.authz.authorizer import covers, decide
 
@@ -86,6 +89,7 @@ class KafkaBroker:
         self.registry = core.registry
         self.lost_brokers = LostBrokers()
         self.served_ids = ServedIds()
+        self.share_sessions = ShareSessions()
         self.silent_producers = SilentProducers(broker_id)
         self.password_check = asyncio.Lock()
         """Serializes PLAIN password checks, so that they use at most one CPU core and parallel guesses cannot avoid
@@ -99,6 +103,10 @@ class KafkaBroker:
     @property
     def is_serving(self) -> bool:
         return self._core.started and not self.registry.is_closing
+
+    def handle(self, request: Request) -> ServiceResult:
+        """Run a native request. Unlike `execute`, this can forward it to other brokers."""
+        return self._core.handle(request)
 
     def is_isolated(self) -> bool:
         """Whether this broker has lost contact with the controller, so that its partitions may have newer leaders."""
@@ -220,6 +228,17 @@ class Call(msgspec.Struct):
         reply = result if result is None or isinstance(result, Reply) else await result
         assert reply is not None and isinstance(reply.message, response)
         return reply.message
+
+    async def offsets_at_leaders(self, queries: list[OffsetQuery]) -> list[OffsetResult]:
+        """Look up offsets with the client's permissions, also in partitions that other brokers lead."""
+        message, peer = (
+            ListOffsetsRequest(queries, read_uncommitted=True),
+            msgspec.structs.replace(self.peer, forward=True),
+        )
+        result = self.broker.handle(Request(LIST_OFFSETS, LIST_OFFSETS.max_version, 0, message, _NO_PAYLOAD, peer))
+        reply = result if result is None or isinstance(result, Reply) else await result
+        assert reply is not None and isinstance(reply.message, ListOffsetsResponse)
+        return reply.message.partitions
 
     def throttle_ms(self, payload: Iterable[Sized] = ()) -> int:
         """Return how long the client must wait to be within its rate quotas, once it has received `payload`."""

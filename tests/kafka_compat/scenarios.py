@@ -22,7 +22,7 @@ from tests.kafka_compat.results import HERE, Results, parse_results
 TIMEOUT = 300
 QUIX_VERSION = "3.28.1"
 PYTHON_CLIENTS = ("confluent-kafka", "aiokafka", "kafka-python")
-RAW = ("data", "groups", "admin", "transactions")
+RAW = ("data", "groups", "admin", "transactions", "share")
 
 
 class ScenarioFailed(Exception):
@@ -101,6 +101,9 @@ SCENARIOS: dict[str, Callable[[], list[str]]] = {
     "sarama-transactions": lambda: [*go("sarama"), "write"],
     "kafkajs-transactions": partial(node, "transactions.mjs"),
     "transaction-readers": transaction_readers,
+    "confluent-kafka-share": partial(python, "python.share"),
+    "java-share": partial(java, "Share"),
+    "franz-go-share": partial(go, "share"),
     "compacted": compacted,
     "quotas": partial(python, "python.quotas"),
 }

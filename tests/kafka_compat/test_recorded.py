@@ -12,7 +12,7 @@ from tests.support.commands import ROOT
 from tests.support.kafka import kafka_broker
 
 
-@pytest.mark.parametrize("scenario", [f"raw-{family}" for family in RAW])
+@pytest.mark.parametrize("scenario", [*(f"raw-{family}" for family in RAW), "confluent-kafka-share"])
 async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("flyq.kafka.handlers.metadata._CREATE_TIMEOUT_MS", 60_000)  # for slow disks
     async with kafka_broker(tmp_path) as broker:

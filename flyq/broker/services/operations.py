@@ -19,6 +19,7 @@ from flyq.broker.services.admin.reassignments import ReassignmentHandlers
 from flyq.broker.services.admin.replicas import ReplicaHandlers
 from flyq.broker.services.admin.resource_configs import describe_resource_configs
 from flyq.broker.services.admin.security import SecurityHandlers
+from flyq.broker.services.admin.share_offsets import ShareOffsetHandlers
 from flyq.broker.services.admin.transactions import TransactionAdminHandlers
 from flyq.broker.services.context import ClusterContext, LogContext
 from flyq.broker.services.coordination import groups
@@ -500,6 +501,16 @@ _DECLARED = (
         acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
     ),
     # Administration by Kafka clients
+    ServiceOperation(
+        "alter_share_offsets", kg.AlterShareOffsetsRequest, kg.NamedOffsetsResponse,
+        lambda d: ShareOffsetHandlers(d.cluster, d.groups).alter,
+        acl.named_offsets(Operation.READ, Operation.READ), quotas.RATES, audit.GROUP,
+    ),
+    ServiceOperation(
+        "delete_share_offsets", kg.DeleteShareOffsetsRequest, kg.NamedOffsetsResponse,
+        lambda d: ShareOffsetHandlers(d.cluster, d.groups).delete,
+        acl.named_offsets(Operation.DELETE, Operation.READ), quotas.RATES, audit.GROUP,
+    ),
     ServiceOperation(
         "alter_broker_configs", kc.AlterBrokerConfigsRequest, m.Result, lambda d: BrokerConfigHandlers(d.cluster).alter,
         acl.on_cluster(Operation.ALTER_CONFIGS), quotas.RATES, audit.BROKER_CONFIGS,

@@ -1,6 +1,6 @@
-"""ListGroups, DescribeGroups, ConsumerGroupDescribe and DeleteGroups.
+"""ListGroups, DescribeGroups, ConsumerGroupDescribe, ShareGroupDescribe and DeleteGroups.
 
-Native groups, whose members use FlyQ's own protocol, appear as KIP-848 groups.
+Native groups, whose members use FlyQ's own protocol, appear as KIP-848 groups or share groups.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from flyq.kafka.errors import Code, kafka_code
 from flyq.kafka.handlers.group_common import GROUP_ERRORS, by_topic, group_id, optional_text, text, with_loop_yields
 from flyq.kafka.session import Call
 from flyq.kafka.tables import group_admin as t
+from flyq.kafka.tables import share_groups as s
 from flyq.metadata.image.group_configs import ASSIGNOR, DEFAULT_ASSIGNOR
 from flyq.model.errors import FlyqError, UnknownGroup
 from flyq.model.messages import offset as o
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import LEAVE_STATIC, Subscription, kafka_member_epoch
-from flyq.model.security import ResourceKind, resource_name
+from flyq.model.security import Operation, ResourceKind, resource_name
 
 _STATES = {
     "empty": "Empty",
@@ -38,7 +39,7 @@ async def list_groups(call: Call, request: t.ListGroupsRequest) -> t.ListGroupsR
     while True:
         page = await call.run(o.ListGroupsRequest(after), o.ListGroupsResponse)
         for group in page.groups:
-            state, kind = _state(group), "classic" if group.classic else "consumer"
+            state, kind = _state(group), "share" if group.share else "classic" if group.classic else "consumer"
             wanted = (not states or state.lower() in states) and (not types or kind in types)
             if wanted and group.coordinator == call.broker.broker_id:
                 listed.append(t.ListedGroup(text(group.group), _protocol_type(group), state, kind))
@@ -53,7 +54,7 @@ def _state(group: o.GroupListing | o.GroupInfo) -> str:
 
 
 def _protocol_type(group: o.GroupListing | o.GroupInfo) -> str:
-    return text(group.classic.protocol_type if group.classic else CONSUMER)
+    return "share" if group.share else text(group.classic.protocol_type if group.classic else CONSUMER)
 
 
 def _assignor(group: o.GroupInfo) -> str:
@@ -79,15 +80,19 @@ def _assigned(call: Call, keys: list[tuple[int, int]]) -> list[t.TopicPartitions
     ]
 
 
-async def _describe(call: Call, name: str) -> o.GroupInfo:
+async def _describe(call: Call, name: str, *, share: bool = False) -> o.GroupInfo:
+    """Return a group's description or error. A group of the other type is reported as unknown."""
     try:
         message = o.DescribeGroupsRequest([group_id(name)], protocol_data=True)
-        return (await call.run(message, o.DescribeGroupsResponse)).groups[0]
+        info = (await call.run(message, o.DescribeGroupsResponse)).groups[0]
     except FlyqError as error:
         return o.GroupInfo(**error_fields(error))
+    if info.error or info.share == share:
+        return info
+    return o.GroupInfo(**error_fields(UnknownGroup(f"group {name} is not a {'share' if share else 'consumer'} group")))
 
 
-def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGroup]) -> None:
+def _add_operations(call: Call, groups: Iterable[t.ClassicGroup | t.ConsumerGroup | s.ShareGroup]) -> None:
     for group in groups:
         if not group.error_code:
             name = resource_name(group.group_id.encode())
@@ -173,6 +178,35 @@ def _consumer_member(call: Call, group: o.GroupInfo, member: o.MemberInfo) -> t.
     )
 
 
+async def share_describe(call: Call, request: s.ShareGroupDescribeRequest) -> s.ShareGroupDescribeResponse:
+    groups = [await _share_group(call, name) async for name in with_loop_yields(dict.fromkeys(request.group_ids))]
+    if request.include_authorized_operations:
+        _add_operations(call, groups)
+    return s.ShareGroupDescribeResponse(groups=groups)
+
+
+async def _share_group(call: Call, name: str) -> s.ShareGroup:
+    info = await _describe(call, name, share=True)
+    if info.error:
+        return s.ShareGroup(kafka_code(info.error, GROUP_ERRORS), info.message, name)
+    topics = {topic for member in info.members for topic in member.topics}
+    if not all(call.allows(Operation.DESCRIBE, ResourceKind.TOPIC, topic) for topic in topics):
+        return s.ShareGroup(Code.TOPIC_AUTHORIZATION_FAILED, "not authorized to describe the group's topics", name)
+    members = [
+        s.ShareMember(
+            member_id=_member_id(info, member),
+            member_epoch=kafka_member_epoch(member.epoch),
+            client_id=member.client_id,
+            client_host=_host(member),
+            subscribed_topic_names=member.subscription.topics if member.subscription else member.topics,
+            assignment=t.Assignment(_assigned(call, member.assigned)),
+        )
+        async for member in with_loop_yields(info.members)
+    ]
+    epoch = kafka_member_epoch(max((member.epoch for member in info.members), default=0))
+    return s.ShareGroup(0, None, name, _state(info), epoch, epoch, "simple", members)
+
+
 async def delete_groups(call: Call, request: t.DeleteGroupsRequest) -> t.DeleteGroupsResponse:
     results = []
     async for name in with_loop_yields(dict.fromkeys(request.groups_names)):
@@ -191,4 +225,6 @@ APIS = (
     api(42, "DeleteGroups", (0, 2), 2, t.DeleteGroupsRequest, t.DeleteGroupsResponse, delete_groups),
     api(69, "ConsumerGroupDescribe", (0, 1), 0, t.ConsumerGroupDescribeRequest, t.ConsumerGroupDescribeResponse,
         consumer_describe),
+    api(77, "ShareGroupDescribe", (1, 1), 0, s.ShareGroupDescribeRequest, s.ShareGroupDescribeResponse, share_describe,
+        large=True),
 )  # fmt: skip

@@ -32,6 +32,7 @@ GROUP_ERRORS: Overrides = {
     e.InvalidSessionTimeout: Code.INVALID_SESSION_TIMEOUT,
     e.GroupSubscribedToTopic: Code.GROUP_SUBSCRIBED_TO_TOPIC,
     e.OffsetMetadataTooLarge: Code.OFFSET_METADATA_TOO_LARGE,
+    e.ShareSessionNotFound: Code.SHARE_SESSION_NOT_FOUND,
     e.InvalidPattern: Code.INVALID_REGULAR_EXPRESSION,
 }
 

@@ -1,4 +1,4 @@
-"""Group membership: FindCoordinator, the classic protocol and ConsumerGroupHeartbeat."""
+"""Group membership: FindCoordinator, the classic protocol, ConsumerGroupHeartbeat and ShareGroupHeartbeat."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from flyq.kafka.handlers.group_common import (
 from flyq.kafka.handlers.transaction_common import transactional_id
 from flyq.kafka.session import Call
 from flyq.kafka.tables import groups as t
+from flyq.kafka.tables.share_groups import ShareGroupHeartbeatRequest
 from flyq.kafka.wire import INT32, Reader
 from flyq.model.errors import (
     BrokerBusy,
@@ -32,8 +33,9 @@ from flyq.model.errors import (
 )
 from flyq.model.limits import MAX_MEMBER_ID
 from flyq.model.messages import kafka_group as k
-from flyq.model.messages.group import JOIN, GroupHeartbeatResponse
+from flyq.model.messages.group import JOIN, LEAVE, GroupHeartbeatResponse
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
+from flyq.model.messages.share import KafkaShareHeartbeatRequest
 from flyq.model.messages.transaction import FindTransactionCoordinatorRequest
 from flyq.model.security import ResourceKind
 
@@ -158,7 +160,22 @@ async def leave_group(call: Call, request: t.LeaveGroupRequest) -> t.LeaveGroupR
 
 
 async def consumer_heartbeat(call: Call, request: t.ConsumerGroupHeartbeatRequest) -> t.ConsumerGroupHeartbeatResponse:
-    message = _consumer_request(call, request)
+    return await _member_heartbeat(call, _consumer_request(call, request))
+
+
+async def share_heartbeat(call: Call, request: ShareGroupHeartbeatRequest) -> t.ConsumerGroupHeartbeatResponse:
+    epoch, names = request.member_epoch, request.subscribed_topic_names
+    if epoch < LEAVE:
+        raise InvalidRequest(f"a member of a share group cannot have epoch {epoch}")
+    if epoch == JOIN and not names:
+        raise InvalidRequest("a joining member must subscribe to a topic")
+    message = KafkaShareHeartbeatRequest(
+        group_id(request.group_id), request.member_id.encode(), epoch, topics=None if names is None else list(names)
+    )
+    return await _member_heartbeat(call, message)
+
+
+async def _member_heartbeat(call: Call, message: k.ConsumerHeartbeatRequest) -> t.ConsumerGroupHeartbeatResponse:
     try:
         result = await call.run(message, GroupHeartbeatResponse)
     except NotAuthorized as error:
@@ -215,4 +232,6 @@ APIS = (
         throttled=False, errors=GROUP_ERRORS),
     api(68, "ConsumerGroupHeartbeat", (0, 1), 0, t.ConsumerGroupHeartbeatRequest, t.ConsumerGroupHeartbeatResponse,
         consumer_heartbeat, throttled=False, errors=_JOIN_ERRORS),
+    api(76, "ShareGroupHeartbeat", (1, 1), 0, ShareGroupHeartbeatRequest, t.ConsumerGroupHeartbeatResponse,
+        share_heartbeat, throttled=False, errors=_JOIN_ERRORS),
 )  # fmt: skip

@@ -141,6 +141,14 @@ class NamedOffset(Result):
     metadata: bytes = b""
 
 
+class ShareOffset(NamedOffset):
+    """A share group's first unfinished offset. `next` is the first one that was never delivered."""
+
+    topic_id: int = 0
+    next: int = 0
+    unfinished: int = 0
+
+
 NamedOffsets = Annotated[list[NamedOffset], Meta(max_length=MAX_ASSIGNED_PARTITIONS)]
 
 
@@ -158,11 +166,13 @@ class KafkaOffsetsRequest(Message):
     """Reads committed offsets (O2). If `partitions` is None, it reads all topics that the principal may describe.
 
     With `require_stable`, a partition whose offset is part of an open transaction gets `UnstableOffset` (T6).
+    With `share`, stored offsets are returned as `ShareOffset`. A group of the other type has none.
     """
 
     group: GroupId
     partitions: NamedOffsets | None = None
     require_stable: bool = False
+    share: bool = False
 
 
 class DeleteOffsetsRequest(Message):
@@ -170,6 +180,17 @@ class DeleteOffsetsRequest(Message):
 
     group: GroupId
     partitions: NamedOffsets
+
+
+class AlterShareOffsetsRequest(Message):
+    """Sets the start offsets of a share group without members, and creates the group if needed."""
+
+    group: GroupId
+    partitions: NamedOffsets
+
+
+class DeleteShareOffsetsRequest(DeleteOffsetsRequest):
+    """Deletes offsets of a share group without members. Each item stands for all partitions of its topic."""
 
 
 class NamedOffsetsResponse(Message):

@@ -32,6 +32,8 @@ from flyq.kafka.tables import (
     quotas,
     reassignments,
     replicas,
+    share_fetch,
+    share_groups,
     topics,
     transaction_admin,
     transactions,
@@ -44,6 +46,7 @@ from flyq.security.authz.permissions import ACL_OPERATIONS, KAFKA_ACL_OPERATIONS
 from tests.support.kafka import RawClient, kafka_broker, raw_client
 from tests.support.kafka_requests import batch, fetch_request, produce_request
 from tests.support.kafka_samples import served_versions
+from tests.support.kafka_share import ACCEPTS_DEAD_LETTERS, configure_group, joined, partitions
 
 NAME, ABSENT, PASSWORD = "payroll", "no-such", "a long password"
 CODES = {"topic": 29, "group": 30, "cluster": 31, "user": 31, "transactional_id": 53}
@@ -102,7 +105,24 @@ def group_rows(name: str) -> list[Row]:
         Row(group_admin.DescribeGroupsRequest([name]), "describe group"),
         Row(group_admin.ConsumerGroupDescribeRequest([name]), "describe group"),
         Row(group_admin.DeleteGroupsRequest([name]), "delete group", True),
+        *share_rows(name),
+        Row(group_admin.DeleteGroupsRequest([name]), "delete group", True),
         Row(join, "read group, read topic"),
+    ]
+
+
+def share_rows(name: str) -> list[Row]:
+    s = share_groups
+    query, start = s.GroupQuery(name, [s.TopicQuery(name, [0])]), s.TopicStartOffsets(name, [s.StartOffset()])
+    return [
+        Row(s.AlterShareGroupOffsetsRequest(name, [start]), "read group, read topic", True),
+        Row(s.DescribeShareGroupOffsetsRequest([query]), "describe group, describe topic"),
+        Row(s.DeleteShareGroupOffsetsRequest(name, [s.TopicName(name)]), "delete group, read topic", True),
+        Row(s.ShareGroupDescribeRequest([name]), "describe group"),
+        Row(s.ShareGroupHeartbeatRequest(name, "m", 0, None, [name]), "read group, read topic"),
+        Row(share_fetch.ShareAcknowledgeRequest(name, "m", 1), "read group"),
+        Row(share_fetch.ShareFetchRequest(name, "m", max_records=1), "read group"),
+        Row(s.ShareGroupHeartbeatRequest(name, "m", -1), "read group"),
     ]
 
 
@@ -297,6 +317,24 @@ async def test_listings_and_topic_ids_reveal_no_names(secured: Secured) -> None:
     ):
         response = await raw.call(request)
         assert denials(response) == {29} and NAME not in repr(response)
+
+
+async def test_share_consumers_need_read_on_the_topic_and_nothing_on_its_dead_letters(secured: Secured) -> None:
+    await secured.admin.create_topics({"dlq": {"num_partitions": 1, "configs": ACCEPTS_DEAD_LETTERS}})
+    async with secured.granted(rules("all group, all topic")):
+        await secured.raw.call(configure_group(NAME, {"errors.deadletterqueue.topic.name": "dlq"}))
+        await secured.raw.call(produce_request(batch(b"a", b"b"), NAME))
+        member = await joined(secured.raw, NAME, NAME)
+        await member.take(max_records=1)
+    async with secured.granted(rules("read group")):
+        [result] = partitions(await member.fetch((0, 0, share_fetch.ACCEPT)))
+        assert (result.error_code, result.acknowledge_error_code, result.records) == (29, 29, b"")
+    async with secured.granted(rules("read group, read topic")):
+        await member.acknowledge((0, 0, share_fetch.REJECT))
+        await member.wait_for_start_offset(1)
+        assert not secured.audited()
+    [end] = (await secured.admin.list_offsets({flyq.TopicPartition("dlq", 0): "log_end"})).values()
+    assert end.offset == 1
 
 
 async def test_cluster_acls_in_place_of_topic_acls(secured: Secured) -> None:

@@ -17,12 +17,7 @@ class Tools extends Scenario {
 
     public static void main(String[] arguments) throws Exception {
         start(arguments);
-        Exit.setExitProcedure((status, message) -> {
-            System.out.println("exit " + status);
-            System.setOut(System.err); // some tools catch the error and exit again
-            throw new Exited();
-        });
-        Exit.setShutdownHookAdder((name, hook) -> {});
+        interceptExit();
         tool("create", TOPICS, "--create --topic @t --partitions 1 --config retention.ms=86400000");
         tool("create existing", TOPICS, "--create --topic @t");
         tool("create if absent", TOPICS, "--create --topic @t --if-not-exists");
@@ -60,6 +55,15 @@ class Tools extends Scenario {
         tool("delete", TOPICS, "--delete --topic @t");
         tool("list deleted", TOPICS, "--list --topic @t");
         System.exit(0);
+    }
+
+    static void interceptExit() {
+        Exit.setExitProcedure((status, message) -> {
+            System.out.println("exit " + status);
+            System.setOut(System.err); // some tools catch the error and exit again
+            throw new Exited();
+        });
+        Exit.setShutdownHookAdder((name, hook) -> {});
     }
 
     static void quotasAndUsers() throws Exception {

@@ -35,6 +35,7 @@ from flyq.model.messages.kafka_group import (
     KafkaOffsetsRequest,
     NamedOffset,
     NamedOffsetsResponse,
+    ShareOffset,
 )
 from flyq.model.request import Reply, ServiceRequest
 from flyq.model.security import ResourceKind
@@ -92,9 +93,10 @@ class KafkaOffsetHandlers:
 
     async def fetch(self, request: ServiceRequest[KafkaOffsetsRequest]) -> Reply[NamedOffsetsResponse]:
         """Read offsets (O2). A group or partition that does not exist has no committed offset."""
-        message, image = request.message, await _latest_image(self._context)
+        message, image = request.message, await latest_image(self._context)
         group = image.groups.group(message.group) if image.groups is not None else None
-        offsets, requested = group.offsets if group is not None else NO_OFFSETS, message.partitions
+        offsets = group.offsets if group is not None and group.share == message.share else NO_OFFSETS
+        requested = message.partitions
         unstable = image.transactions.pending_partitions(message.group) if message.require_stable else {}
         if requested is None:
             keys = sorted({*offsets, *unstable})
@@ -107,9 +109,13 @@ class KafkaOffsetHandlers:
         results = []
         for item in requested:
             result = NamedOffset(topic=item.topic, partition=item.partition)
-            if (key := _key(image, item)) in unstable:  # an open transaction may change this offset (T6)
+            if (key := partition_key(image, item)) in unstable:  # an open transaction may change this offset (T6)
                 result.error = UnstableOffset.code
             elif key is not None and (entry := offsets.get(key)) is not None:
+                if message.share:
+                    result = ShareOffset(topic=item.topic, partition=item.partition, topic_id=key[0], next=entry.offset)
+                    if entry.share is not None:
+                        result.next, result.unfinished = entry.share.next, entry.share.unfinished
                 result.offset, result.leader_epoch, result.metadata = entry.offset, entry.leader_epoch, entry.metadata
                 # Each offset is stored with its committer's member id. This reserved id instead marks a commit of
                 # Kafka's special offset for "earliest".
@@ -122,13 +128,13 @@ class KafkaOffsetHandlers:
         """Delete the offsets of topics that no member subscribes to."""
         # This call upgrades the cluster's feature level to the one that Kafka groups need.
         await self._directory.kafka_groups()
-        message, image = request.message, await _latest_image(self._context)
+        message, image = request.message, await latest_image(self._context)
         group = image.groups.group(message.group) if image.groups is not None else None
         if group is None:
             raise UnknownGroup
         subscribed, keys, results = _subscribed_topics(group), [], []
         for item in message.partitions:
-            key = _key(image, item)
+            key = partition_key(image, item)
             if key is None or item.topic in subscribed:
                 results.append(replace(item, error=(UnknownPartition if key is None else GroupSubscribedToTopic).code))
             else:
@@ -145,7 +151,7 @@ class NamedCommit:
 
     def __init__(self, image: MetadataImage, items: list[NamedOffset]) -> None:
         self._items = items
-        self._keys = [_key(image, item) for item in items]
+        self._keys = [partition_key(image, item) for item in items]
         self._codes: dict[PartitionKey | None, int] = {None: UnknownPartition.code}
         self._offsets = []
         for key, item in dict(zip(self._keys, items, strict=True)).items():
@@ -158,7 +164,7 @@ class NamedCommit:
     async def resolve(cls, context: ClusterContext, items: list[NamedOffset]) -> NamedCommit:
         """Look up the topics, after a Raft barrier if any partition is unknown here. Raises `NotAvailable`."""
         image = context.image()
-        return cls(image if all(_key(image, item) for item in items) else await _latest_image(context), items)
+        return cls(image if all(partition_key(image, item) for item in items) else await latest_image(context), items)
 
     def parts(self) -> list[list[KafkaOffset]]:
         """Split the valid offsets so that each part fits into one Raft command."""
@@ -181,7 +187,7 @@ def _single_part(image: MetadataImage, items: list[NamedOffset]) -> list[KafkaOf
     """Return the offsets if all are valid, no partition is repeated and they fit into one Raft command."""
     offsets, size = {}, 0
     for item in items:
-        key, length = _key(image, item), len(item.metadata)
+        key, length = partition_key(image, item), len(item.metadata)
         size += ENTRY_BYTES + length
         if key is None or key in offsets or length > MAX_OFFSET_METADATA or size > MAX_COMMIT_BYTES_PER_COMMAND:
             return None
@@ -197,12 +203,12 @@ def _commit_reply(items: list[NamedOffset], result: CommitResult) -> Reply[Named
     return Reply(NamedOffsetsResponse(results))
 
 
-async def _latest_image(context: ClusterContext) -> MetadataImage:
+async def latest_image(context: ClusterContext) -> MetadataImage:
     await context.within(asyncio.get_running_loop().time() + TIMEOUT_SECONDS).barrier()
     return context.image()
 
 
-def _key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
+def partition_key(image: MetadataImage, item: NamedOffset) -> PartitionKey | None:
     topic = image.topic(item.topic)
     return (topic.topic_id, item.partition) if topic and 0 <= item.partition < len(topic.partitions) else None
 

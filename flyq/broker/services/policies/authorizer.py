@@ -18,7 +18,15 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAuthorized, UnknownTopicId
 from flyq.model.messages.core import FetchRequest, Message, ProduceRequest, error_fields
 from flyq.model.request import Peer, Reply, ServiceHandler, ServiceRequest, ServiceResult, map_reply
-from flyq.model.security import ANONYMOUS, CLUSTER, Operation, ResourceKind, SecurityView, resource_name
+from flyq.model.security import (
+    ANONYMOUS,
+    CLUSTER,
+    DEAD_LETTER_WRITER,
+    Operation,
+    ResourceKind,
+    SecurityView,
+    resource_name,
+)
 from flyq.security.authz.authorizer import Authorizer, covers
 from flyq.security.authz.permissions import Listing, Need, PerItem, Permission
 
@@ -131,6 +139,8 @@ class RequestAuthorizer:
 
     def _allows(self, peer: Peer, operation: Operation, kind: ResourceKind, name: str) -> bool:
         """Check both the principal's ACLs and the token's scopes, which may be narrower."""
+        if peer.principal == DEAD_LETTER_WRITER:  # the writer has checked that the topic accepts dead letters
+            return (operation, kind) == (Operation.WRITE, ResourceKind.TOPIC)
         return _in_scope(peer, operation) and self._authorizer.allows(peer.principal, operation, kind, name)
 
     def _first_denial(self, peer: Peer, needs: Iterable[Need]) -> FlyqError | None:

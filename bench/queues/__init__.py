@@ -1,0 +1,1 @@
+"""Compares work queues with Celery and with Kafka's share groups."""

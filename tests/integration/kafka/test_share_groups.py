@@ -1,0 +1,158 @@
+"""Kafka's share consumers with FlyQ's records, quotas and clusters. tests/kafka_compat covers the protocol's rules."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from confluent_kafka import AcknowledgeType, ShareConsumer
+
+import flyq
+from flyq.kafka.errors import Code
+from flyq.kafka.tables.share_fetch import ACCEPT, REJECT
+from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery
+from tests.support.cluster import TIMEOUT
+from tests.support.kafka import KafkaCluster, RawClient, kafka_broker, raw_client
+from tests.support.kafka_batches import kafka_records
+from tests.support.kafka_requests import batch, fetch_request, produce_request
+from tests.support.kafka_share import (
+    ACCEPTS_DEAD_LETTERS,
+    EARLIEST,
+    ShareMember,
+    acquired,
+    configure_group,
+    joined,
+    partitions,
+)
+
+CONFIGS = EARLIEST | {"errors.deadletterqueue.topic.name": "dlq", "errors.deadletterqueue.copy.record.enable": "true"}
+Queue = tuple[flyq.Client, ShareMember]
+
+
+@pytest.fixture
+async def queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Queue]:
+    monkeypatch.setattr("flyq.broker.services.queues.upkeep.DEAD_LETTER_RETRY_SECONDS", 0.01)
+    monkeypatch.setattr("flyq.broker.services.queues.upkeep._FAILURES_PER_WARNING", 1)
+    async with (
+        kafka_broker(tmp_path) as broker,
+        flyq.connect(broker.address) as client,
+        raw_client(broker.kafka_address) as raw,
+    ):
+        await client.admin.create_topics({"t": {"num_partitions": 1}})
+        await raw.call(configure_group("g", CONFIGS))
+        yield client, await joined(raw)
+
+
+async def dead_letters(raw: RawClient) -> list[Any]:
+    return kafka_records(partitions(await raw.call(fetch_request("dlq"), 12))[0].records)
+
+
+async def test_native_records_are_delivered_and_copied(queue: Queue) -> None:
+    client, member = queue
+    await client.admin.create_topics({"dlq": {"num_partitions": 1, "configs": ACCEPTS_DEAD_LETTERS}})
+    async with client.producer(compression="zstd") as producer:
+        for number in range(6):
+            await producer.send("t", b"v%d" % number, key=b"k%d" % number, headers=[("h", b"1")])
+    await member.take(max_records=1)
+    [record] = kafka_records(partitions(await member.take(max_records=1))[0].records)
+    assert (record.offset, record.key, record.value, list(record.headers)) == (1, b"k1", b"v1", [("h", b"1")])
+    await member.acknowledge((0, 1, ACCEPT, REJECT))
+    await member.wait_for_start_offset(2)
+    assert await member.offsets() == (2, 4)
+    assert [(letter.key, letter.value) for letter in await dead_letters(member.client)] == [(b"k1", b"v1")]
+
+
+async def test_dead_records_wait_until_their_topic_accepts_them(queue: Queue, caplog: pytest.LogCaptureFixture) -> None:
+    async def reported(text: str) -> None:
+        async with asyncio.timeout(TIMEOUT):
+            while caplog.text.count(text) < 2:
+                assert await member.offsets() == (0, 3)
+
+    client, member = queue
+    values = [b"small", bytes(300_000), os.urandom(20_000)]
+    await member.client.call(produce_request(batch(*values)))
+    await member.take()
+    await member.acknowledge((0, 2, REJECT))
+    await reported("topic dlq does not exist")
+    await client.admin.create_topics({"dlq": {"num_partitions": 1, "configs": {"max.message.bytes": "10000"}}})
+    await reported("topic dlq needs errors.deadletterqueue.group.enable")
+    await client.admin.alter_configs("dlq", ACCEPTS_DEAD_LETTERS)
+    await reported("topic dlq: ")
+    await client.admin.alter_configs("dlq", {"max.message.bytes": "30000"})
+    await member.wait_for_start_offset(3)
+    assert [letter.value for letter in await dead_letters(member.client)] == values
+
+
+async def test_a_throttled_fetch_still_acknowledges(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flyq.kafka.throttle.MAX_FETCH_THROTTLE_SECONDS", 0.05)
+    client, member = queue
+    await member.client.call(produce_request(batch(bytes(500_000), b"next")))
+    await client.admin.alter_quota("client:raw", {"bytes_out_per_second": 1024})
+    assert (await member.take(max_records=1)).throttle_time_ms
+    throttled = await member.fetch((0, 0, ACCEPT))
+    assert throttled.throttle_time_ms and not throttled.error_code and not acquired(throttled)
+    assert await member.offsets() == (1, 1)
+
+
+async def test_a_removed_member_gets_no_records_and_a_reset_voids_its_acknowledgements(queue: Queue) -> None:
+    client, member = queue
+    await member.client.call(produce_request(batch(b"a", b"b")))
+    await member.take(max_records=1)
+    await member.client.call(member.heartbeat(-1))
+    response = await member.fetch()
+    assert not response.error_code and not response.responses
+    await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 0})
+    assert (await member.acknowledge((0, 0, ACCEPT))).error_code == Code.SHARE_SESSION_NOT_FOUND
+    assert acquired(await (await joined(member.client)).take()) == {0: 1, 1: 1}
+
+
+def work(address: str, stop: threading.Event, events: list[tuple[str, int]]) -> None:
+    """Reject every tenth job, and accept the others."""
+    settings = {"group.id": "g", "share.acknowledgement.mode": "explicit", "max.poll.records": 5, "log_level": 0}
+    with ShareConsumer(settings | {"bootstrap.servers": address, "fetch.wait.max.ms": 100}) as consumer:
+        consumer.subscribe(["t"])
+        while not stop.is_set():
+            jobs = {int(record.value()): record for record in consumer.poll(0.1)}
+            for job, record in jobs.items():
+                events.append(("ran", job))
+                consumer.acknowledge(record, AcknowledgeType.ACCEPT if job % 10 else AcknowledgeType.REJECT)
+            stored = {key.partition for key, error in consumer.commit_sync().items() if error is None}
+            events += [("confirmed", job) for job, record in jobs.items() if record.partition() in stored]
+
+
+async def test_a_killed_leader_loses_no_job_and_repeats_no_confirmed_one(tmp_path: Path) -> None:
+    async def is_drained() -> bool:
+        [group] = (await raw.call(DescribeShareGroupOffsetsRequest([GroupQuery("g")]))).groups
+        return [(p.start_offset, p.lag) for topic in group.topics for p in topic.partitions] == [(200, 0)] * 3
+
+    async with KafkaCluster(tmp_path) as cluster:
+        client, stop, events = await cluster.client(), threading.Event(), []
+        await client.admin.create_topics(
+            {"t": {"num_partitions": 3}, "dlq": {"num_partitions": 1, "configs": ACCEPTS_DEAD_LETTERS}}
+        )
+        await cluster.in_sync()
+        async with client.producer() as producer:
+            for job in range(600):
+                await producer.send("t", b"%d" % job, partition=job % 3)
+        victim = await cluster.leader("t")
+        async with raw_client(cluster.kafka_address(cluster.others(victim)[0])) as raw:
+            assert not (await raw.call(configure_group("g", CONFIGS))).responses[0].error_code
+            workers = asyncio.gather(
+                *(asyncio.to_thread(work, cluster.kafka_bootstrap, stop, events) for _ in range(2))
+            )
+            try:
+                await cluster.until(lambda: ("confirmed", 3) in events, "the first jobs are done")
+                await victim.kill()
+                await cluster.until(is_drained, "the queue is empty", 3 * TIMEOUT)
+            finally:
+                stop.set()
+                await workers
+        async with raw_client(cluster.kafka_address(await cluster.leader("dlq", excluding=[victim]))) as raw:
+            assert {int(letter.value) for letter in await dead_letters(raw)} == set(range(0, 600, 10))
+    assert {job for _, job in events} == set(range(600))
+    assert not [job for n, (event, job) in enumerate(events) if event == "confirmed" and ("ran", job) in events[n:]]
