@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from flyq.client.producer.producer import Producer as Producer
     from flyq.client.producer.results import SendResults as SendResults
     from flyq.client.producer.transaction import Transaction as Transaction
+    from flyq.client.queue.job import Job as Job
+    from flyq.client.queue.worker import Worker as Worker
     from flyq.client.records import ConsumerBatch as ConsumerBatch
     from flyq.client.records import ConsumerRecord as ConsumerRecord
     from flyq.client.records import OffsetAndMetadata as OffsetAndMetadata
@@ -84,6 +86,8 @@ _EXPORTS = {
 _TYPE_EXPORTS = {
     "BackupInfo": "flyq.client.backup.info",
     "GroupConsumer": "flyq.client.group.consumer",
+    "Worker": "flyq.client.queue.worker",
+    "Job": "flyq.client.queue.job",
     "Transaction": "flyq.client.producer.transaction",
     "ConsumerBatch": "flyq.client.records",
     "EventKind": "flyq.client.events",

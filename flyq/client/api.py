@@ -28,6 +28,7 @@ from flyq.client.options import Acks as Acks
 from flyq.client.options import AutoOffsetReset, Compression, ConsumerOptions, IsolationLevel
 from flyq.client.partitioner import PARTITIONERS
 from flyq.client.producer.producer import Producer
+from flyq.client.queue.worker import Worker
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordDeserializer, RecordSerializer, Serializer
 from flyq.client.settings import (
@@ -72,6 +73,7 @@ class Client:
         self._cluster: Cluster | None = None
         self._producers: list[Producer] = []
         self._consumers: list[Consumer] = []
+        self._workers: list[Worker[Any, Any]] = []
         self._heartbeats = Heartbeats(self._cluster_for_heartbeats, SystemClock().monotonic)
         self._closed = False
 
@@ -116,7 +118,9 @@ class Client:
             self._cluster.check_loop()
         self._closed = True
         try:
-            await asyncio.gather(*(consumer.aclose() for consumer in self._consumers))
+            await asyncio.gather(
+                *(consumer.aclose() for consumer in self._consumers), *(worker.aclose() for worker in self._workers)
+            )
             await asyncio.gather(*(producer.aclose() for producer in self._producers))
         finally:
             await self._heartbeats.aclose()
@@ -336,6 +340,45 @@ class Client:
         self._consumers = [c for c in self._consumers if not c.is_closed]
         self._consumers.append(consumer)
         return consumer
+
+    @checked
+    def worker(
+        self,
+        *topics: str | Iterable[str],
+        group_id: str | bytes,
+        job_timeout_ms: int | timedelta = 3_600_000,
+        max_decompressed_bytes: int = 32 * MIB,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+    ) -> Worker[K, V]:
+        """Create a worker, which takes records from a queue and acknowledges each on its own.
+
+        Args:
+            *topics: Topic names, or a list of them. Any number of workers can share each partition.
+            group_id: The share group. A new group begins with the oldest record.
+            job_timeout_ms: How long one attempt may take. It then fails with `TimeoutError`.
+            max_decompressed_bytes: The size limit of a decompressed batch.
+            key_deserializer: A codec, or a function that converts bytes to a key. It is not called for None.
+            value_deserializer: The same for values.
+
+        Returns:
+            The worker, which is a context manager.
+
+        Raises:
+            UsageError: A setting is invalid.
+            ClientClosed: The client is closed.
+        """
+        worker: Worker[K, V] = Worker(
+            self._require_open_cluster(),
+            self._heartbeats,
+            topic_names(topics),
+            GroupSettings(group_id=id_bytes("group_id", group_id)),
+            to_ms(job_timeout_ms),
+            ConsumerSettings(max_decompressed_bytes=max_decompressed_bytes),
+            RecordDeserializer.of(key_deserializer, value_deserializer),
+        )
+        self._workers = [*(each for each in self._workers if not each._has_ended), worker]
+        return worker
 
     @checked
     async def lookup(

@@ -34,6 +34,8 @@ EventKind: TypeAlias = Literal[
     "record_retried",
     "dead_letter",
     "handlers_abandoned",
+    "record_dropped",
+    "lock_lost",
     "closed",
 ]
 """All event kinds; docs/guides/client.md describes when each is emitted."""
@@ -43,7 +45,7 @@ KINDS: tuple[EventKind, ...] = get_args(EventKind)
 _WARNING_KINDS = {"unreachable", "metadata_failed", "offset_reset", "log_truncated", "fetch_failed", "corrupt_batch",
          "possible_duplicate", "producer_epoch_raised", "delivery_failed",
          "group_trouble", "partitions_lost", "commit_failed", "record_retried", "dead_letter",
-         "handlers_abandoned"}  # fmt: skip
+         "handlers_abandoned", "record_dropped", "lock_lost"}  # fmt: skip
 
 _LEVELS = {"disconnected": logging.INFO}
 

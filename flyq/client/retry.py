@@ -29,7 +29,7 @@ class Backoff:
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """The retry policy of `Consumer.run`.
+    """The retry policy of `Consumer.run` and `Worker.run`.
 
     Args:
         attempts: The total number of attempts; 1 disables retries.

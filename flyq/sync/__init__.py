@@ -17,7 +17,20 @@ from flyq.sync.deadline import timeout
 from flyq.sync.delivery import Delivery
 from flyq.sync.producer import Producer
 from flyq.sync.transaction import Transaction
+from flyq.sync.worker import Job, Worker
 
-__all__ = ["Admin", "Client", "Consumer", "ConsumerBatch", "Delivery", "Producer", "Transaction", "connect", "timeout"]
+__all__ = [
+    "Admin",
+    "Client",
+    "Consumer",
+    "ConsumerBatch",
+    "Delivery",
+    "Job",
+    "Producer",
+    "Transaction",
+    "Worker",
+    "connect",
+    "timeout",
+]
 
 forward_released_names(__name__)  # keeps the attribute names of earlier releases working

@@ -24,6 +24,7 @@ from flyq.client.events import Notifier, OnState
 from flyq.client.listener import Listener
 from flyq.client.options import Acks, AutoOffsetReset, Compression, IsolationLevel
 from flyq.client.producer.producer import Producer as AsyncProducer
+from flyq.client.queue.worker import Worker as AsyncWorker
 from flyq.client.records import ConsumerRecord
 from flyq.client.serialization import Deserializer, RecordSerializer, Serializer
 from flyq.client.settings import ClientSettings, ProducerSettings
@@ -36,6 +37,7 @@ from flyq.sync.background import Background, current, raise_blocking_in_loop
 from flyq.sync.consumer import Consumer, ThreadListener
 from flyq.sync.delivery import Inbox
 from flyq.sync.producer import Producer
+from flyq.sync.worker import Worker
 from flyq.sync.wrappers import same_doc
 
 _RECORDS_PER_CALL = 500
@@ -253,6 +255,30 @@ class Client:
         )
         return Consumer(self, background, inner)
 
+    @same_doc(api.Client.worker)
+    @checked
+    def worker(
+        self,
+        *topics: str | Iterable[str],
+        group_id: str | bytes,
+        job_timeout_ms: int | timedelta = 3_600_000,
+        max_decompressed_bytes: int = 32 * MIB,
+        key_deserializer: Deserializer[K] | None = None,
+        value_deserializer: Deserializer[V] | None = None,
+    ) -> Worker[K, V]:
+        background = self._ensure_connected()
+        factory: Callable[..., AsyncWorker[K, V]] = self._inner.worker
+        inner = background.run_function(
+            factory,
+            topic_names(topics),
+            group_id=group_id,
+            job_timeout_ms=job_timeout_ms,
+            max_decompressed_bytes=max_decompressed_bytes,
+            key_deserializer=key_deserializer,
+            value_deserializer=value_deserializer,
+        )
+        return Worker(self, background, inner)
+
     @same_doc(api.Client.lookup)
     @checked
     def lookup(
@@ -327,7 +353,8 @@ class ClientCloser:
 
         Closing the connections needs no time of its own, because the end of the process closes them.
         """
-        return 2 * self._inner.settings.close_timeout_ms / 1000
+        steps = 4 if self._inner._workers else 2  # workers first wait for their handlers, and for confirmation
+        return steps * self._inner.settings.close_timeout_ms / 1000
 
     async def finish(self) -> None:
         """Close the producers and the client. Runs in the background event loop; repeated calls are harmless."""
@@ -335,6 +362,8 @@ class ClientCloser:
         if client is not None:
             client._closed = True
         try:
+            # Running jobs may still send records.
+            await asyncio.gather(*(worker.aclose() for worker in self._inner._workers))
             await asyncio.gather(*(inbox.finish() for inbox in self._inboxes))
             await self._inner.aclose()
         finally:

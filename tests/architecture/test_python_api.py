@@ -23,6 +23,8 @@ PUBLIC_NAMES = [
     *(f"flyq.sync.{name}" for name in flyq.sync.__all__),
     *(f"flyq.codecs.{name}" for name in flyq.codecs.__all__),
     "flyq.ConsumerBatch",
+    "flyq.Worker",
+    "flyq.Job",
     "flyq.GroupConsumer.subscribe",
 ]
 

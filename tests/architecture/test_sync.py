@@ -14,6 +14,7 @@ from flyq.client.admin import admin
 from flyq.client.consumer import consumer
 from flyq.client.group import consumer as group_consumer
 from flyq.client.producer import batch, producer
+from flyq.client.queue import job, worker
 from tools.write_sync import ROOT, TARGET, content
 
 PAIRS: list[tuple[type[Any], type[Any]]] = [
@@ -24,6 +25,8 @@ PAIRS: list[tuple[type[Any], type[Any]]] = [
     (batch.Delivery, sync.Delivery),
     (group_consumer.GroupConsumer, sync.Consumer),
     (records.ConsumerBatch, sync.ConsumerBatch),
+    (worker.Worker, sync.Worker),
+    (job.Job, sync.Job),
 ]
 RENAMED = {"aclose": "close", "__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__"}
 LEFT_OUT = {

@@ -10,13 +10,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
 from flyq.client import tracing, user_code
 from flyq.client.cluster.cluster import Cluster
-from flyq.client.events import log
+from flyq.client.events import Notifier, log
 from flyq.client.group.dead_letters import DeadLetters
 from flyq.client.producer.misuse import affects_every_record, stop_current_run
 from flyq.client.records import ConsumerRecord, Handler
@@ -124,7 +124,7 @@ class HandlerRun(ABC):
         if self._error is not None:
             raise self._error
 
-    async def stop(self, deadline: float) -> None:
+    async def stop(self, deadline: float | None) -> None:
         """Stop the run and wait for it to end. At `deadline` (event loop time), cancel the remaining handlers."""
         self._stopping.set()
         try:
@@ -141,7 +141,7 @@ class HandlerRun(ABC):
         self._aborting = True
         self._stopping.set()
         if records := list(self._running_records()):
-            self._report_abandoned(records)
+            report_abandoned(self._cluster.events, records)
         for task in self._tasks:
             # Defer the cancellation, because a task that is cancelled before it starts skips its `finally` blocks.
             self._loop.call_soon(task.cancel)
@@ -252,9 +252,12 @@ def position_of(record: ConsumerRecord) -> dict[str, Any]:
     return {"topic": record.topic, "partition": record.partition, "offset": record.offset}
 
 
-def context_unchanged(context: Context) -> bool:
-    """Whether the context variables still have the values in `context`."""
-    try:
-        return copy_context() == context
-    except Exception:  # a replaced value could not be compared
-        return False
+def report_abandoned(events: Notifier, records: list[ConsumerRecord]) -> None:
+    names = ", ".join(map(name_of, records[:_MAX_NAMED_RECORDS]))
+    if len(records) > _MAX_NAMED_RECORDS:
+        names += f" and {len(records) - _MAX_NAMED_RECORDS} more"
+    events.emit(
+        "handlers_abandoned",
+        f"stopped before these records were finished, so they will be delivered again: {names}",
+        records=list(map(position_of, records)),
+    )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from typing import Any
 
 from flyq.client.cluster.cluster import Cluster
@@ -26,6 +27,7 @@ from flyq.model.errors import (
 from flyq.model.messages.core import error_fields
 from flyq.model.messages.group import GroupHeartbeatRequest, GroupHeartbeatResponse
 from flyq.model.messages.offset import FindCoordinatorRequest, FindCoordinatorResponse
+from flyq.model.messages.share import ShareHeartbeatRequest
 from flyq.protocol import apis
 
 OVERDUE_SECONDS = 1.5
@@ -72,6 +74,24 @@ class Heartbeats:
     def drop(self, membership: Membership) -> None:
         """Stop sending heartbeats for a membership, whether or not it has left its group."""
         self._call(self._end, membership)
+
+    def run(self, work: Callable[[Cluster, Cluster], Coroutine[Any, Any, None]]) -> Future[None]:
+        """Run a queue worker's requests in the thread, after `add`, until the result is cancelled.
+
+        `work` gets the thread's connections, and further ones of its own for large responses.
+        """
+
+        async def with_connections() -> None:
+            assert self._cluster is not None
+            own = self._make_cluster(_CountingNotifier())
+            own.cache = self._cluster.cache
+            try:
+                await work(self._cluster, own)
+            finally:
+                await own.aclose()
+
+        assert self._loop is not None
+        return asyncio.run_coroutine_threadsafe(with_connections(), self._loop)
 
     def _call(self, function: Callable[..., None], *args: Any) -> None:
         try:
@@ -228,8 +248,9 @@ class _Driver:
         if broker is None:
             raise NotAvailable("the group coordinator is unknown")
         connection = await self._cluster.connection(broker)
+        api = apis.SHARE_HEARTBEAT if isinstance(request, ShareHeartbeatRequest) else apis.GROUP_HEARTBEAT
         response, _ = await self._cluster.request(
-            connection, apis.GROUP_HEARTBEAT, request, GroupHeartbeatResponse, timeout=REQUEST_TIMEOUT_SECONDS
+            connection, api, request, GroupHeartbeatResponse, timeout=REQUEST_TIMEOUT_SECONDS
         )
         return response
 

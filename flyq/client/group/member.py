@@ -26,7 +26,9 @@ from flyq.model.errors import (
     LeaseExpired,
     NotAuthorized,
     NotCoordinator,
+    UnknownApi,
     UnknownMember,
+    WrongGroupType,
     error_from_code,
 )
 from flyq.model.messages.group import (
@@ -40,6 +42,7 @@ from flyq.model.messages.group import (
     GroupHeartbeatRequest,
     GroupHeartbeatResponse,
 )
+from flyq.model.messages.share import ShareHeartbeatRequest
 
 RETRY_SECONDS = 1.0
 """The delay before a heartbeat without a response is repeated."""
@@ -104,14 +107,14 @@ class Rejected(NamedTuple):
 
 Output: TypeAlias = Send | FindCoordinator | Assigned | Revoked | Lost | Rejected
 
-_FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized)
+_FATAL_ERRORS = (GroupFull, InvalidConfig, InvalidName, InvalidRequest, NotAuthorized, UnknownApi, WrongGroupType)
 
 
 class GroupMember:
     """One consumer's membership. `take` returns the outputs produced since its last call.
 
     Times are monotonic seconds that, where supported, include any time that the system was suspended.
-    `new_id` generates a random member id for each join.
+    `new_id` generates a random member id for each join. A member of a share group (`share`) owns no partitions.
     """
 
     def __init__(
@@ -124,7 +127,9 @@ class GroupMember:
         instance: bytes | None = None,
         assignor: str = "",
         rebalance_timeout_ms: int = 300_000,
+        share: bool = False,
     ) -> None:
+        self._share = share
         self.group = group
         self.topics = sorted(set(topics))
         self.state = State.JOINING
@@ -276,7 +281,7 @@ class GroupMember:
         self._seq += 1
         self._out.append(
             Send(
-                GroupHeartbeatRequest(
+                (ShareHeartbeatRequest if self._share else GroupHeartbeatRequest)(
                     self.group,
                     member_id,
                     epoch,
@@ -341,7 +346,7 @@ class GroupMember:
             return
         self.state = State.MEMBER
         self._next_heartbeat_at = sent + self._interval
-        assigned = set(response.assigned)
+        assigned = set(() if self._share else response.assigned)
         added: set[PartitionKey] = set()
         if response.epoch > self.epoch:
             self.epoch = response.epoch
@@ -372,7 +377,7 @@ class GroupMember:
         # A coordinator that is cut off from the controller never learns that it was replaced.
         if isinstance(error, NotCoordinator | LeaseExpired):
             self._out.append(FindCoordinator())
-        if isinstance(error, _FATAL_ERRORS):
+        if isinstance(error, _FATAL_ERRORS) or (self._share and "feature_level" in error.details):
             self._out.append(Rejected(error))
             # The other rejections count towards the group's join rate, so they are retried less often.
             self._next_heartbeat_at = now + (1 if isinstance(error, NotAuthorized) else 10) * RETRY_SECONDS

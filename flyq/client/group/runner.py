@@ -15,6 +15,7 @@ import asyncio
 import inspect
 from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterable
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
 from types import CoroutineType
@@ -23,7 +24,7 @@ from typing import Any, NamedTuple
 from flyq.client import user_code
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.group.assignment import AssignedPartition, CommitTracker
-from flyq.client.group.handling import HandlerRun, context_unchanged
+from flyq.client.group.handling import HandlerRun
 from flyq.client.group.handling import RunSettings as RunSettings
 from flyq.client.group.scheduler import KeyedScheduler
 from flyq.client.group.session import GroupSession
@@ -253,7 +254,7 @@ class Runner(HandlerRun):
             owned.running_count -= 1
             tracker.finished(record.offset, record.leader_epoch)
             # The handler may have called seek, cancelled this task or set a context variable.
-            if tracker is not owned.tracker or task.cancelling() or not context_unchanged(context):
+            if tracker is not owned.tracker or task.cancelling() or not _context_unchanged(context):
                 return False
         return True
 
@@ -269,7 +270,7 @@ class Runner(HandlerRun):
             self._handler_start_times[current.registered] = current.started_at
         # If the first handler suspended, or one set a context variable, later records probably need a task each too.
         # Move them to the scheduler instead of starting another pass.
-        if not current.finished_any or not context_unchanged(self._context):
+        if not current.finished_any or not _context_unchanged(self._context):
             self._queue_backlog()
 
     def _after_pass(self) -> None:
@@ -417,6 +418,14 @@ async def _replay(failures: list[BaseException], record: ConsumerRecord) -> None
     if failures:
         # Remove the exception from the list, which would otherwise form a reference cycle with its traceback.
         raise failures.pop()
+
+
+def _context_unchanged(context: Context) -> bool:
+    """Whether the context variables still have the values in `context`."""
+    try:
+        return copy_context() == context
+    except Exception:  # a replaced value could not be compared
+        return False
 
 
 class _Stopped(Exception):

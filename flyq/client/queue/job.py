@@ -1,0 +1,80 @@
+"""A job that the application acknowledges itself."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import Generic
+
+from flyq.client.arguments import checked, to_seconds
+from flyq.client.queue.held_jobs import HeldJob
+from flyq.client.records import AnyRecord, ConsumerRecord
+from flyq.client.serialization import RecordDeserializer
+from flyq.model.errors import UsageError
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE
+from flyq.records.type_variables import K, V
+
+MAX_DELAY_MS = 24 * 24 * 3_600_000
+"""24 days, which fits the protocol's 31 bits."""
+
+
+class Job(Generic[K, V]):
+    """A record from iterating over a `Worker`. It stays locked until it is acknowledged, up to `job_timeout_ms`."""
+
+    def __init__(
+        self,
+        held: HeldJob,
+        deserializer: RecordDeserializer | None,
+        acknowledge: Callable[[HeldJob, int, int], Awaitable[None]],
+    ) -> None:
+        self._held = held
+        self._record: AnyRecord = held.record
+        self._deserializer = deserializer
+        self._acknowledge = acknowledge
+
+    @property
+    def record(self) -> ConsumerRecord[K, V]:
+        """The record. Raises `UndecodableRecord` if a deserializer fails; the job can still be acknowledged."""
+        if self._deserializer is not None:
+            self._record, self._deserializer = self._deserializer.deserialize(self._held.record), None
+        return self._record
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, from 1. Only `Worker.run` limits it."""
+        return self._held.count
+
+    async def accept(self) -> None:
+        """Finish the job. Once this returns, the job is never delivered again.
+
+        Raises:
+            InvalidRecordState: The lock had ended, so the job may run again.
+            RequestTimedOut: No confirmation arrived within `request_timeout_ms`. The worker keeps trying.
+            UsageError: The job was already acknowledged.
+            ClientClosed: The worker is closed.
+        """
+        await self._acknowledge(self._held, ACCEPT, 0)
+
+    @checked
+    async def release(self, *, delay: float | timedelta = 0) -> None:
+        """Put the job back for another attempt, by any worker.
+
+        Args:
+            delay: The seconds until it is delivered again.
+
+        Raises:
+            UsageError: The delay is negative or longer than 24 days.
+            FlyqError: See `accept`.
+        """
+        delay_ms = to_seconds(delay or 0) * 1000
+        if not 0 <= delay_ms <= MAX_DELAY_MS:
+            raise UsageError(f"delay must be between 0 seconds and 24 days, not {delay!r}")
+        await self._acknowledge(self._held, RELEASE, round(delay_ms))
+
+    async def reject(self) -> None:
+        """Give up on the job. The broker drops it, unless the group sets `errors.deadletterqueue.topic.name`.
+
+        Raises:
+            FlyqError: See `accept`.
+        """
+        await self._acknowledge(self._held, REJECT, 0)

@@ -1,0 +1,68 @@
+"""Tracks the leaders of a worker's partitions, in the heartbeat thread."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.group.member import PartitionKey
+from flyq.client.queue.shared import Shared, is_fatal
+from flyq.model.errors import FlyqError, UnknownTopic
+
+_REFRESH_SECONDS = 5.0
+"""No error announces a new partition, so the metadata is also refreshed periodically."""
+_MIN_REFRESH_SECONDS = 0.2
+
+
+class Routes:
+    """`leaders` has every partition that exists. It is replaced, not changed, and only if it differs."""
+
+    def __init__(self, cluster: Cluster, shared: Shared, topics: tuple[str, ...]) -> None:
+        self.leaders: dict[PartitionKey, int | None] = {}
+        self.names: dict[int, str] = {}
+        self._cluster = cluster
+        self._shared = shared
+        self._topics = topics
+        self._is_stale = asyncio.Event()
+        self._avoid: set[int] = set()
+
+    def doubt(self, broker: int) -> None:
+        """Ask another broker soon whether this one still leads its partitions."""
+        self._avoid.add(broker)
+        self._is_stale.set()
+
+    async def keep_current(self) -> None:
+        while True:
+            self._is_stale.clear()
+            avoid, self._avoid = self._avoid, set()
+            try:
+                await self._cluster.refresh(self._topics, avoid)
+                self._update()
+            except FlyqError as error:
+                self._is_stale.set()
+                if is_fatal(error):
+                    self._shared.fail(error)
+            await asyncio.sleep(_MIN_REFRESH_SECONDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_REFRESH_SECONDS):
+                    await self._is_stale.wait()
+
+    def _update(self) -> None:
+        cache = self._cluster.cache
+        leaders: dict[PartitionKey, int | None] = {}
+        for name in self._topics:
+            if (view := cache.topics.get(name)) is not None:
+                self.names[view.topic_id] = name
+                leaders |= {(view.topic_id, number): each.leader for number, each in enumerate(view.partitions)}
+                continue
+            error = cache.errors.get(name)
+            if not isinstance(error, UnknownTopic):  # the topic may still exist, and with it the locks
+                leaders |= {key: leader for key, leader in self.leaders.items() if self.names[key[0]] == name}
+            if error is not None and not error.retriable and self._shared.jobs.is_active:
+                self._shared.fail(error)
+        if None in leaders.values():
+            self._is_stale.set()
+        if leaders != self.leaders:
+            self.leaders = leaders
+            self._shared.wake_driver()

@@ -1,0 +1,73 @@
+"""The state that a worker's application thread shares with the heartbeat thread."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from flyq.client.events import EventKind, Notifier
+from flyq.client.queue.held_jobs import HeldJob, HeldJobs
+from flyq.model import errors
+from flyq.model.errors import FlyqError
+
+_FATAL_ERRORS = (errors.AuthenticationFailed, errors.InvalidRequest, errors.NotAuthorized, errors.WrongGroupType)
+
+
+def is_fatal(error: FlyqError) -> bool:
+    """Whether retrying cannot help until somebody removes the cause."""
+    return isinstance(error, _FATAL_ERRORS) or "cluster_replaced" in error.details
+
+
+class Shared:
+    """Created in the application's event loop, in which the callbacks run.
+
+    Attributes:
+        jobs: Use it only while holding `lock`, and call `wake_driver` after a change.
+        confirmed: The number of stored outcomes, by action.
+        on_change: Called when jobs have arrived or were returned, and when `error` is set.
+        on_overdue: Called with a job that has exceeded the job timeout.
+    """
+
+    def __init__(self, group: bytes, job_seconds: float, events: Notifier) -> None:
+        self.group = group
+        self.jobs = HeldJobs(job_seconds)
+        self.lock = threading.Lock()
+        self.member: bytes | None = None
+        self.error: FlyqError | None = None
+        self.confirmed: Counter[int] = Counter()
+        self.wake_driver: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
+        self.on_overdue: Callable[[HeldJob], None] = lambda job: None
+        self._events = events
+        self._loop = asyncio.get_running_loop()
+
+    def raise_error(self) -> None:
+        """Raise the pending error, once. The heartbeat thread reports it again if its cause remains."""
+        error, self.error = self.error, None
+        if error is not None:
+            raise error
+
+    # -- for the heartbeat thread ----------------------------------------------------------------------------
+
+    def post(self, function: Callable[..., object], *args: Any) -> None:
+        """Call a function in the application's event loop."""
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(function, *args)
+
+    def notify(self) -> None:
+        self.post(lambda: self.on_change())
+
+    def overdue(self, job: HeldJob) -> None:
+        self.post(lambda: self.on_overdue(job))
+
+    def emit(self, kind: EventKind, message: str, **facts: Any) -> None:
+        self.post(partial(self._events.emit, kind, message, **facts))
+
+    def fail(self, error: FlyqError) -> None:
+        self.error = error
+        self.notify()

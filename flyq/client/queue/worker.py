@@ -1,0 +1,300 @@
+"""The worker API: `run` with a handler, or iteration over jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator
+from concurrent.futures import Executor
+from datetime import timedelta
+from types import TracebackType
+from typing import Generic
+
+from flyq.client.arguments import checked, to_ms
+from flyq.client.cluster.cluster import Cluster
+from flyq.client.group.handling import RunSettings, name_of, position_of, report_abandoned
+from flyq.client.group.heartbeats import Heartbeats
+from flyq.client.queue.held_jobs import HeldJob, Outcome
+from flyq.client.queue.job import Job
+from flyq.client.queue.runner import JobRunner
+from flyq.client.queue.session import WorkerSession
+from flyq.client.queue.shared import Shared
+from flyq.client.records import Handler
+from flyq.client.retry import Retry
+from flyq.client.serialization import RecordDeserializer
+from flyq.client.settings import ConsumerSettings, GroupSettings
+from flyq.host.clock import boot_time
+from flyq.model.errors import ClientClosed, FlyqError, InvalidRecordState, RequestTimedOut, UsageError
+from flyq.model.limits import MAX_SUBSCRIBED_TOPICS
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
+from flyq.records.type_variables import K, V
+
+_OVERDUE = "the job was not acknowledged within job_timeout_ms, so it will be delivered again"
+
+
+class Worker(Generic[K, V]):
+    """A member of a share group. Create it with `client.worker(...)` and use it in `async with`.
+
+    Each record is a job that one worker at a time holds. Delivery is at least once, in no particular order.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        heartbeats: Heartbeats,
+        topics: tuple[str, ...],
+        group: GroupSettings,
+        job_timeout_ms: int,
+        settings: ConsumerSettings,
+        deserializer: RecordDeserializer | None,
+    ) -> None:
+        if not 1 <= len(topics) <= MAX_SUBSCRIBED_TOPICS:
+            raise UsageError(f"a worker needs 1 to {MAX_SUBSCRIBED_TOPICS} topics, not {len(topics)}")
+        if not job_timeout_ms > 0:
+            raise UsageError(f"job_timeout_ms must be positive, not {job_timeout_ms!r}")
+        self._cluster = cluster
+        self._topics = topics
+        self._deserializer = deserializer
+        self._shared = Shared(group.group_id, job_timeout_ms / 1000, cluster.events)
+        self._jobs = self._shared.jobs
+        self._session = WorkerSession(cluster, heartbeats, self._shared, topics, settings)
+        self._runner: JobRunner | None = None
+        self._is_started = False
+        self._closing: asyncio.Task[None] | None = None
+        self._changed = asyncio.Event()
+        self._readers = 0
+        self._confirmations: set[asyncio.Future[FlyqError | None]] = set()
+
+    # -- lifecycle -------------------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Worker[K, V]:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        # A job that ends the block with an exception uses an attempt, so that the application can give up on it.
+        await self._close(RELEASE if kind is not None and issubclass(kind, Exception) else RETURN)
+
+    async def start(self) -> None:
+        """Join the group, unless already started. No job is fetched until `run` or iteration begins.
+
+        Raises:
+            UnknownTopic: A topic does not exist.
+            WrongGroupType: `group_id` belongs to a consumer group.
+            NotAuthorized: The user may not read the group or a topic.
+            UsageError: The brokers are too old.
+        """
+        for topic in self._topics:
+            await self._cluster.topic(topic)
+        self._check_open()
+        if not self._is_started:
+            self._is_started = True
+            try:
+                await self._session.join()
+            except BaseException:
+                await self.aclose()
+                raise
+
+    async def aclose(self) -> None:
+        """Stop any `run`, return the unfinished jobs, wait up to `close_timeout_ms` for confirmation, and leave."""
+        await self._close(RETURN)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the worker is closed or closing."""
+        return self._closing is not None
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._closing is not None and self._closing.done()
+
+    async def _close(self, action: int) -> None:
+        self._cluster.check_loop()
+        if self._closing is None:
+            self._closing = self._cluster.spawn(self._shut_down(action), "flyq-worker-close")
+            self._changed.set()
+        if not self._closing.done():
+            await asyncio.shield(self._closing)
+
+    async def _shut_down(self, action: int) -> None:
+        try:
+            if self._runner is not None:
+                await self._runner.stop(None)
+                return
+            with self._shared.lock:
+                self._jobs.pause()
+                unfinished = list(self._jobs.running)
+                for job in unfinished:
+                    self._jobs.finish(Outcome(job, action), boot_time())
+            if unfinished:
+                report_abandoned(self._cluster.events, [job.record for job in unfinished])
+            await self._session.drain()
+        finally:
+            for confirmation in self._confirmations:
+                _resolve(confirmation, ClientClosed("the worker closed before the outcome was confirmed"))
+            await self._session.leave()
+
+    def _check_open(self) -> None:
+        if self._closing is not None:
+            raise ClientClosed("the worker is closed")
+        self._cluster.check_open()
+
+    def _check_idle(self) -> None:
+        self._check_open()
+        if not self._is_started:
+            raise UsageError("the worker is not started; use it in `async with`, or await start()")
+        if self._runner is not None:
+            raise UsageError("run() is already active on this worker")
+
+    def stats(self) -> dict[str, int]:
+        """Count this worker's jobs.
+
+        Returns:
+            The jobs that are `prefetched`, `running` or `unconfirmed` now, and the confirmed totals `accepted`
+            (including dead letters), `released`, `rejected` and `returned`.
+        """
+        jobs, confirmed = self._jobs, self._shared.confirmed
+        actions = {"accepted": ACCEPT, "released": RELEASE, "rejected": REJECT, "returned": RETURN}
+        current = {"prefetched": len(jobs.waiting), "running": len(jobs.running), "unconfirmed": jobs.unsettled}
+        return current | {name: confirmed[action] for name, action in actions.items()}
+
+    # -- handlers --------------------------------------------------------------------------------------------
+
+    @checked
+    async def run(
+        self,
+        handler: Handler[K, V],
+        *,
+        dead_letter_topic: str | None,
+        concurrency: int = 64,
+        retry: Retry | None = None,
+        shutdown_timeout_ms: int | timedelta = 5_000,
+        handle_sigterm: bool = True,
+        executor: Executor | None = None,
+    ) -> None:
+        """Call a handler with the record of each job, until cancelled, closed or stopped by SIGTERM.
+
+        Returning accepts the job. After an exception, the job waits for its next attempt in the broker.
+
+        Args:
+            handler: A coroutine function or a plain function. `flyq.sync` calls a plain function in threads.
+            dead_letter_topic: The topic that receives a job after its last attempt. `None` drops such jobs.
+            concurrency: The maximum number of running handlers.
+            retry: When a job that raised is attempted again. The default is `Retry()`.
+            shutdown_timeout_ms: How long handlers may take once the run is stopping. Their jobs are then returned.
+            handle_sigterm: Stop on SIGTERM, if called in the main thread and no other signal handler is set.
+            executor: A thread or process pool for a plain function. The caller shuts it down.
+
+        Raises:
+            HandlerFailed: A dead letter could not be written, or the executor failed. The job stays in the queue.
+            UnknownTopic: The dead-letter topic does not exist, or a topic was deleted.
+            NotAuthorized: The user may no longer read the group or a topic.
+            CorruptBatch: A batch is corrupt or exceeds `max_decompressed_bytes`.
+            UsageError: An argument is invalid, or the worker is already in use.
+        """
+        self._check_idle()
+        if self._readers or self._jobs.running:
+            raise UsageError("run() cannot begin until iteration has ended and its jobs are acknowledged")
+        if dead_letter_topic in self._topics:
+            raise UsageError(
+                f"dead_letter_topic {dead_letter_topic!r} is read by this worker, so a failing job would never end"
+            )
+        if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+            raise UsageError("the handler must not be a generator function, because a call would not run its body")
+        seconds = to_ms(shutdown_timeout_ms) / 1000
+        settings = RunSettings(
+            concurrency, "", retry or Retry(), dead_letter_topic, seconds, handle_sigterm, executor, self._deserializer
+        )
+        self._runner = JobRunner(self._cluster, self._session, handler, settings)
+        try:
+            await self._runner.run()
+        finally:
+            self._runner = None
+            self._shared.on_change = self._changed.set
+
+    # -- iteration -------------------------------------------------------------------------------------------
+
+    def __aiter__(self) -> AsyncIterator[Job[K, V]]:
+        """Yield jobs until the worker is closed. Each needs a call of `accept`, `release` or `reject`."""
+        self._check_idle()
+        return _Jobs(self)
+
+    async def _next_job(self) -> Job[K, V] | None:
+        if self._closing is None:
+            self._check_idle()
+        shared, jobs = self._shared, self._jobs
+        self._readers += 1
+        try:
+            while self._closing is None:
+                shared.on_change, shared.on_overdue = self._changed.set, self._on_overdue
+                shared.raise_error()
+                with shared.lock:
+                    jobs.resume(self._readers, None)
+                    held = jobs.take(boot_time())
+                if held is not None:
+                    return Job(held, self._deserializer, self._acknowledge)
+                shared.wake_driver()
+                self._changed.clear()
+                await self._changed.wait()
+            return None
+        finally:
+            self._readers -= 1
+            with shared.lock:
+                jobs.free = self._readers
+            shared.wake_driver()
+
+    def _return_unseen(self, job: Job[K, V] | None) -> None:
+        """Return a job that an interrupted call of `flyq.sync` took."""
+        with self._shared.lock:
+            if job is not None and job._held in self._jobs.running:
+                self._jobs.finish(Outcome(job._held, RETURN), boot_time())
+        self._shared.wake_driver()
+
+    def _on_overdue(self, job: HeldJob) -> None:
+        if job in self._jobs.running:
+            with self._shared.lock:
+                self._jobs.finish(Outcome(job, RELEASE), boot_time())
+            self._shared.wake_driver()
+            self._cluster.events.emit(
+                "lock_lost", f"{name_of(job.record)}: {_OVERDUE}", records=[position_of(job.record)]
+            )
+
+    async def _acknowledge(self, job: HeldJob, action: int, delay_ms: int) -> None:
+        self._check_open()
+        if job not in self._jobs.running:
+            if job.is_overdue:
+                raise InvalidRecordState(f"{name_of(job.record)}: {_OVERDUE}", position_of(job.record))
+            raise UsageError(f"{name_of(job.record)} was already acknowledged")
+        confirmation: asyncio.Future[FlyqError | None] = asyncio.get_running_loop().create_future()
+        self._confirmations.add(confirmation)
+        with self._shared.lock:
+            self._jobs.finish(Outcome(job, action, delay_ms, lambda error: _resolve(confirmation, error)), boot_time())
+        self._shared.wake_driver()
+        try:
+            async with asyncio.timeout(self._cluster.settings.request_timeout_ms / 1000):
+                error = await confirmation
+        except TimeoutError:
+            error = RequestTimedOut("the outcome was not confirmed within request_timeout_ms, but may still be stored")
+        finally:
+            self._confirmations.discard(confirmation)
+        if error is not None:
+            raise type(error)(f"{name_of(job.record)}: {error.message}", error.details | position_of(job.record))
+
+
+class _Jobs(AsyncIterator[Job[K, V]], Generic[K, V]):
+    """Unlike a generator, this iterator remains usable after a wait was cancelled."""
+
+    def __init__(self, worker: Worker[K, V]) -> None:
+        self._worker = worker
+
+    async def __anext__(self) -> Job[K, V]:
+        if (job := await self._worker._next_job()) is None:
+            raise StopAsyncIteration
+        return job
+
+
+def _resolve(confirmation: asyncio.Future[FlyqError | None], error: FlyqError | None) -> None:
+    if not confirmation.done():
+        confirmation.set_result(error)

@@ -1,0 +1,112 @@
+"""The worker's decisions (Q6, Q13), and the ranges that it acknowledges."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flyq import ConsumerRecord
+from flyq.client.queue.acknowledger import MAX_JOBS_PER_REQUEST
+from flyq.client.queue.held_jobs import HeldJob, HeldJobs, Outcome
+from flyq.client.queue.job import MAX_DELAY_MS
+from flyq.client.queue.ranges import merge, split_refused
+from flyq.model.limits import MAX_METADATA
+from flyq.model.messages.share import ACCEPT, RELEASE, RETURN, AcknowledgedPartition, ShareAcknowledgeRequest
+from flyq.protocol.codec import encode_message
+
+
+def job(offset: int, count: int = 1, token: int = 1, *, suspect: bool = False) -> HeldJob:
+    return HeldJob((1, 0), ConsumerRecord("t", 0, offset, 0, None, b""), count, token, suspect)
+
+
+def holding(free: int, *received: HeldJob, attempts: int = 5) -> HeldJobs:
+    jobs = HeldJobs(3600)
+    jobs.resume(free, attempts)
+    jobs.received(received, 0)
+    return jobs
+
+
+def returned(jobs: HeldJobs) -> list[int]:
+    return [outcome.job.record.offset for outcome in jobs.take_outcomes() if outcome.action == RETURN]
+
+
+def test_demand_is_free_handlers_plus_recent_jobs() -> None:
+    jobs = holding(2, job(0))
+    assert jobs.demand(0) == 1
+    jobs.finish(Outcome(jobs.take(0), ACCEPT), 0)
+    jobs.free += 1
+    assert (jobs.demand(0.01), jobs.demand(0.06)) == (3, 2)
+
+
+def test_a_job_behind_a_long_one_is_returned() -> None:
+    jobs = holding(1, job(0), job(1))
+    assert jobs.take(0) and not jobs.take(0)
+    assert not jobs.return_unstarted(0.19)
+    assert jobs.return_unstarted(0.21)
+    assert returned(jobs) == [1]
+
+
+def test_a_blocked_loop_fetches_nothing_but_a_slow_one_gets_a_job() -> None:
+    jobs = holding(8, job(0))
+    jobs.return_unstarted(0.3)
+    assert (returned(jobs), jobs.demand(0.3)) == ([0], 0)
+    assert (jobs.startable(), jobs.demand(1)) == (0, 8)
+    jobs.received([job(0)], 1)
+    assert jobs.take(1.3)
+
+
+def test_no_job_starts_after_the_process_was_paused() -> None:
+    jobs = holding(1, job(0))
+    assert (jobs.take(60), returned(jobs)) == (None, [0])
+
+
+def test_the_next_suspect_waits_until_the_outcome_of_the_first_is_stored() -> None:
+    jobs = holding(8, job(0, 4, suspect=True), job(1, 4, suspect=True))
+    outcome = Outcome(jobs.take(0), ACCEPT)
+    jobs.finish(outcome, 0)
+    jobs.received([job(2, 4, suspect=True)], 0)
+    jobs.settled([outcome])
+    jobs.received([job(3, 4, suspect=True)], 0)
+    assert (returned(jobs), jobs.take(0).record.offset) == ([1, 2], 3)
+
+
+def test_nothing_starts_during_the_last_attempt_of_a_suspect() -> None:
+    jobs = holding(8, job(0, 3, suspect=True), job(1), attempts=1)
+    suspect = jobs.take(0)
+    assert not jobs.is_exhausted(suspect) and jobs.is_exhausted(job(0, 4))
+    assert (jobs.take(0), jobs.demand(0)) == (None, 0)
+    jobs.finish(Outcome(suspect, ACCEPT), 0)
+    assert not jobs.take(0)
+    jobs.settled(jobs.take_outcomes())
+    assert jobs.take(0)
+
+
+def test_a_lock_is_renewed_until_the_job_timeout() -> None:
+    jobs = holding(1, job(0))
+    running = jobs.take(0)
+    assert (jobs.newly_overdue(3599), jobs.renewable()) == ([], [running])
+    assert (jobs.newly_overdue(3600), jobs.newly_overdue(3601), jobs.renewable()) == ([running], [], [])
+
+
+def test_a_stopped_worker_returns_late_arrivals() -> None:
+    jobs = holding(8, job(0))
+    jobs.pause()
+    jobs.received([job(1)], 0)
+    assert (returned(jobs), jobs.demand(0), jobs.unsettled) == ([0, 1], 0, 2)
+
+
+@given(
+    st.dictionaries(st.tuples(st.integers(0, 9), st.integers(1, 2)), st.tuples(st.integers(1, 2), st.integers(0, 1)))
+)
+def test_ranges_cover_exactly_their_outcomes(wanted: dict[tuple[int, int], tuple[int, int]]) -> None:
+    outcomes = [Outcome(job(offset, token=token), *fields) for (offset, token), fields in wanted.items()]
+    ranges = merge(outcomes)
+    covered = [((n, r.token), (r.action, r.delay_ms)) for r in ranges for n in range(r.first, r.last + 1)]
+    assert sorted(covered) == sorted(wanted.items())
+    _, lost = split_refused(outcomes, [(r.first, r.last, r.token) for r in ranges if r.action == RELEASE])
+    assert lost == [outcome for outcome in outcomes if outcome.action == RELEASE]
+
+
+def test_the_largest_request_fits() -> None:
+    partition = AcknowledgedPartition(2**62, 2**30, merge([Outcome(job(2**62, token=2**62), RELEASE, MAX_DELAY_MS)]))
+    assert len(encode_message(ShareAcknowledgeRequest(bytes(255), [partition] * MAX_JOBS_PER_REQUEST))) < MAX_METADATA
