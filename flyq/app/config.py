@@ -262,11 +262,14 @@ KEYS: dict[str, Key] = {
     ),
     "cluster.brokers": Key(
         members,
-        "the voters, as id@host:peer_port:raft_port; the same ids on every broker; empty = standalone",
+        "the founding voters, as id@host:peer_port:raft_port; the same ids on every broker; empty = standalone",
     ),
-    "cluster.observer": Key(text(), "this broker as id@host:peer_port:raft_port if it does not vote; empty = a voter"),
+    "cluster.observer": Key(text(), "this broker as id@host:peer_port:raft_port if cluster.brokers omits it"),
+    "cluster.seeds": Key(
+        members, "further brokers to contact when joining, in the same form; set by `flyq admin brokers add`"
+    ),
     "cluster.grown": Key(
-        boolean, "reject brokers that list different voters; set on every broker by `flyq admin cluster grow`"
+        boolean, "reject brokers that list different founders; set by `flyq admin cluster grow` up to release 0.3.0"
     ),
     "peer.host": Key(bind_host, "address to listen on for inter-broker connections"),
     "peer.port": Key(_PORT, "port for replication and inter-broker requests"),

@@ -26,21 +26,22 @@ _MEMBER = re.compile(r"(0|[1-9][0-9]{0,9})@((?:\w+://)?(?:\[[0-9A-Fa-f:.%]+\]|[^
 class ClusterSection(msgspec.Struct, frozen=True):
     """The cluster's members, each written as `id@host:peer_port:raft_port`.
 
-    `brokers` lists the Raft voters, and is empty for a standalone broker. `observer` is this broker's own entry if it
-    is not a voter, and is otherwise empty.
+    `brokers` lists the founders, which vote until the Raft log names other voters. It is empty for a standalone broker.
+    `observer` is this broker's own entry if it is not a founder. `seeds` are further brokers to contact.
     """
 
     brokers: tuple[str, ...] = ()
     observer: str = ""
+    seeds: tuple[str, ...] = ()
     grown: bool = False
-    """Whether `flyq admin cluster grow` has added voters. If so, Raft rejects peers that list other voters (RF21)."""
+    """Whether a release up to 0.3.0 has added founders. If so, Raft rejects peers that list other founders."""
 
     def entry(self, broker_id: int) -> Member:
         """Return this broker's own addresses."""
         return parse_member(self.observer) if self.observer else self.members()[broker_id]
 
     def members(self) -> dict[int, Member]:
-        """Return the voters by id. Raises `ConfigError`."""
+        """Return the founders by id. Raises `ConfigError`."""
         found: dict[int, Member] = {}
         for text in self.brokers:
             member = parse_member(text)
@@ -148,9 +149,9 @@ def check_membership(
     if observer is not None:
         if observer.broker_id != broker_id or broker_id in brokers:
             raise ConfigError(f"cluster.observer must name this broker, {broker_id}, and cluster.brokers must not")
-        brokers = {**brokers, broker_id: observer}
-    if broker_id not in brokers:
+    elif broker_id not in brokers:
         raise ConfigError(f"cluster.brokers names {sorted(brokers)}, but not this broker: broker.id is {broker_id}")
+    # An added broker is not checked: it may have the address of a founder that was removed.
     used_addresses: dict[tuple[str, int], str] = {}
     for member in brokers.values():
         for port, port_name in ((member.port, "peer port"), (member.raft_port, "Raft port")):

@@ -1,6 +1,7 @@
-"""Convert stopped brokers from one voter to three, or from three to five (RF21).
+"""Turn a stopped standalone broker into a cluster of one, and record which brokers are to become voters.
 
-A voter is a broker that votes in the Raft quorum; an observer is a broker that does not.
+The voters change once the brokers run; see `flyq.broker.cluster.pending_growth`. For a stopped cluster, that record
+and the new brokers' directories are all that is written.
 
 Everything is checked before the first change. Each data directory is then marked as growing, which keeps its broker
 from starting, and the mark is removed last. Every step in between is idempotent, so an interrupted run can be resumed.
@@ -12,10 +13,10 @@ import contextlib
 import datetime
 import os
 from collections.abc import Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from typing import NamedTuple
 
-from flyq.app.config_cluster import VOTER_COUNTS, Member
+from flyq.app.config_cluster import VOTER_COUNTS
 from flyq.app.config_values import is_loopback
 from flyq.app.new_broker import (
     BrokerFiles,
@@ -30,22 +31,21 @@ from flyq.app.new_broker import (
     write_files,
 )
 from flyq.app.new_cluster import NewBroker
-from flyq.broker.cluster.voter_check import VoterCheck, stored_image
+from flyq.broker.cluster.voter_check import VoterCheck, stored_image, stored_voters
 from flyq.host.filesystem import FileSystem
 from flyq.host.os_filesystem import replace_as_owner
 from flyq.metadata.controller.roster import check_not_removed
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import UsageError
 from flyq.raft.store import offline
-from flyq.raft.store.marker import Marker
 from flyq.raft.store.store import check_mode
 from flyq.security.tls.certificates import KeyPair, create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.storage.datadir.directory import (
-    GROWN_FORMAT_VERSION,
     check_directory_meta,
+    raise_directory_format,
     read_directory_meta,
     translate_os_errors,
-    write_directory_meta,
 )
 from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
 
@@ -69,7 +69,7 @@ class _Broker(NamedTuple):
     """An existing broker, with its configuration `before` and `after` the conversion.
 
     `previous` is its voter set before the conversion, or an empty tuple if it is already converted. `resumed` is true
-    if an earlier run has already written the new voter set to its data directory.
+    if an earlier run has already written the wanted voters to its data directory.
     """
 
     broker_id: int
@@ -79,6 +79,7 @@ class _Broker(NamedTuple):
     after: ConfigFile
     previous: tuple[int, ...]
     resumed: bool
+    image: MetadataImage
 
     @property
     def raft_dir(self) -> str:
@@ -105,7 +106,7 @@ class Growth:
         if len(self._requested) != len(brokers):
             raise UsageError("a broker ID is given twice")
         self._brokers: list[_Broker] = []
-        self._voters: dict[int, Member] = {}
+        self._voters: tuple[int, ...] = ()
 
     def run(self, paths: Sequence[str] = (), *, dry_run: bool = False) -> list[GrowthResult]:
         """Convert the brokers with these configuration files, by default `directory`/ID/flyq.toml.
@@ -142,29 +143,39 @@ class Growth:
         meta, stored = read_directory_meta(fs, data_dir), read_voters(fs, data_dir)
         cluster_id = config.broker.cluster_id or (meta.cluster_id if meta else "")
         check_directory_meta(fs, data_dir, cluster_id, broker_id)
-        configured = tuple(sorted(config.cluster.members())) or (broker_id,)
-        target = self._merge_voters(before)
-        resumed = stored is not None and stored.voters == target
+        if stored is not None and stored.growing_from and not stored.wanted:
+            raise UsageError(f"an older release has partly converted {data_dir}; run its `cluster grow` again")
+        founders = config.cluster.members() or [broker_id]
+        VoterCheck(fs, data_dir, cluster_id, broker_id, founders).check_directory()
+        image = stored_image(fs, f"{data_dir}/raft", cluster_id)
+        self._check_addresses(before)
+        previous = stored_voters(fs, data_dir, image) or tuple(founders)
+        target = tuple(sorted({*previous, *self._requested}))
+        resumed = stored is not None and bool(stored.wanted)
         if stored is not None and resumed:
-            previous = stored.growing_from
-            if not previous and configured == target and not config.cluster.grown:
-                raise UsageError(f"the voters are already {list(target)}; --brokers must name two new ones")
-        elif stored is not None and stored.growing_from:
-            raise UsageError(f"{data_dir} is partly converted to the voters {list(stored.voters)}; finish that first")
-        else:
-            previous = configured
-            if len(target) != len(previous) + 2 or len(target) not in VOTER_COUNTS:
+            if not self._requested.keys() <= set(stored.wanted):
                 raise UsageError(
-                    f"the voters can grow from 1 to 3 or from 3 to 5, not from {len(previous)} to {len(target)}; "
-                    "`flyq admin brokers add` adds brokers that do not vote"
+                    f"{data_dir} is partly converted to the voters {list(stored.wanted)}; finish that first"
                 )
+            previous, target = stored.growing_from, stored.wanted
+        elif target == previous:
+            if set(target) == set(founders) and not config.cluster.grown:
+                raise UsageError(f"the voters are already {list(target)}; --brokers must name two new ones")
+            previous = ()
+        elif len(target) != len(previous) + 2 or len(target) not in VOTER_COUNTS:
+            raise UsageError(
+                f"the voters can grow from 1 to 3 or from 3 to 5, not from {len(previous)} to {len(target)}; "
+                "`flyq admin brokers add` adds brokers that do not vote"
+            )
+        else:
             check_mode(fs, data_dir, standalone=not config.cluster.brokers)
-            VoterCheck(fs, data_dir, cluster_id, broker_id, previous).check_directory()
             if broker_id in previous and not (meta and offline.is_full_member(fs, f"{data_dir}/raft")):
                 raise UsageError(f"{data_dir} has not joined its cluster; start the broker and wait until it is ready")
-        return _Broker(
-            broker_id, cluster_id, data_dir, before, self._updated_config(before, cluster_id), previous, resumed
-        )
+        if self._voters not in ((), target):
+            raise UsageError(f"the voters of {path} differ from those of the other brokers")
+        self._voters = target
+        after = before if config.cluster.brokers else self._member_config(before, cluster_id)
+        return _Broker(broker_id, cluster_id, data_dir, before, after, previous, resumed, image)
 
     def _default_config(self, data_dir: str) -> ConfigFile:
         """Build a configuration for a standalone broker that has no configuration file."""
@@ -180,47 +191,41 @@ class Growth:
             values |= {"listen.host": addresses.member.host, "listen.port": addresses.client_port}
         return ConfigFile(path, values)
 
-    def _merge_voters(self, file: ConfigFile) -> tuple[int, ...]:
+    def _check_addresses(self, file: ConfigFile) -> None:
         config = file.config()
-        voters, broker_id = config.cluster.members(), config.broker.id
-        if not voters and broker_id not in self._requested:
+        members, broker_id = config.cluster.members(), config.broker.id
+        if members:
+            members[broker_id] = config.cluster.entry(broker_id)
+        elif broker_id not in self._requested:
             raise UsageError(f"--brokers must also give the addresses of the standalone broker, {broker_id}")
-        configured_members = voters | ({broker_id: config.cluster.entry(broker_id)} if voters else {})
         for key, broker in self._requested.items():
-            if configured_members.get(key, broker.member) != broker.member:
-                raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {configured_members[key]}")
-            voters[key] = broker.member
-        if self._voters and self._voters.keys() != voters.keys():
-            raise UsageError(f"the voters in {file.path} differ from those in the other brokers' files")
-        self._voters = voters
-        return tuple(sorted(voters))
+            if members.get(key, broker.member) != broker.member:
+                raise UsageError(f"--brokers gives {broker.member}, but {file.path} has {members[key]}")
 
-    def _updated_config(self, file: ConfigFile, cluster_id: str) -> ConfigFile:
+    def _member_config(self, file: ConfigFile, cluster_id: str) -> ConfigFile:
+        """Return a standalone broker's configuration as the founder of a cluster."""
         config = file.config()
-        voters = list(map(str, sorted(self._voters.values())))
-        values = file.values | {"broker.cluster_id": cluster_id, "cluster.brokers": voters, "cluster.grown": True}
-        if config.broker.id in self._voters:
-            values.pop("cluster.observer", None)
-        if not config.cluster.brokers:
-            addresses = self._requested[config.broker.id]._replace(client_port=config.listen.port)
-            host = addresses.member.host
-            values |= {
-                "peer.host": host,
-                "peer.port": addresses.member.port,
-                "peer.raft_port": addresses.member.raft_port,
-            }
-            values |= _PEER_FILES if config.peer.tls else {}
-            if not config.listen.advertise and not is_loopback(host):
-                if is_loopback(config.listen.host):
-                    raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
-                # Other brokers will give this broker's address to clients, so it cannot be a wildcard address.
-                if config.listen.host in ("0.0.0.0", "::", ""):
-                    values["listen.advertise"] = addresses.client
+        addresses = self._requested[config.broker.id]._replace(client_port=config.listen.port)
+        host = addresses.member.host
+        values = file.values | {
+            "broker.cluster_id": cluster_id,
+            "cluster.brokers": [str(addresses.member)],
+            "cluster.seeds": [str(new.member) for key, new in self._requested.items() if key != config.broker.id],
+            "peer.host": host,
+            "peer.port": addresses.member.port,
+            "peer.raft_port": addresses.member.raft_port,
+        }
+        values |= _PEER_FILES if config.peer.tls else {}
+        if not config.listen.advertise and not is_loopback(host):
+            if is_loopback(config.listen.host):
+                raise UsageError(f"{file.path}: clients could not reach this broker at {host}; set listen.host")
+            # Other brokers will give this broker's address to clients, so it cannot be a wildcard address.
+            if config.listen.host in ("0.0.0.0", "::", ""):
+                values["listen.advertise"] = addresses.client
         return ConfigFile(file.path, values)
 
     def _registered_broker_ids(self) -> set[int]:
-        images = [stored_image(self._fs, existing.raft_dir, existing.cluster_id) for existing in self._brokers]
-        image = max(images, key=lambda existing: existing.index)
+        image = max((existing.image for existing in self._brokers), key=lambda image: image.index)
         for broker_id in self._requested:
             check_not_removed(image, broker_id)
             if broker_id in image.roster.draining:
@@ -229,7 +234,7 @@ class Growth:
 
     @cached_property
     def _sole_voter(self) -> _Broker | None:
-        return next((existing for existing in self._brokers if len(existing.previous) == 1), None)
+        return next((existing for existing in self._brokers if existing.previous == (existing.broker_id,)), None)
 
     def _plan_new_brokers(self, registered: set[int]) -> dict[int, BrokerFiles]:
         fs, sole_voter = self._fs, self._sole_voter
@@ -238,16 +243,17 @@ class Growth:
             if existing.broker_id in registered or existing.broker_id in self._voters:
                 claim_ports(used_ports, existing.after)
         if sole_voter is not None and not self._directory:
-            raise UsageError("--dir is required: the new brokers get a copy of this broker's metadata")
-        # When growing from one voter to three, new brokers start from a copy of the original voter's Raft state. Once
-        # that voter is converted, no more brokers are created: a broker that is created a second time would forget the
-        # Raft votes that it has cast, and could vote twice in one term. `VOTER_COUNTS[1]` is three.
+            raise UsageError("--dir is required: the new brokers are written to it")
+        # A finished run's brokers may have been moved to their machines, and must not be created again.
         if not self._directory or (sole_voter is None and len(self._voters) == VOTER_COUNTS[1]):
             return {}
         template, new = (sole_voter or self._brokers[0]).after, {}
-        for broker_id in sorted(self._requested.keys() - registered - set((sole_voter or self._brokers[0]).previous)):
+        config = template.config()
+        founders = config.cluster.members()
+        known = {config.cluster.entry(config.broker.id), *(broker.member for broker in self._requested.values())}
+        for broker_id in sorted(self._requested.keys() - registered - founders.keys()):
             path = f"{self._directory}/{broker_id}"
-            already_created = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(self._voters)))
+            already_created = read_voters(fs, f"{path}/data") == VoterSet(tuple(sorted(founders)), wanted=self._voters)
             present = already_created or any(existing.broker_id == broker_id for existing in self._brokers)
             if present and (sole_voter is None or sole_voter.resumed):
                 if broker_id not in used_ports.values():
@@ -258,8 +264,9 @@ class Growth:
                 template,
                 self._directory,
                 self._requested[broker_id],
-                self._voters.values(),
+                founders.values(),
                 used_ports,
+                seeds=sorted(member for member in known if member.broker_id not in founders),
                 names=self._names,
             )
             claim_ports(used_ports, file)
@@ -303,7 +310,11 @@ class Growth:
     # -- changes ----------------------------------------------------------------------------------------------
 
     def _convert(self, new: dict[int, BrokerFiles], peer_files: dict[str, bytes]) -> None:
-        fs, voters, sole_voter = self._fs, tuple(sorted(self._voters)), self._sole_voter
+        fs, founders, sole_voter = (
+            self._fs,
+            tuple(sorted(self._brokers[0].after.config().cluster.members())),
+            self._sole_voter,
+        )
         pending = [existing for existing in self._brokers if existing.previous]
         for existing in pending:
             if existing.broker_id in existing.previous:
@@ -311,29 +322,17 @@ class Growth:
         if new:
             fs.make_dirs(self._directory)
         for existing in pending:
-            write_voters(fs, existing.data_dir, VoterSet(voters, existing.previous))
+            write_voters(fs, existing.data_dir, VoterSet(founders, existing.previous, self._voters))
             if existing.broker_id in existing.previous:
-                write_directory_meta(
-                    fs, existing.data_dir, existing.cluster_id, existing.broker_id, GROWN_FORMAT_VERSION
-                )
-            elif existing.broker_id in voters:
-                # An observer becomes a voter. It must catch up before it votes (RF18).
-                offline.require_rejoin(fs, existing.raft_dir)
+                raise_directory_format(fs, existing.data_dir)
         if sole_voter is not None:
             self._convert_sole_voter(sole_voter, peer_files)
-        for broker_id, files in new.items():
-            copy_raft_log = sole_voter and partial(
-                offline.copy_member,
-                fs,
-                sole_voter.raft_dir,
-                Marker(sole_voter.cluster_id, sole_voter.broker_id),
-                node_id=broker_id,
-            )
-            write_broker(fs, files, copy_raft_log)
+        for files in new.values():
+            write_broker(fs, files, self._voters)
         for existing in self._brokers:
             self._write_config(existing)
         for existing in pending:
-            write_voters(fs, existing.data_dir, VoterSet(voters))
+            write_voters(fs, existing.data_dir, VoterSet(founders, wanted=self._voters))
 
     def _convert_sole_voter(self, sole_voter: _Broker, peer_files: dict[str, bytes]) -> None:
         offline.make_member(self._fs, sole_voter.data_dir, sole_voter.cluster_id, sole_voter.broker_id)

@@ -19,6 +19,7 @@ from flyq.app.peers import read_tls_files
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import ConfigError, UnknownBroker, UsageError
+from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.security.tls.certificates import KeyPair, is_trusted, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.storage.datadir.directory import translate_os_errors
@@ -35,6 +36,7 @@ _NOT_INHERITED = (
     "kafka.advertise",
     "listeners.",
     "cluster.observer",
+    "cluster.seeds",
     "client.",
 )
 
@@ -113,15 +115,15 @@ def plan_join(
     if not like:
         raise UsageError(f"{directory} contains no ID/flyq.toml; pass an existing broker's configuration with --like")
     template = ConfigFile.read(like)
-    voters = _current_voters(template, cluster)
+    founders, seeds = _founders_and_seeds(template, cluster)
     old = next((info for info in cluster.brokers if info.broker_id == broker_id), None)
-    if replace and old is None and broker_id not in voters:
+    if replace and old is None and broker_id not in founders:
         raise UnknownBroker(f"there is no broker {broker_id}; use `flyq admin brokers add`")
     if replace and old is not None and not old.fenced:
         raise UsageError(f"broker {broker_id} is running; stop it before replacing it")
     check_path_unused(fs, f"{directory}/{broker_id}")
-    if broker_id in voters:
-        voters[broker_id] = broker.member
+    if broker_id in founders:
+        founders[broker_id] = broker.member
     rack = rack or (old.rack if old else "")
     used_ports = {
         (endpoint.host, endpoint.port): info.broker_id
@@ -129,24 +131,31 @@ def plan_join(
         if info is not old
         for endpoint in info.endpoints.values()
     }
-    file = derive_config(template, directory, broker, voters.values(), used_ports, rack=rack, names=names)
+    file = derive_config(
+        template, directory, broker, founders.values(), used_ports, seeds=seeds, rack=rack, names=names
+    )
     claim_ports(used_ports, file)
     return with_certificates(fs, file, template, lambda: read_authority(fs, directory), now)
 
 
-def _current_voters(template: ConfigFile, cluster: DescribeClusterResponse) -> dict[int, Member]:
-    """Return the template's voters, updated with the addresses that the voters registered in the cluster."""
+def _founders_and_seeds(
+    template: ConfigFile, cluster: DescribeClusterResponse
+) -> tuple[dict[int, Member], list[Member]]:
+    """Return the template's founders and the cluster's other voters, with the addresses that they registered."""
     config = template.config()
-    voters = config.cluster.members()
+    founders, seeds = config.cluster.members(), []
     if config.broker.cluster_id != cluster.cluster_id:
         raise UsageError(f"{template.path} does not belong to cluster {cluster.cluster_id}")
     for info in cluster.brokers:
-        if info.voter != (info.broker_id in voters):
+        if cluster.feature_level < VOTERS_LEVEL and info.voter != (info.broker_id in founders):
             raise UsageError(f"{template.path} has an outdated voter list; pass a current configuration with --like")
-        peer, raft = info.endpoints.get("peer"), info.endpoints.get("raft")
-        if info.voter and peer and raft:
-            voters[info.broker_id] = Member(info.broker_id, peer.host, peer.port, raft.port)
-    return voters
+        if (peer := info.endpoints.get("peer")) and (raft := info.endpoints.get("raft")):
+            member = Member(info.broker_id, peer.host, peer.port, raft.port)
+            if info.broker_id in founders:
+                founders[info.broker_id] = member
+            elif info.voter:
+                seeds.append(member)
+    return founders, seeds
 
 
 def check_path_unused(fs: FileSystem, path: str) -> None:
@@ -174,9 +183,10 @@ def derive_config(
     template: ConfigFile,
     directory: str,
     broker: NewBroker,
-    voters: Iterable[Member],
+    founders: Iterable[Member],
     used_ports: Container[tuple[str, int]],
     *,
+    seeds: Iterable[Member] = (),
     rack: str = "",
     names: Sequence[str] = (),
 ) -> ConfigFile:
@@ -184,8 +194,8 @@ def derive_config(
 
     If `broker` needs a Kafka port and has none, it gets the first unused port at or above the template's Kafka port.
     """
-    config, member, voters = template.config(), broker.member, sorted(voters)
-    if not is_loopback(member.host) and any(is_loopback(voter.host) for voter in voters):
+    config, member, founders = template.config(), broker.member, sorted(founders)
+    if not is_loopback(member.host) and any(is_loopback(founder.host) for founder in founders):
         raise UsageError(f"a broker at {member.host} could not reach the voters, which have loopback addresses")
     if not (rack.isascii() and rack.isprintable()):
         raise UsageError("a rack name must contain only printable ASCII characters")
@@ -195,14 +205,15 @@ def derive_config(
         "broker.data_dir": "data",
         "listen.host": member.host,
         "listen.port": broker.client_port,
-        "cluster.brokers": list(map(str, voters)),
+        "cluster.brokers": list(map(str, founders)),
         "peer.host": member.host,
         "peer.port": member.port,
         "peer.raft_port": member.raft_port,
     }
     optional = {
         "broker.rack": rack,
-        "cluster.observer": member not in voters and str(member),
+        "cluster.observer": member not in founders and str(member),
+        "cluster.seeds": [str(seed) for seed in seeds if seed.broker_id != member.broker_id],
         "listen.names": list(host_names(list(names))),
         "listen.client_authority": config.listen.client_authority and "client-authority.pem",
         "validation.folder": config.validation.folder and template.resolve(config.validation.folder),
@@ -256,20 +267,15 @@ def write_files(fs: FileSystem, directory: str, files: Mapping[str, bytes]) -> N
             write_durably(fs, path, content)
 
 
-def write_broker(fs: FileSystem, broker: BrokerFiles, write_raft: Callable[[str], None] | None = None) -> None:
-    """Create a broker's directory atomically.
-
-    `write_raft` is called with the path of `data/raft` to write the initial Raft state there. If it is None, the broker
-    fetches the metadata from the cluster when it starts.
-    """
+def write_broker(fs: FileSystem, broker: BrokerFiles, wanted: tuple[int, ...] = ()) -> None:
+    """Create a broker's directory atomically. `wanted` are the voters that `cluster grow` was asked for."""
     parent, name = os.path.split(os.path.dirname(broker.file.path))
     staging_dir = f"{parent}/.new-broker-{name}"
     with translate_os_errors(f"writing {parent}/{name}", parent):
         fs.remove_tree(staging_dir)
         fs.make_dirs(f"{staging_dir}/data")
-        write_voters(fs, f"{staging_dir}/data", VoterSet(tuple(sorted(broker.file.config().cluster.members()))))
-        if write_raft is not None:
-            write_raft(f"{staging_dir}/data/raft")
+        founders = tuple(sorted(broker.file.config().cluster.members()))
+        write_voters(fs, f"{staging_dir}/data", VoterSet(founders, wanted=wanted))
         write_files(fs, staging_dir, {**broker.extra_files, "flyq.toml": broker.file.encode()})
         fs.rename(staging_dir, f"{parent}/{name}")
         fs.sync_dir(parent)

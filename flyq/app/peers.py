@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from flyq.app.config import BrokerConfig
+from flyq.app.config_cluster import parse_member
 from flyq.broker.cluster.clustered import ClusterParts
 from flyq.host.clock import Clock
 from flyq.host.filesystem import FileSystem
@@ -23,6 +24,7 @@ from flyq.net.peer.tls import Address, TlsTransport
 from flyq.replica.peers.network import PeerNetwork
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.peer_tls import PeerTls, PeerTlsFiles, load_peer_tls, verify_handshake
+from flyq.storage.datadir.directory import have_voters_changed
 
 _log = logging.getLogger("flyq.broker")
 
@@ -33,7 +35,7 @@ WARN_DAYS = 30
 class PeerSetup(NamedTuple):
     """Inter-broker addresses and TLS. `tls` is None for plaintext.
 
-    `peers` and `raft_peers` hold the addresses of the other Raft voters' peer ports and Raft ports, by broker id.
+    `peers` and `raft_peers` hold the addresses of the founders' and seeds' peer ports and Raft ports, by broker id.
     """
 
     identity: Identity
@@ -55,13 +57,14 @@ def peer_setup(config: BrokerConfig, fs: FileSystem, clock: Clock) -> PeerSetup 
         return None
     peer = config.peer
     identity = Identity(config.broker.cluster_id, config.broker.id)
-    other_voters = [member for member in voters_by_id.values() if member.broker_id != identity.node_id]
+    known = [*map(parse_member, config.cluster.seeds), *voters_by_id.values()]
+    others = [member for member in known if member.broker_id != identity.node_id]
     return PeerSetup(
         identity=identity,
         listen=Address(peer.host, peer.port),
         raft_listen=Address(peer.host, peer.raft_port),
-        peers={member.broker_id: Address(member.host, member.port) for member in other_voters},
-        raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in other_voters},
+        peers={member.broker_id: Address(member.host, member.port) for member in others},
+        raft_peers={member.broker_id: Address(member.host, member.raft_port) for member in others},
         tls=_tls(config, identity, fs, clock) if peer.tls else None,
         voters=tuple(sorted(voters_by_id)),
     )
@@ -114,7 +117,7 @@ class PeerCertificateCheck:
         config = self._config
         tls = _tls(config, Identity(config.broker.cluster_id, config.broker.id), self._fs, self._clock)
         try:
-            if len(config.cluster.members()) > 1:
+            if list(config.cluster.members()) != [config.broker.id] or self._has_grown():
                 verify_handshake(tls)
         except ssl.SSLError as error:
             raise ConfigError(
@@ -123,6 +126,9 @@ class PeerCertificateCheck:
                 "and allow both serverAuth and clientAuth"
             ) from None
         return tls
+
+    def _has_grown(self) -> bool:
+        return have_voters_changed(self._fs, self._config.broker.data_dir)
 
     def validate_if_also_peer_certificate(self, certificate: bytes) -> None:
         """Raise `ConfigError` if `certificate` is also the peer certificate and the peer TLS files fail `check`."""

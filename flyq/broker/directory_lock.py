@@ -54,6 +54,7 @@ def _lock(fs: FileSystem, clock: Clock, settings: BrokerSettings) -> tuple[str, 
 def record_first_start(fs: FileSystem, data_dir: str, cluster_id: str, broker_id: int) -> None:
     """On a new broker's first start, record whether `cluster grow` copied its Raft log from another broker (RF22).
 
+    Releases up to 0.3.0 wrote such directories.
     The copied files look like those of any follower, and only the absence of `flyq.meta` shows that the broker is new.
     Call this before locking the data directory, because the first lock creates that file.
     """

@@ -470,6 +470,11 @@ class BrokerCore:
         """The broker id of the Raft leader, or None if it is not known."""
         return self._control_plane.consensus.leader() if self._control_plane is not None else None
 
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The ids of the current Raft voters, or an empty tuple before the broker starts."""
+        return self._control_plane.raft.voters if self._control_plane is not None else ()
+
     def facts(self) -> HealthFacts:
         free, total = (self._process_monitor.disk if self._process_monitor is not None else None) or (None, None)
         return HealthFacts(
@@ -485,6 +490,7 @@ class BrokerCore:
             membership_problems=tuple(self._control_plane.not_ready()) if self._control_plane is not None else (),
             link_problems=self._control_plane.link_problems() if self._control_plane is not None else (),
             differing_brokers=self._control_plane.differing_brokers() if self._control_plane is not None else {},
+            awaited_voters=self._control_plane.awaited_voters() if self._control_plane is not None else (),
             disk_free=free,
             disk_total=total,
             disk_full=self._partitions is not None and self._partitions.disk_full,

@@ -79,7 +79,8 @@ class Client:
 
     def _cluster_for_heartbeats(self, events: Notifier) -> Cluster:
         """Create a second `Cluster`, with its own connections. Called in the heartbeat thread."""
-        return Cluster(self._bootstrap, self.settings, self._connector, events=events)
+        main_cache = self._cluster.cache if self._cluster is not None else None
+        return Cluster(self._bootstrap, self.settings, self._connector, events=events, main_cache=main_cache)
 
     async def __aenter__(self) -> Client:
         await self.start()

@@ -47,6 +47,8 @@ SHARE_GROUPS_LEVEL = 9
 """Share groups, with their checkpoints and their group and topic settings."""
 MANAGED_LEVEL = 9
 """The record of what `flyq admin apply` manages."""
+VOTERS_LEVEL = 9
+"""Changes of the Raft voters, and the removal of a founding broker."""
 
 ROLLBACK_LEVEL = 5
 """The highest level of any release that lacks `BACKUP_LEVEL`. A cluster above it cannot roll back to such a release."""

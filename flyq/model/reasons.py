@@ -13,6 +13,7 @@ SLOW_LINK = "slow-link"
 NO_CONTROLLER = "no-controller"
 QUORUM = "quorum"
 VOTER_MISSING = "voter-missing"
+EVEN_VOTERS = "even-voters"
 RAFT_BEHIND = "raft-behind"
 WRITER_STALLED = "writer-stalled"  # the thread that writes the Raft journal is stalled
 METADATA_DIFFERS = "metadata-differs"  # two brokers have different metadata at the same Raft index

@@ -105,6 +105,7 @@ ALTER_REASSIGNMENTS = _register(50, "alter_reassignments", r.AlterReassignmentsR
 LIST_REASSIGNMENTS = _register(51, "list_reassignments", r.ListReassignmentsRequest, r.ListReassignmentsResponse)
 ALTER_BROKER = _register(55, "alter_broker", c.AlterBrokerRequest, c.AlterBrokerResponse)
 ACKNOWLEDGE_LOSS = _register(56, "acknowledge_loss", c.AcknowledgeLossRequest, c.AcknowledgeLossResponse)
+ALTER_VOTERS = _register(57, "alter_voters", c.AlterVotersRequest, c.AlterVotersResponse)
 EXPORT_METADATA = _register(60, "export_metadata", bk.ExportMetadataRequest, bk.ExportMetadataResponse)
 EXPORT_RECORDS = _register(61, "export_records", bk.ExportRecordsRequest, bk.ExportRecordsResponse)
 RESTORE_TOPIC = _register(62, "restore_topic", bk.RestoreTopicRequest, bk.RestoreTopicResponse)

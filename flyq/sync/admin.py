@@ -91,6 +91,7 @@ class Admin:
     revoke_previous_password = blocking(AsyncAdmin.revoke_previous_password)
     rotate_password = blocking(AsyncAdmin.rotate_password)
     run_compaction = blocking(AsyncAdmin.run_compaction)
+    set_voters = blocking(AsyncAdmin.set_voters)
     transfer_raft = blocking(AsyncAdmin.transfer_raft)
     verify_backup = blocking(AsyncAdmin.verify_backup)
     verify_indexes = blocking(AsyncAdmin.verify_indexes)

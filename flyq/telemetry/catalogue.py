@@ -137,6 +137,7 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
     "Metadata (Raft)": (
         Metric("flyq_raft_is_leader", GAUGE, "1 if this broker is the controller", (),
                "sum over all brokers other than 1 for 30 s"),
+        Metric("flyq_raft_voters", GAUGE, "The number of Raft voters"),
         Metric("flyq_raft_term", GAUGE, "Current Raft term"),
         Metric("flyq_raft_commit_index", GAUGE, "Index of the last committed entry"),
         Metric("flyq_raft_applied_index", GAUGE, "Index of the last applied entry", (),

@@ -246,7 +246,7 @@ class LocalCluster:
         await self._wait_until(registered, f"broker {broker_id} has rejoined")
 
     async def add_broker(self, *, rack: str = "") -> int:
-        """Add an observer (a non-voting broker) to a cluster of three or five voters, and wait until it registers.
+        """Add an observer (a non-voting broker), and wait until it registers.
 
         Args:
             rack: The broker's rack.

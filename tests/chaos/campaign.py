@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flyq.model.errors import FlyqError
-from tests.chaos import damage, disks, network, outages, ports, processes, quiet, recovery, scaling, slowed
+from tests.chaos import damage, disks, network, outages, ports, processes, quiet, recovery, scaling, slowed, voters
 from tests.chaos.context import LIMITS, RECOVERY_SECONDS, FaultContext, Limits, NoEffect, log_tail
 from tests.chaos.environment import open_environment
 from tests.chaos.schedule import Step, schedule
@@ -26,7 +26,7 @@ from tests.support.cluster import NodeExited
 Fault = Callable[[FaultContext, Step], Awaitable[None]]
 UNPRIVILEGED: dict[str, Fault] = {
     **processes.FAULTS, **disks.FAULTS, **damage.FAULTS, **scaling.FAULTS, **outages.FAULTS, **outages.QUIET,
-    **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS,
+    **quiet.FAULTS, **recovery.FAULTS, **sole_tail.FAULTS, **voters.FAULTS,
 }  # fmt: skip
 PRIVILEGED: dict[str, Fault] = (
     disks.PRIVILEGED | network.PRIVILEGED | ports.PRIVILEGED | outages.PRIVILEGED | outages.QUIET_PRIVILEGED

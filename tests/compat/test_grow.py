@@ -1,15 +1,18 @@
-"""The documented growth procedures, on directories that a release wrote before it was killed."""
+"""Changes of the voters, on directories that a release wrote."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from flyq.app.config import load_config
-from tests.compat.deployment import deploy
+from flyq.model.errors import InvalidRequest
+from tests.compat.deployment import deploy, replace
 from tests.compat.test_upgrade import assert_healthy, dump
-from tests.compat.versions import Version
-from tests.support.scaling import adopt, procedure, refusal, shell
+from tests.compat.versions import CURRENT, Version, on_releases
+from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 
 
 async def test_one_to_three(release: Version, tmp_path: Path) -> None:
@@ -20,11 +23,11 @@ async def test_one_to_three(release: Version, tmp_path: Path) -> None:
         for path in cluster.directory.glob("authority.*"):
             path.unlink()
         logs = {path: path.stat() for path in old.data.glob("*/*.log")}
-        await shell(cluster, procedure("From one voter to three").replace("flyq.toml", "new/1/flyq.toml"))
+        await shell(cluster, procedure("From a standalone broker").replace("flyq.toml", "new/1/flyq.toml"))
         assert logs and {path: path.stat() for path in logs} == logs
         new = [adopt(cluster, 2), adopt(cluster, 3)]
-        await asyncio.gather(*(node.start() for node in new))
-        await cluster.start([old])
+        await cluster.start([*new, old])
+        await expect_voters(cluster, 1, 2, 3)
         assert await dump(release, cluster) == before
         await release.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
@@ -39,23 +42,40 @@ async def test_three_to_five(release: Version, tmp_path: Path) -> None:
         voters = load_config(str(config), {}, {})[0].cluster.brokers
         assert "Editing the list" in await refusal(one, FLYQ_CLUSTER__BROKERS=voters[0])
 
-        command = procedure("From three voters to five")
-        await shell(cluster, command.replace("/etc/flyq", "new/1"))
-        grown = config.read_bytes()
-        config.write_bytes((one.directory / "flyq.toml.before-grow").read_bytes())
-        assert "Editing the list" in await refusal(one)
-        if release.name == "0.1.0":
-            assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
-        config.write_bytes(grown)
-
-        for node in (adopt(cluster, 4), adopt(cluster, 5), one, two):
-            await node.launch()
-        await cluster.until(lambda: "node 2 has the voters of `cluster init`" in one.log.read_text(), "2 is refused")
-        await two.kill()
-        await shell(cluster, command.replace("/etc/flyq/flyq.toml --dir new", "new/2/flyq.toml new/3/flyq.toml"))
-        await cluster.start([two, three])
+        command = with_free_ports("flyq admin cluster grow --brokers 4@10.0.0.4,5@10.0.0.5 --yes")
+        await shell(cluster, f"{command} new/1/flyq.toml --dir new\n{command} new/2/flyq.toml new/3/flyq.toml")
+        assert "written by a newer FlyQ" in await refusal(one, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
+        await cluster.start([adopt(cluster, 4), adopt(cluster, 5), one, two, three])
+        await expect_voters(cluster, 1, 2, 3, 4, 5)
         assert await dump(release, cluster) == before
         await release.run("application", "resume", cluster.directory)
         await assert_healthy(cluster)
         views = await (await cluster.client()).admin.describe_raft()
         assert [(view.full, len(view.voters)) for view in views.values()] == [(True, 5)] * 5
+
+
+@on_releases("0.3.0")
+async def test_the_voters_change_after_a_rolling_upgrade(release: Version, tmp_path: Path) -> None:
+    async with deploy(release, tmp_path / "new", "cluster") as cluster:
+        await release.run("application", "populate", cluster.directory)
+        before, (one, two, three) = await dump(release, cluster), cluster.nodes.values()
+        admin = (await cluster.client()).admin
+        await replace(cluster, CURRENT, one, two)
+        await shell(cluster, procedure("Adding a broker"))
+        await cluster.start([adopt(cluster, 4)])
+        await admin.transfer_raft(1)
+        with pytest.raises(InvalidRequest, match=r"upgrade or replace brokers \[3\]"):
+            await admin.set_voters([2, 3, 4])
+
+        await replace(cluster, CURRENT, three)
+        await admin.set_voters([2, 3, 4])
+        await expect_voters(cluster, 2, 3, 4)
+        for node in (one, two):
+            await node.kill()
+            journal = (node.data / "raft/journal").read_bytes()
+            assert "written by a newer FlyQ" in await refusal(node, PYTHONPATH=str(release.root), PYTHONSAFEPATH="1")
+            assert (node.data / "raft/journal").read_bytes() == journal
+        await cluster.start([one, two])
+        assert await dump(release, cluster) == before
+        await release.run("application", "resume", cluster.directory)
+        await assert_healthy(cluster)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from flyq.metadata.commands import transaction_commands as transactions
 from flyq.metadata.commands.commands import (
+    AbandonBrokers,
     AcknowledgeLoss,
     AddPartitions,
     AllocateProducerIds,
@@ -376,6 +377,7 @@ def history_machine() -> MetadataMachine:
     return made
 
 
+ABANDON_BROKERS = AbandonBrokers([2, 3])
 ALTER_MANAGED = AlterManaged(b"bbbbbbbbaaaaaaaa", b"cccccccc")
 
 
@@ -415,6 +417,7 @@ def files() -> dict[str, bytes]:
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_7_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_8_COMMANDS.items()}
     found |= {f"command_{name}": encode_command(command) for name, command in LEVEL_9_COMMANDS.items()}
+    found["command_abandon_brokers"] = encode_command(ABANDON_BROKERS)
     found["command_alter_managed"] = encode_command(ALTER_MANAGED)
     found["metadata_snapshot_v9_managed"] = managed_machine().snapshot()
     found["metadata_snapshot_v9"] = history_machine().snapshot()

@@ -9,6 +9,7 @@ import sys
 
 from flyq.app.config import load_config
 from flyq.host.ports import free_ports
+from flyq.model.errors import FlyqError
 from tests.support.cluster import Node, ProcessCluster
 from tests.support.commands import environment
 from tests.support.recipes import recipe
@@ -16,8 +17,12 @@ from tests.support.recipes import recipe
 
 def procedure(heading: str) -> str:
     """The documented commands, with free loopback ports in place of the example hosts."""
-    ports = iter(free_ports(9))
-    text = recipe(heading, "scaling.md")
+    return with_free_ports(recipe(heading, "scaling.md"))
+
+
+def with_free_ports(text: str) -> str:
+    """Replace each `@HOST` with the loopback address and three free ports."""
+    ports = iter(free_ports(12))
     return re.sub(r"@[\d.]+", lambda _: f"@127.0.0.1:{next(ports)}:{next(ports)}:{next(ports)}", text)
 
 
@@ -50,3 +55,20 @@ async def refusal(node: Node, **settings: str) -> str:
     node.expect_running = False
     assert await node.wait_for_exit() != 0
     return node.tail()
+
+
+async def expect_voters(cluster: ProcessCluster, *voters: int) -> None:
+    """Wait until every running broker reports these voters, and the role that they imply for itself."""
+    admin = (await cluster.client()).admin
+
+    async def agreed() -> bool:
+        views = await admin.describe_raft()
+        return all(
+            not isinstance(view := views.get(node.node_id), FlyqError | None)
+            and tuple(voter.node_id for voter in view.voters) == voters
+            and view.full == (view.role != "observer") == (node.node_id in voters)
+            for node in cluster.brokers.values()
+            if node.running
+        )
+
+    await cluster.until(agreed, f"every broker has the voters {voters}")

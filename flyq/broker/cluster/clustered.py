@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Mapping, Sequence
@@ -21,7 +22,9 @@ from flyq.broker.cluster.metadata_check import (
     mark_metadata_differs,
 )
 from flyq.broker.cluster.metadata_watch import MetadataWatch
+from flyq.broker.cluster.peer_addresses import PeerAddresses, PeerTable
 from flyq.broker.cluster.peer_dispatcher import CallHandler, CallResponse, PeerDispatcher
+from flyq.broker.cluster.pending_growth import PendingGrowth
 from flyq.broker.cluster.proposals import Proposals
 from flyq.broker.cluster.raft_view import ClusterRaftView
 from flyq.broker.cluster.registrar import BrokerRegistrar
@@ -30,8 +33,7 @@ from flyq.metadata.commands.commands import BrokerEndpoint, FenceBroker, encode_
 from flyq.metadata.controller.roster import check_not_removed
 from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import CorruptState, FlyqError, NotAvailable
-from flyq.net.peer.round_trips import LinkState
-from flyq.net.peer.tls import Address
+from flyq.model.feature_levels import VOTERS_LEVEL
 from flyq.net.peer.transport import Refusal, Transport
 from flyq.raft.interfaces import Applied
 from flyq.raft.journal_format import RESTORE_ADVICE
@@ -41,7 +43,7 @@ from flyq.replica.core.lease import Lease
 from flyq.replica.driver import FrameSender
 from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
-from flyq.storage.datadir.directory import raise_directory_format
+from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format
 from flyq.storage.datadir.incarnation import IncarnationTracker
 from flyq.storage.manager import OpenReport
 
@@ -54,18 +56,9 @@ PROPOSAL_SECONDS = 5.0
 
 FIRST_HEARTBEAT_SECONDS = 2.0
 """How long startup waits for the first heartbeat response."""
+_REJOIN_SECONDS = 1.0
 
 _AUTHENTICATION_FAILURES = (Refusal.TLS, Refusal.IDENTITY, Refusal.CLUSTER, Refusal.DUPLICATE)
-
-
-class PeerTable(Protocol):
-    """The set of brokers that a transport accepts connections from and connects to."""
-
-    def set_peer(self, peer: int, address: Address | None, /) -> None: ...
-
-    def remove_peer(self, peer: int, /) -> None: ...
-
-    def link_states(self) -> Mapping[int, LinkState]: ...
 
 
 class RaftTransport(Transport, PeerTable, Protocol):
@@ -86,7 +79,7 @@ class Network(Calls, FrameSender, PeerTable, Protocol):
 
 
 class ClusterParts(NamedTuple):
-    """The voters, the transports, and the `peer` and `raft` endpoints at which other brokers reach this one."""
+    """The founding voters, the transports, and this broker's own `peer` and `raft` endpoints."""
 
     voters: tuple[int, ...]
     raft: RaftTransport
@@ -101,8 +94,6 @@ class ClusterControlPlane(ControlPlane):
         super().__init__(context)
         self._parts = parts
         self._broker_id = context.broker_id
-        self._other_voters = [voter for voter in parts.voters if voter != self._broker_id]
-        self._observer = self._broker_id not in parts.voters
         self._voter_check = VoterCheck(context.fs, context.data_dir, context.cluster_id, self._broker_id, parts.voters)
         self._node = ClusterNode(
             context.fs,
@@ -110,7 +101,9 @@ class ClusterControlPlane(ControlPlane):
             self.machine,
             parts.raft,
             cluster_id=context.cluster_id,
-            config=RaftConfig(node_id=context.broker_id, voters=parts.voters, observer=self._observer),
+            config=RaftConfig(
+                node_id=context.broker_id, voters=parts.voters, observer=context.broker_id not in parts.voters
+            ),
             on_failure=context.on_failure,
             incarnation=context.logs.incarnation_tracker.incarnation,
             clock=context.clock,
@@ -119,10 +112,13 @@ class ClusterControlPlane(ControlPlane):
         self._node.set_roster(())
         self._node.disk.on_sync = self._journal_flushed
         self._node.disk.on_full = lambda: asyncio.get_running_loop().run_in_executor(None, self._release_reserve)
-        self._consensus = ClusterConsensus(self._node, parts.network, lambda: self.machine.image, context.make_room)
+        self._consensus = ClusterConsensus(self._node, parts.network, self._image, context.make_room)
         self.consensus = self._consensus
         self._metadata_check = self._new_metadata_check()
-        raft = self.raft = ClusterRaftView(self._node, self.differing_brokers, self._consensus.query)
+        raft = self.raft = ClusterRaftView(self._node, self._image, self.differing_brokers, self._consensus.query)
+        self._growth = PendingGrowth(context, self._node, self.machine, raft)
+        transports: dict[str, PeerTable] = {"peer": parts.network, "raft": parts.raft}
+        self._addresses = PeerAddresses(self._node, parts.voters, transports, parts.network, self._image)
         self.frames = parts.network
         self.calls = parts.network
         self.consensus_until = self._consensus.within
@@ -131,16 +127,16 @@ class ClusterControlPlane(ControlPlane):
         )
         self._proposals = Proposals(lambda command: self._propose(command, PROPOSAL_SECONDS))
         self._controller_proposals = Proposals(self._consensus.propose_locally)
-        self._links = LinkMonitor(self._node, self.connectivity, lambda: self.machine.image, self._controller_proposals)
+        self._links = LinkMonitor(self._node, self.connectivity, self._image, self._controller_proposals)
         self._membership = Membership(
             self._node,
             parts.network,
             context.clock,
-            lambda: self.machine.image,
+            self._image,
             self._controller_proposals,
             check_links=self._links.check,
         )
-        self._disk_monitor = DiskMonitor(self._node, context.clock, lambda: self.machine.image, self._proposals)
+        self._disk_monitor = DiskMonitor(self._node, context.clock, self._image, self._proposals)
         self._partitions: Partitions | None = None
         self._dispatcher = PeerDispatcher(self._peer_refused)
         self._dispatcher.serve(Method.HEARTBEAT, self._handle_heartbeat)
@@ -148,9 +144,22 @@ class ClusterControlPlane(ControlPlane):
         self._dispatcher.serve(Method.BARRIER, self._consensus.handle_barrier)
         self._dispatcher.serve(Method.COMPARE_METADATA, self._metadata_check.respond)
         self._dispatcher.serve(Method.DESCRIBE_QUORUM, raft.handle_describe_quorum)
+        self._dispatcher.serve(Method.DESCRIBE_PEERS, self._addresses.respond)
+        self._rejoin_task: asyncio.Task[None] | None = None
         self._lease: Lease | None = None
         self._registrar: BrokerRegistrar | None = None
         self._joined = self._started = False
+
+    def _image(self) -> MetadataImage:
+        return self.machine.image
+
+    @property
+    def _other_voters(self) -> list[int]:
+        return [voter for voter in self._node.voters if voter != self._broker_id]
+
+    @property
+    def _observer(self) -> bool:
+        return self._broker_id not in self._node.voters
 
     def _new_metadata_check(self) -> MetadataCheck:
         context, parts = self._context, self._parts
@@ -158,17 +167,15 @@ class ClusterControlPlane(ControlPlane):
         self._node.subscribe(images.on_applied, images.on_restored)
         store = partial(mark_metadata_differs, context.fs, context.data_dir)
         return MetadataCheck(
-            self._broker_id, parts.voters, images, parts.network, context.clock, store, context.on_failure
+            self._broker_id, lambda: self._node.voters, images, parts.network, context.clock, store, context.on_failure
         )
 
     # -- start ----------------------------------------------------------------------------------------------
 
     async def start(self) -> None:
         """Start Raft and the peer network. The broker now runs Raft, but replicates topics only after `join` (B1)."""
-        context, journal = self._context, f"{self._raft_dir}/journal"
-        # If this broker is the only voter and has partitions on disk, it has run before and must have a Raft journal.
-        if not self._other_voters and context.logs.owned and not await asyncio.to_thread(context.fs.exists, journal):
-            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
+        context = self._context
+        await asyncio.to_thread(self._check_journal_exists)
         # Refuse to start if an earlier run found that this broker's metadata differs from the voters'.
         await asyncio.to_thread(check_metadata_not_marked_differing, context.fs, context.data_dir)
         # Refuse a voter list that was edited by hand (RF21).
@@ -182,6 +189,23 @@ class ClusterControlPlane(ControlPlane):
         await self._parts.network.start(self._dispatcher)
         self._membership.start()
         self._metadata_check.start()
+        self._addresses.start()
+        self._rejoin_task = asyncio.create_task(self._request_rejoin_entries(), name="flyq-rejoin")
+
+    def _check_journal_exists(self) -> None:
+        """A broker that has partitions, and has always been the only voter, must have a Raft journal. Blocks."""
+        context, journal = self._context, f"{self._raft_dir}/journal"
+        is_alone = self._parts.voters == (self._broker_id,) and not have_voters_changed(context.fs, context.data_dir)
+        if is_alone and context.logs.owned and not context.fs.exists(journal):
+            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
+
+    async def _request_rejoin_entries(self) -> None:
+        """A rejoin ends with a new entry (V7), which a leader of a release up to 0.3.0 does not append by itself."""
+        while self.machine.image.feature_level < VOTERS_LEVEL:
+            await asyncio.sleep(_REJOIN_SECONDS)
+            if self._node.leader() is not None and not self._node.status().full_member:
+                with contextlib.suppress(FlyqError):
+                    await self._consensus.barrier(asyncio.get_running_loop().time() + PROPOSAL_SECONDS)
 
     def follow(self, partitions: Partitions) -> None:
         super().follow(partitions)
@@ -193,7 +217,7 @@ class ClusterControlPlane(ControlPlane):
         registrar = self._registrar = BrokerRegistrar(
             context.logs,
             self._broker_id,
-            lambda: self.machine.image,
+            self._image,
             context.clock,
             lambda command: self._propose(command, REGISTER_SECONDS),
             make_room=context.make_room,
@@ -206,6 +230,7 @@ class ClusterControlPlane(ControlPlane):
         if self._partitions is not None:
             self._disk_monitor.start(self._partitions, context.logs.incarnation_tracker.incarnation)
         await asyncio.to_thread(self._voter_check.store)
+        await self._growth.start()
         # A heartbeat response grants the lease. Wait for one, so that the broker has the lease before requests arrive.
         await self._membership.wait_for_lease(FIRST_HEARTBEAT_SECONDS)
         return self._lease
@@ -222,13 +247,17 @@ class ClusterControlPlane(ControlPlane):
             asyncio.get_running_loop().call_soon(self._note_incarnation, broker, incarnation)
 
     def _note_incarnation(self, broker: int, incarnation: int) -> None:
-        if self._started and broker in self._parts.voters:
+        if self._started:
             self._node.note_incarnation(broker, incarnation)
 
     # -- while running --------------------------------------------------------------------------------------
 
     def _metadata_changed(self, before: MetadataImage, after: MetadataImage, _: object) -> None:
-        if before.roster is not after.roster or before.brokers != after.brokers:
+        if (
+            before.roster is not after.roster
+            or before.brokers != after.brokers
+            or before.feature_level != after.feature_level
+        ):
             try:
                 self._update_peers(after)
             except FlyqError as error:
@@ -239,14 +268,7 @@ class ClusterControlPlane(ControlPlane):
         check_not_removed(image, self._broker_id)
         self._voter_check.check_image(image)
         self._node.set_roster(image.roster.added)
-        # `roster.added` holds the brokers that were added as observers.
-        members = {*self._other_voters, *image.roster.added} - {self._broker_id}
-        for name, transport in (("peer", self._parts.network), ("raft", self._parts.raft)):
-            for peer in self._other_voters if name == "raft" and self._observer else members:
-                endpoint = image.brokers[peer].endpoints.get(name) if peer in image.brokers else None
-                transport.set_peer(peer, Address(endpoint.host, endpoint.port) if endpoint else None)
-            for peer in image.roster.removed:
-                transport.remove_peer(peer)
+        self._addresses.update(image)
 
     def _handle_heartbeat(self, peer: int, body: bytes, payload: memoryview) -> Awaitable[CallResponse]:
         if self._links.ignores(peer):
@@ -296,7 +318,7 @@ class ClusterControlPlane(ControlPlane):
         # A voter is not a full member while it rejoins Raft, and does not vote until it has finished (RF18).
         if self._started and not self._observer and not self._node.status().full_member:
             reasons.append(
-                "local metadata is missing or outdated; waiting for all other brokers to restore it. For a new "
+                "local metadata is missing or outdated; waiting for a controller to restore it. For a new "
                 "cluster, use the data directory made by `flyq admin cluster init`; if a broker is permanently lost, "
                 "see docs/runbook.md#no-controller"
             )
@@ -313,9 +335,12 @@ class ClusterControlPlane(ControlPlane):
     def differing_brokers(self) -> Mapping[int, int]:
         return self._metadata_check.differing_brokers()
 
+    def awaited_voters(self) -> Sequence[int]:
+        return self._growth.awaited_voters()
+
     def connection_counts(self) -> ConnectionCounts:
         network = self._parts.network
-        brokers = {*self._parts.voters, *self.machine.image.brokers}
+        brokers = {*self._node.voters, *self.machine.image.brokers}
         connected = sum(map(network.connected, brokers))
         return ConnectionCounts(
             len(brokers), connected, sum(network.refused[reason] for reason in _AUTHENTICATION_FAILURES)
@@ -323,7 +348,7 @@ class ClusterControlPlane(ControlPlane):
 
     def _in_majority(self) -> bool:
         connected = sum(self._parts.network.connected(peer) for peer in self._other_voters)
-        return 2 * (connected + (not self._observer)) > len(self._parts.voters)
+        return 2 * (connected + (not self._observer)) > len(self._node.voters)
 
     # -- shutdown -------------------------------------------------------------------------------------------
 
@@ -347,6 +372,11 @@ class ClusterControlPlane(ControlPlane):
             )
 
     async def stop(self) -> None:
+        if self._rejoin_task is not None:
+            self._rejoin_task.cancel()
+            await asyncio.gather(self._rejoin_task, return_exceptions=True)
+        await self._growth.stop()
+        await self._addresses.stop()
         await self._disk_monitor.stop()
         await self._metadata_check.stop()
         await self._membership.stop()

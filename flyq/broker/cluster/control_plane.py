@@ -158,6 +158,10 @@ class ControlPlane(ABC):
         """The brokers whose metadata differs from this broker's, each with the Raft index of the comparison (M13)."""
         return {}
 
+    def awaited_voters(self) -> Sequence[int]:
+        """The brokers that `flyq admin cluster grow` has named, but that do not vote yet."""
+        return ()
+
     def connectivity(self) -> Connectivity:
         """The state of the links to other brokers (B7)."""
         return Connectivity()

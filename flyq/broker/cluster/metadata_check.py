@@ -94,15 +94,14 @@ class MetadataCheck:
     def __init__(
         self,
         broker_id: int,
-        voters: Sequence[int],
+        voters: Callable[[], Sequence[int]],
         images: RecentImages,
         calls: Calls,
         clock: Clock,
         store_reason: Callable[[str], None],
         on_failure: Callable[[FlyqError], None],
     ) -> None:
-        self._other_voters = [voter for voter in voters if voter != broker_id]
-        self._majority = len(voters) // 2 + 1
+        self._broker_id, self._voters = broker_id, voters
         self._images, self._calls, self._clock = images, calls, clock
         self._store_reason, self._on_failure = store_reason, on_failure
         self._checksum = ImageChecksum()
@@ -117,8 +116,7 @@ class MetadataCheck:
 
     def start(self) -> None:
         """Begin to compare periodically."""
-        if self._other_voters:
-            self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
+        self._task = asyncio.get_running_loop().create_task(self._run(), name="flyq-metadata-check")
 
     async def stop(self) -> None:
         """Stop comparing. Calling this again has no effect."""
@@ -143,22 +141,27 @@ class MetadataCheck:
 
     async def compare(self) -> str | None:
         """Compare once, and return the reason if this broker must stop."""
+        voters = self._voters()
+        # A former voter that differed is still compared, so that its report ends once it is repaired.
+        peers = sorted({*voters, *self.differing_brokers()} - {self._broker_id})
+        if not peers:
+            return None
         for use_checkpoint in (False, True):
             if use_checkpoint and not self._images.checkpoints:
                 break
             index, image = self._images.checkpoints[-1] if use_checkpoint else self._images.current()
             own_checksum = await self._compute_checksum(image)
             results = await asyncio.gather(
-                *(self._compare_with_peer(peer, index, own_checksum) for peer in self._other_voters),
+                *(self._compare_with_peer(peer, index, own_checksum) for peer in peers),
                 return_exceptions=True,
             )
             checksums = {
                 peer: reported
-                for peer, reported in zip(self._other_voters, results, strict=True)
-                if isinstance(reported, int)
+                for peer, reported in zip(peers, results, strict=True)
+                if isinstance(reported, int) and peer in voters
             }
             for checksum, count in Counter(checksums.values()).items():
-                if checksum != own_checksum and count >= self._majority:
+                if checksum != own_checksum and 2 * count > len(voters):
                     majority = ", ".join(str(peer) for peer, reported in checksums.items() if reported == checksum)
                     return (
                         f"this broker's metadata at index {index} differs from that of voters {majority}, probably "

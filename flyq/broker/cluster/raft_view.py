@@ -1,4 +1,4 @@
-"""Report this broker's Raft state and transfer Raft leadership."""
+"""Report this broker's Raft state, transfer Raft leadership and change the voters."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
+from flyq.broker.cluster.voter_changer import VoterChanger
 from flyq.host.filesystem import Buffer
+from flyq.metadata.image.image import MetadataImage
 from flyq.model import cbor
 from flyq.model.errors import InvalidRequest, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
-from flyq.model.messages.cluster import DescribeRaftResponse, VoterInfo
+from flyq.model.messages.cluster import AlterVotersRequest, AlterVotersResponse, DescribeRaftResponse, VoterInfo
 from flyq.model.messages.kafka_cluster import DescribeQuorumResponse, QuorumMember
 from flyq.raft.interfaces import Consensus
 from flyq.raft.machine_types import MS, Role
@@ -20,6 +22,8 @@ from flyq.replica.peers.calls import Method
 if TYPE_CHECKING:
     from flyq.raft.core.machine import Machine
     from flyq.raft.node import ClusterNode
+
+STANDALONE_ADVICE = "this broker is standalone; stop it, and turn it into a cluster with `flyq admin cluster grow`"
 
 
 class RaftCounts(NamedTuple):
@@ -59,6 +63,13 @@ class RaftView(Protocol):
 
     async def transfer(self, target: int | None, timeout: float) -> int:
         """Transfer leadership and return the new leader. Raises the errors of `successor`, and `RequestTimedOut`."""
+        ...
+
+    async def set_voters(self, request: AlterVotersRequest) -> AlterVotersResponse:
+        """Change the voters. If this node must leave them, it transfers leadership and returns the voters so far.
+
+        Raises `NotLeader`, `NotReady`, `RequestTimedOut`, `OutcomeUnknown`, or the errors of `voter_plan`.
+        """
         ...
 
 
@@ -107,6 +118,11 @@ class StandaloneRaftView:
     async def transfer(self, target: int | None, timeout: float) -> int:
         return self.successor(target)
 
+    async def set_voters(self, request: AlterVotersRequest) -> AlterVotersResponse:
+        if tuple(request.voters) != self.voters:
+            raise InvalidRequest(STANDALONE_ADVICE)
+        return AlterVotersResponse(request.voters, request.voters, [])
+
 
 async def _query_locally(method: Method, respond: Callable[[], bytes]) -> bytes:
     return respond()
@@ -122,10 +138,12 @@ class ClusterRaftView:
     def __init__(
         self,
         node: ClusterNode,
+        image: Callable[[], MetadataImage],
         differing_brokers: Callable[[], Iterable[int]] = tuple,
         query: Callable[[Method, Callable[[], bytes]], Awaitable[bytes]] = _query_locally,
     ) -> None:
         self._node, self._differing_brokers, self._query = node, differing_brokers, query
+        self._changer = VoterChanger(node, image, self.transfer)
 
     def _machine(self) -> Machine:
         return self._node.driver.engine.machine
@@ -134,7 +152,7 @@ class ClusterRaftView:
         status = self._node.status()
         machine = self._machine()
         matched = {machine.id: status.last_index, **status.matched} if status.role is Role.LEADER else {}
-        voters, observer = self.voters, machine.config.observer
+        voters, observer = self.voters, machine.id not in self.voters
         return DescribeRaftResponse(
             node_id=status.node_id,
             role="observer" if observer else status.role.value,
@@ -188,7 +206,10 @@ class ClusterRaftView:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        return tuple(sorted(self._machine().config.voters))
+        return self._node.voters
+
+    async def set_voters(self, request: AlterVotersRequest) -> AlterVotersResponse:
+        return await self._changer.set_voters(request)
 
     def counts(self) -> RaftCounts:
         driver = self._node.driver

@@ -9,7 +9,7 @@ from flyq.host.filesystem import FileSystem
 from flyq.metadata.image.image import MetadataImage
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import ConfigError, CorruptState, StorageFull
-from flyq.raft.store.offline import is_full_member, read_log
+from flyq.raft.store.offline import describe, is_full_member, read_log
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.voters import VoterSet, read_voters, write_voters
 
@@ -75,7 +75,7 @@ class VoterCheck:
     def _error(self, conflict: str, advice: str = "") -> ConfigError:
         return ConfigError(
             f"cluster.brokers names the voters {list(self._voters)}, but {conflict}. Editing the list can lose data: "
-            f"restore it, and use `flyq admin brokers add` or `flyq admin cluster grow`{advice}"
+            f"restore it, and use `flyq admin brokers add` and `flyq admin raft voters set`{advice}"
         )
 
 
@@ -88,3 +88,10 @@ def stored_image(fs: FileSystem, raft_dir: str, cluster_id: str) -> MetadataImag
     for entry in entries:
         machine.apply(entry.index, entry.command)
     return machine.image
+
+
+def stored_voters(fs: FileSystem, data_dir: str, image: MetadataImage) -> tuple[int, ...]:
+    """Return the sorted voters according to a stopped broker's directory. `image` is its `stored_image`."""
+    founders = read_voters(fs, data_dir)
+    voters = describe(fs, f"{data_dir}/raft", image.cluster_id).voters or (founders and founders.voters)
+    return tuple(sorted(voters or image.brokers.keys() - image.roster.added))

@@ -143,6 +143,7 @@ class BrokerCollector:
         except FlyqError:  # Raft is starting or has stopped
             return
         yield single_snapshot("flyq_raft_is_leader", int(self._control_plane.consensus.is_leader()))
+        yield single_snapshot("flyq_raft_voters", len(state.voters))
         yield single_snapshot("flyq_raft_term", state.term)
         yield single_snapshot("flyq_raft_commit_index", state.commit)
         yield single_snapshot("flyq_raft_applied_index", counts.applied)

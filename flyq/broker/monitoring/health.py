@@ -56,6 +56,8 @@ class HealthFacts(msgspec.Struct, frozen=True):
     """The reason code and description of each link to another broker that is down or slow."""
     differing_brokers: Mapping[int, int] = {}
     """The brokers whose metadata differs from this broker's, each with the Raft index at which it differed."""
+    awaited_voters: Sequence[int] = ()
+    """The brokers that `flyq admin cluster grow` has named, but that do not vote yet."""
     disk_full: bool = False
     disk_refusal: str = ""
     """Why the disk is full although it reports free space."""
@@ -116,6 +118,10 @@ def not_healthy(facts: HealthFacts) -> list[Reason]:
     found += map(Reason._make, facts.link_problems[:_MAX_LISTED])
     for broker, index in facts.differing_brokers.items():
         found.append(Reason(reasons.METADATA_DIFFERS, f"broker {broker} has different metadata at index {index}"))
+    if awaited := list(facts.awaited_voters):
+        found.append(
+            Reason(reasons.VOTER_MISSING, f"brokers {awaited} become voters only once all brokers have started")
+        )
     for partition_id, reason in sorted(facts.offline.items())[:_MAX_LISTED]:
         found.append(Reason(reasons.OFFLINE, f"partition {partition_id} is offline: {reason}"))
     if len(facts.offline) > _MAX_LISTED:

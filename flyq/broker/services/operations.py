@@ -320,6 +320,11 @@ _DECLARED = (
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.BROKER,
     ),
     ServiceOperation(
+        "alter_voters", c.AlterVotersRequest, c.AlterVotersResponse,
+        lambda d: _bind(cluster.alter_voters, d.cluster),
+        acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.VOTERS,
+    ),
+    ServiceOperation(
         "transfer_raft", c.TransferRaftRequest, c.TransferRaftResponse,
         lambda d: _bind(cluster.transfer_raft, d.cluster),
         acl.on_cluster(Operation.CLUSTER_ACTION), quotas.RATES, audit.NAME_ONLY,

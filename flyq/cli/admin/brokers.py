@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.admin.raft import current_voters, even_voters_warning
 from flyq.cli.admin.reassign import reassignment_options, run_plan
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import (
@@ -18,9 +19,9 @@ from flyq.cli.common.options import (
     target_options,
     with_client,
 )
-from flyq.cli.common.output import JSON, Column, emit, emit_json, note, yes_no
+from flyq.cli.common.output import JSON, Column, emit, emit_json, note, number_list, yes_no
 from flyq.cli.common.runtime import Target, run_async, utc_now
-from flyq.model.errors import UnknownBroker
+from flyq.model.errors import FlyqError, InvalidRequest, UnknownBroker
 from flyq.model.limits import MAX_NODE_ID
 from flyq.model.listeners import endpoint_name, listener_protocols
 
@@ -189,7 +190,7 @@ def add_broker(**options: Any) -> None:
 
     Registers the ID and writes DIR/ID with a configuration and certificate. Copy that directory to the new broker's
     machine and run flyq serve -c DIR/ID/flyq.toml. The broker hosts and leads partitions, but is not a Raft voter. Use
-    flyq admin cluster rebalance to move existing partitions to it.
+    flyq admin raft voters set to make it one, and flyq admin cluster rebalance to move existing partitions to it.
     """
     run_async(_write_directory(replace=False, **options))
 
@@ -200,7 +201,7 @@ def replace_broker(**options: Any) -> None:
     """Replace a lost broker, keeping its ID.
 
     Writes DIR/ID for the same or a new address. The replacement fetches the metadata and all replicated records, and
-    needs all other Raft voters to be running. Never start the old broker again.
+    needs the cluster to have a controller. Never start the old broker again.
     """
     run_async(_write_directory(replace=True, **options))
 
@@ -229,6 +230,9 @@ async def _write_directory(
         files = plan_join(fs, directory, cluster, broker, utc_now(), replace=replace, **options)
         if replace:
             await _warn_of_sole_replicas(client.admin, broker_id)
+            # `flyq admin raft recover` marks lost brokers as draining.
+            if any(info.broker_id == broker_id and info.draining for info in cluster.brokers):
+                await client.admin.drain_broker(broker_id, cancel=True, validate_only=dry_run)
         elif not dry_run:
             await client.admin.add_broker(broker_id)
     if not dry_run:
@@ -264,10 +268,12 @@ async def _warn_of_sole_replicas(admin: Admin, broker_id: int) -> None:
 async def decommission(
     client: Client, broker_id: int, cancel: bool, throttle: int | None, wait: bool, dry_run: bool, yes: bool, form: str
 ) -> None:
-    """Drain and remove a broker that is not a Raft voter.
+    """Drain and remove a broker.
 
     Always waits until its replicas have moved. The broker then exits, and its ID cannot be used again. If the command
     is interrupted, run it again.
+
+    A Raft voter first passes its vote to a running observer. If there is none, one voter fewer remains.
     """
 
     if cancel:
@@ -292,14 +298,43 @@ async def _drain_and_remove(
         plan_format = form if preview else JSON
         await run_plan(admin, plan, throttle=throttle, dry_run=preview, yes=True, wait=True, form=plan_format)
 
-    await admin.drain_broker(broker_id, validate_only=True)
+    voters = await _voters_without(admin, broker_id)
+    if voters is None:
+        await admin.drain_broker(broker_id, validate_only=True)
+    else:
+        await admin.set_voters(voters, allow_even=True, validate_only=True)
+        note(f"broker {broker_id} is a voter; without it, the voters are {number_list(voters)}")
+        if warning := even_voters_warning(voters):
+            note(f"flyq: warning: {warning}; afterwards, run flyq admin raft voters set")
     await move(preview=True)
     if dry_run:
         return "would be removed"
     confirm(f"Move all replicas off broker {broker_id} and remove it permanently?", yes=yes)
+    if voters is not None:
+        await admin.set_voters(voters, allow_even=True)
     await admin.drain_broker(broker_id)
     await move(preview=False)  # planned again, because the broker may have gained replicas since the preview
     return "removed" if await admin.remove_broker(broker_id) else "already removed"
+
+
+async def _voters_without(admin: Admin, broker_id: int) -> list[int] | None:
+    """Return the voters after this broker has left, or None if it does not vote.
+
+    If an even number would remain, the running observer whose rack has the fewest voters takes its place.
+    """
+    nodes = await admin.describe_raft()
+    voters = current_voters(node for node in nodes.values() if not isinstance(node, FlyqError))
+    if broker_id not in voters:
+        return None
+    remaining = [voter for voter in voters if voter != broker_id]
+    registered = (await admin.describe_cluster()).brokers
+    racks = [broker.rack for broker in registered if broker.broker_id in remaining]
+    observers = [b for b in registered if not (b.broker_id in voters or b.fenced or b.draining)]
+    if observers and len(remaining) % 2 == 0:
+        remaining.append(min(observers, key=lambda broker: racks.count(broker.rack)).broker_id)
+    if not remaining:
+        raise InvalidRequest(f"broker {broker_id} is the only voter, and no other broker is running to replace it")
+    return sorted(remaining)
 
 
 async def _cancel_drain(admin: Admin, broker_id: int, dry_run: bool) -> str:

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flyq.cli.admin.raft import node_rows
+from flyq.cli.admin.raft import current_voters, even_voters_warning, node_rows
 from flyq.cli.admin.reassign import rebalance
+from flyq.cli.admin.voters import RAISE_REPLICATION
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_client
 from flyq.cli.common.output import TABLE, Column, emit, note, yes_no
@@ -32,10 +33,9 @@ def cluster() -> None:
 
 cluster.add_command(rebalance)
 
-_STEPS_AFTER_GROW = """after converting every existing broker, start all brokers
+_STEPS_AFTER_GROW = f"""after converting every existing broker, start all brokers; the new ones then become voters
 existing partitions stay on the old brokers until you run:
-  flyq admin topics alter TOPIC --replication-factor 3 --wait  # for topics with one replica
-  flyq admin cluster rebalance --wait                          # spreads replicas and leaders"""
+  {RAISE_REPLICATION}"""
 
 
 @cluster.command("describe", epilog=EXIT_CODES)
@@ -111,6 +111,8 @@ async def _health_problems(client: Client) -> list[tuple[str, str, str]]:
         for row in node_rows(nodes)
         if row["error"] is not None and row["node"] not in registered
     ]
+    if warning := even_voters_warning(current_voters(n for n in nodes.values() if not isinstance(n, FlyqError))):
+        problems.append(("cluster", codes.EVEN_VOTERS, warning))
     for state in states:
         problems += [(f"{state.topic}-{state.partition}", problem.kind, problem.reason) for problem in state.problems]
     return problems
@@ -293,11 +295,13 @@ def grow(
     yes: bool,
     form: str,
 ) -> None:
-    """Grow from 1 to 3 or from 3 to 5 voters.
+    """Turn a stopped standalone broker into a cluster of three.
 
-    Converts stopped brokers in place and writes DIR/ID for each new voter. CONFIG is the flyq.toml of each broker on
-    this machine (default: DIR/ID/flyq.toml), or the data directory of a standalone broker without a flyq.toml. Repeat
-    the command without --dir on the machine of every other existing broker.
+    Converts the broker in place and writes DIR/ID for each new voter. CONFIG is its flyq.toml (default:
+    DIR/ID/flyq.toml), or its data directory if it has none. The new brokers become voters once all are running.
+
+    A cluster grows without stopping: see flyq admin brokers add and flyq admin raft voters set. This command also adds
+    two voters to a stopped cluster, if it is repeated without --dir for every other broker.
 
     This cannot be undone. If the command is interrupted, run it again.
     """

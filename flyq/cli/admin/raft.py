@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from flyq.cli.admin.recover import recover
+from flyq.cli.admin.voters import voters
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import change_options, confirm, format_option, with_client
-from flyq.cli.common.output import Column, emit, yes_no
+from flyq.cli.common.output import Column, emit, number_list, yes_no
 from flyq.cli.common.results import Results, error_document
 from flyq.model.errors import FlyqError, NotAvailable
 
@@ -19,7 +22,11 @@ if TYPE_CHECKING:
 
 @click.group(epilog=EXIT_CODES)
 def raft() -> None:
-    """Inspect the metadata quorum and move its leader."""
+    """Inspect, change and recover the metadata quorum."""
+
+
+raft.add_command(voters)
+raft.add_command(recover)
 
 
 @raft.command("status", epilog=EXIT_CODES)
@@ -49,6 +56,20 @@ async def status(client: Client, form: str) -> None:
     emit(form, {"nodes": rows}, rows, columns)
 
 
+def current_voters(responses: Iterable[DescribeRaftResponse]) -> list[int]:
+    """Return the voters according to the most up-to-date node. Others may not have seen a change yet."""
+    newest = max(responses, key=lambda response: (response.has_lease, response.commit), default=None)
+    return sorted(voter.node_id for voter in newest.voters) if newest else []
+
+
+def even_voters_warning(voter_ids: list[int]) -> str:
+    """Describe an even number of voters. Returns an empty string for an odd number."""
+    count = len(voter_ids)
+    if not count or count % 2:
+        return ""
+    return f"the {count} voters ({number_list(voter_ids)}) tolerate no more failures than {count - 1} would"
+
+
 def node_rows(by_node: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict[str, Any]]:
     """Build a row for each Raft node, including voters that never registered.
 
@@ -58,9 +79,8 @@ def node_rows(by_node: dict[int, DescribeRaftResponse | FlyqError]) -> list[dict
     leaders = [response for response in responses.values() if response.role == "leader"]
     leader = max(leaders, key=lambda response: response.term, default=None)
     matched = {progress.node_id: progress.matched for progress in (*leader.voters, *leader.observers)} if leader else {}
-    voters = {voter.node_id for response in responses.values() for voter in response.voters}
     rows = []
-    for node in sorted(voters | set(by_node)):
+    for node in sorted({*current_voters(responses.values()), *by_node}):
         response = responses.get(node)
         error = by_node.get(node)
         match_index = matched.get(node, -1)

@@ -255,6 +255,13 @@ async def list_reassignments(client: Client, names: tuple[str, ...], regex: bool
 
 @click.command(epilog=EXIT_CODES)
 @topics_argument
+@click.option(
+    "--min-replication-factor",
+    type=click.IntRange(1),
+    default=1,
+    metavar="N",
+    help="Also add replicas to the partitions that have fewer than N.",
+)
 @click.option("--cancel", is_flag=True, help="Return running reassignments to their original replicas.")
 @reassignment_options
 @regex_option
@@ -263,6 +270,7 @@ async def list_reassignments(client: Client, names: tuple[str, ...], regex: bool
 async def rebalance(
     client: Client,
     names: tuple[str, ...],
+    min_replication_factor: int,
     cancel: bool,
     throttle: int | None,
     wait: bool,
@@ -280,6 +288,6 @@ async def rebalance(
     if cancel:
         document = await _cancel(admin, await admin.list_reassignments(topics), dry_run, yes, form)
     else:
-        plan = await admin.plan_reassignments(topics)
+        plan = await admin.plan_reassignments(topics, min_replication_factor=min_replication_factor)
         document = await run_plan(admin, plan, throttle=throttle, dry_run=dry_run, yes=yes, wait=wait, form=form)
     _finish(document, form)

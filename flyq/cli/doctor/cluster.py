@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from flyq.cli.admin.raft import current_voters, even_voters_warning
 from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
@@ -35,7 +36,9 @@ def raft(facts: Facts) -> Iterator[Finding]:
     """Check that a controller is elected and that all voters respond and keep up."""
     if facts.cluster is None:
         return
-    voters = sorted({voter.node_id for status in facts.raft.values() for voter in status.voters})
+    voters = current_voters(facts.raft.values())
+    if warning := even_voters_warning(voters):
+        yield Finding(WARNING, codes.EVEN_VOTERS, "raft", warning, "name 1, 3 or 5 with flyq admin raft voters set")
     leaders = sorted(node for node, status in facts.raft.items() if status.role == "leader" and status.has_lease)
     if facts.cluster.controller is None or not leaders:
         observation = "no controller is elected: metadata changes and leader elections are unavailable"

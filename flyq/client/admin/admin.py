@@ -576,7 +576,12 @@ class Admin:
         )
 
     async def plan_reassignments(
-        self, topics: Iterable[str] | None = None, *, replication_factor: int | None = None, drain: Collection[int] = ()
+        self,
+        topics: Iterable[str] | None = None,
+        *,
+        replication_factor: int | None = None,
+        drain: Collection[int] = (),
+        min_replication_factor: int = 1,
     ) -> list[Reassignment]:
         """Plan rack-aware replica moves without starting them.
 
@@ -586,6 +591,7 @@ class Admin:
             topics: The topics to change, or None for all.
             replication_factor: Add or remove replicas until each partition has this many.
             drain: Move all replicas off these brokers.
+            min_replication_factor: Add replicas to each partition that would have fewer than this.
 
         Returns:
             A plan for `reassign_partitions`. It includes the relevant reassignments that are already running.
@@ -596,7 +602,7 @@ class Admin:
             UnknownBroker: A broker in `drain` is not registered.
             UnknownTopic: A topic does not exist.
         """
-        return await self._reassignments.plan(topics, replication_factor, drain)
+        return await self._reassignments.plan(topics, replication_factor, drain, min_replication_factor)
 
     async def reassign_partitions(
         self,
@@ -795,7 +801,7 @@ class Admin:
             False if the ID was already added.
 
         Raises:
-            InvalidRequest: The ID was used before, the cluster has reached its broker limit or has only one voter,
+            InvalidRequest: The ID was used before, the cluster has reached its broker limit or is standalone,
                 or a broker needs an upgrade.
         """
         return await self._cluster.alter_broker(
@@ -852,6 +858,36 @@ class Admin:
     async def describe_raft(self) -> dict[int, c.DescribeRaftResponse | FlyqError]:
         """Return each broker's view of the Raft quorum, or its error, by broker ID."""
         return await self._executor.broadcast(apis.DESCRIBE_RAFT, c.DescribeRaftRequest())
+
+    async def set_voters(
+        self,
+        voters: Iterable[int],
+        *,
+        allow_even: bool = False,
+        timeout_ms: int | timedelta = 30_000,
+        validate_only: bool = False,
+    ) -> c.AlterVotersResponse:
+        """Make these brokers the Raft voters, one change at a time, while the cluster stays available.
+
+        Former voters continue as observers. After an error, some steps may have been made; repeat the call to finish.
+
+        Args:
+            voters: The IDs of 1, 3 or 5 brokers.
+            allow_even: Also accept 2 or 4, which tolerate no more failures than 1 or 3.
+            timeout_ms: How long the whole change may take, in milliseconds.
+            validate_only: Return the planned steps without making them.
+
+        Returns:
+            The voters before and after the change, and the steps.
+
+        Raises:
+            UnknownBroker: A new voter has not joined the cluster.
+            NotAvailable: A new voter is down or behind, or the voters would have no quorum.
+            InvalidRequest: The count is invalid, a new voter is draining, or a broker needs an upgrade.
+        """
+        return await self._cluster.set_voters(
+            c.AlterVotersRequest(list(voters), to_ms(timeout_ms), validate_only, allow_even)
+        )
 
     async def transfer_raft(
         self, target: int | None = None, *, timeout_ms: int | timedelta = 10_000, validate_only: bool = False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
 import msgspec
@@ -9,8 +10,14 @@ import msgspec
 from flyq.client.admin.executor import RequestExecutor
 from flyq.client.cluster.connection import Connection
 from flyq.model.errors import (
+    BrokerShuttingDown,
+    BrokerUnreachable,
+    ConnectionLost,
     FlyqError,
     NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    RequestTimedOut,
     UnknownBroker,
     UnknownPartition,
     error_from_code,
@@ -22,6 +29,10 @@ from flyq.model.messages import core as m
 from flyq.protocol import apis
 
 _LOGS_PER_REQUEST = min(1_000, MAX_PARTITIONS_PER_REQUEST)
+_CONTROLLER_CHANGE_ERRORS = (
+    NotLeader, NotReady, BrokerShuttingDown, BrokerUnreachable, ConnectionLost, OutcomeUnknown, RequestTimedOut,
+)  # fmt: skip
+_RETRY_SECONDS = 0.1
 
 
 class ElectionOutcome(msgspec.Struct, frozen=True):
@@ -125,6 +136,26 @@ class ClusterAdmin:
             raise UnknownBroker(f"unknown broker {target}; known brokers: {known}")
         request = c.TransferRaftRequest(target, timeout_ms, validate_only)
         return await self._executor.write(apis.TRANSFER_RAFT, request, timeout_ms)
+
+    async def set_voters(self, request: c.AlterVotersRequest) -> c.AlterVotersResponse:
+        """Repeat the request until a controller completes it: one that is to be removed only transfers its role."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + request.timeout_ms / 1000
+        responses, reason = [], "the controller changed"
+        while True:
+            try:
+                await self._cluster.refresh(())
+                responses.append(await self._executor.write(apis.ALTER_VOTERS, request, request.timeout_ms))
+            except _CONTROLLER_CHANGE_ERRORS as error:
+                reason = error.message
+            else:
+                if responses[-1].voters == sorted(request.voters):
+                    steps = [step for response in responses for step in response.steps]
+                    return c.AlterVotersResponse(responses[0].before, responses[-1].voters, steps)
+            await asyncio.sleep(_RETRY_SECONDS)
+            request.timeout_ms = int((deadline - loop.time()) * 1000)
+            if request.timeout_ms <= 0:
+                raise RequestTimedOut(f"the voter change did not finish in time, and can be repeated: {reason}")
 
     async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:
         return (await self._executor.write(apis.ALTER_BROKER, request, request.timeout_ms)).changed

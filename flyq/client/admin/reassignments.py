@@ -136,7 +136,7 @@ class ReassignmentAdmin:
         return {tp: assignments[tp] for tp in map(TopicPartition._make, partitions)}
 
     async def plan(
-        self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int]
+        self, topics: Iterable[str] | None, factor: int | None, drain: Collection[int], min_factor: int = 1
     ) -> list[Reassignment]:
         if factor is not None and factor < 1:
             raise InvalidReplicationFactor(f"the replication factor must be at least 1, not {factor}")
@@ -153,7 +153,7 @@ class ReassignmentAdmin:
         all_assignments = (
             selected if rebalance or topics is None else await self._assignments(all_partitions=True) | selected
         )
-        if drain and factor is None:
+        if drain and factor is None and min_factor <= 1:
             selected = {tp: a for tp, a in selected.items() if {*a.original, *a.target}.intersection(drain)}
         statuses = await self._fetch_statuses(list(selected.values()))
         sizes = {status.topic_partition: status.log.size for status in statuses if status.log is not None}
@@ -161,11 +161,10 @@ class ReassignmentAdmin:
         planner = Planner(racks, available, {tp: a.target for tp, a in all_assignments.items()}, sizes, free_bytes)
 
         def compute() -> None:
+            for tp, assignment in selected.items():
+                planner.resize(tp, max(factor or len(assignment.target), min_factor), assignment.isr)
             if rebalance:
                 planner.rebalance()
-            if factor is not None:
-                for tp, assignment in selected.items():
-                    planner.resize(tp, factor, assignment.isr)
             planner.drain(selected, drain)
 
         # Planning takes seconds for the largest clusters, so it must not run on the event loop.

@@ -58,7 +58,10 @@ class _BrokerLink:
 
 
 class Cluster:
-    """Shared by all producers and consumers of a client. Runs in one event loop."""
+    """Shared by all producers and consumers of a client. Runs in one event loop.
+
+    The heartbeat thread has a second one, which takes newer broker addresses from `main_cache`.
+    """
 
     def __init__(
         self,
@@ -68,6 +71,7 @@ class Cluster:
         *,
         random: Random | None = None,
         events: Notifier | None = None,
+        main_cache: MetadataCache | None = None,
     ) -> None:
         self.settings = settings
         self.cache = MetadataCache()
@@ -78,6 +82,7 @@ class Cluster:
         """Producer IDs and epochs that closed producers left for later producers to reuse."""
         self.on_replaced: set[Callable[[FlyqError], None]] = set()
         """Callbacks for when a different cluster is found at this cluster's addresses."""
+        self._main_cache = main_cache
         self._bootstrap = tuple(bootstrap)
         self._connector = connector
         self._links: dict[int, _BrokerLink] = {}
@@ -247,6 +252,9 @@ class Cluster:
 
     def _connection_attempts(self, avoid: frozenset[int]) -> list[Callable[[], Awaitable[Connection]]]:
         """Return connection attempts in order: known brokers, other bootstrap addresses, then brokers in `avoid`."""
+        if (main := self._main_cache) is not None and main.index > self.cache.index:
+            # Another thread replaces `main.brokers`, but never modifies it.
+            self.cache.cluster_id, self.cache.brokers = main.cluster_id, main.brokers
         known = {broker: Address(address.host, address.port) for broker, address in self.cache.brokers.items()}
         ready = {b: connection for b in self._links if (connection := self.ready_connection(b)) is not None}
         for broker, connection in ready.items():

@@ -169,6 +169,12 @@ class RemoveBroker(msgspec.Struct, frozen=True, tag="remove-broker", forbid_unkn
     broker_id: BrokerId
 
 
+class AbandonBrokers(msgspec.Struct, frozen=True, tag="abandon-brokers", forbid_unknown_fields=True):
+    """M17: continue without these brokers, at feature level 9 or higher. Written only by a forced recovery."""
+
+    lost: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]
+
+
 class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One partition of an `AlterIsr`. `incarnations` has each `isr` broker's incarnation, as known to the leader."""
 
@@ -339,6 +345,7 @@ Command: TypeAlias = (
     | AddBroker
     | DrainBroker
     | RemoveBroker
+    | AbandonBrokers
     | AlterIsr
     | Resign
     | DropReplica

@@ -206,11 +206,16 @@ def set_feature_level(image: MetadataImage, index: int, command: SetFeatureLevel
     outdated = sorted(broker.broker_id for broker in image.brokers.values() if broker.level < command.level)
     if outdated or not image.brokers:
         raise InvalidRequest(f"brokers {outdated} do not support feature level {command.level}; upgrade them first")
-    records: list[Record] = [FeatureLevelSet(command.level)]
-    if TRANSACTIONS_LEVEL <= image.feature_level < TRANSACTION_HISTORY_LEVEL <= command.level:
+    return feature_level_records(image, index, command.level), Reply({"level": command.level})
+
+
+def feature_level_records(image: MetadataImage, index: int, level: int) -> tuple[Record, ...]:
+    """Return the records that raise the feature level to `level`."""
+    records: list[Record] = [FeatureLevelSet(level)]
+    if TRANSACTIONS_LEVEL <= image.feature_level < TRANSACTION_HISTORY_LEVEL <= level:
         # A topic's id is the index of its creation. The markers of existing topics were not recorded (T11).
         records.append(TransactionsChanged({}, history=TransactionHistory(first_topic_id=index)))
-    return tuple(records), Reply({"level": command.level})
+    return tuple(records)
 
 
 def _require_incarnation(image: MetadataImage, broker_id: int, incarnation: int) -> BrokerState:

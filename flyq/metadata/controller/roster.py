@@ -1,7 +1,7 @@
 """Handlers that add, drain and remove brokers (M10).
 
-The roster lists the ids of the added, draining and removed brokers. Added brokers, which joined after the cluster was
-created, are observers: they do not vote in Raft.
+The roster lists the ids of the added, draining and removed brokers. Added brokers joined after the cluster was
+created. Only Raft knows which brokers vote, so the proposer must check that a broker to remove does not.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from flyq.metadata.controller.decision import Decision
 from flyq.metadata.image.image import MetadataImage, Roster
 from flyq.metadata.image.records import RosterChanged
 from flyq.model.errors import InvalidReplicationFactor, InvalidRequest, MetadataConflict, UnknownBroker
-from flyq.model.feature_levels import REASSIGNMENT_LEVEL
+from flyq.model.feature_levels import REASSIGNMENT_LEVEL, VOTERS_LEVEL
 from flyq.model.limits import MAX_BROKERS
 
 
@@ -37,7 +37,7 @@ def drain_broker(image: MetadataImage, index: int, command: DrainBroker) -> Deci
     roster, broker_id = image.roster, command.broker_id
     if command.draining and broker_id in roster.removed:
         return _roster_decision(image, roster)
-    _check_is_observer(image, broker_id)
+    _check_removable(image, broker_id)
     if not command.draining:
         return _roster_decision(image, msgspec.structs.replace(roster, draining=roster.draining - {broker_id}))
     remaining = len(image.brokers.keys() - roster.draining - {broker_id})
@@ -57,7 +57,7 @@ def remove_broker(image: MetadataImage, index: int, command: RemoveBroker) -> De
     roster, broker_id = image.roster, command.broker_id
     if broker_id in roster.removed:
         return _roster_decision(image, roster)
-    _check_is_observer(image, broker_id)
+    _check_removable(image, broker_id)
     if broker_id not in roster.draining:
         raise InvalidRequest(f"broker {broker_id} cannot be removed because it is not draining; drain it first")
     replica_count = sum(broker_id in p.replicas for topic in image.topics_by_id.values() for p in topic.partitions)
@@ -79,9 +79,10 @@ def check_not_removed(image: MetadataImage, broker_id: int) -> None:
         )
 
 
-def _check_is_observer(image: MetadataImage, broker_id: int) -> None:
+def _check_removable(image: MetadataImage, broker_id: int) -> None:
     check_not_removed(image, broker_id)
-    if broker_id not in image.roster.added:
+    may_be_former_voter = image.feature_level >= VOTERS_LEVEL and broker_id in image.brokers
+    if broker_id not in image.roster.added and not may_be_former_voter:
         raise UnknownBroker(f"broker {broker_id} does not exist or is not an observer")
 
 

@@ -148,7 +148,7 @@ class ProducerIds(msgspec.Struct, frozen=True):
 class Roster(msgspec.Struct, frozen=True):
     """The ids of brokers that were added, are draining, or were permanently removed (M10).
 
-    An added broker is a Raft observer, which does not vote. A draining broker is given no new replicas.
+    An added broker is not one of the cluster's founders. A draining broker is given no new replicas.
     """
 
     added: frozenset[int] = frozenset()

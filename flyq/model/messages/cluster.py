@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, field
 
-from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
+from flyq.model.limits import MAX_BROKERS, MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages.core import (
     NO_EPOCH,
     Configs,
@@ -334,6 +334,33 @@ class TransferRaftResponse(Message):
 
     before: int
     leader: int
+
+
+# -- alter_voters (57) ------------------------------------------------------------------------------------
+
+
+class AlterVotersRequest(Message):
+    """Asks the controller to make these brokers the Raft voters (M16). `allow_even` also accepts two or four."""
+
+    voters: Annotated[list[Number], Meta(max_length=MAX_BROKERS)]
+    timeout_ms: Millis = 30_000
+    validate_only: bool = False
+    allow_even: bool = False
+
+
+class VoterStep(Message):
+    """Adds or removes one voter, or transfers Raft leadership to it."""
+
+    action: Literal["add", "remove", "transfer"]
+    broker_id: int
+
+
+class AlterVotersResponse(Message):
+    """The voters `before` and after the `steps`, which are only planned if the request has `validate_only`."""
+
+    before: list[int]
+    voters: list[int]
+    steps: list[VoterStep]
 
 
 # -- alter_broker (55) ------------------------------------------------------------------------------------

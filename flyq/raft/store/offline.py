@@ -13,11 +13,10 @@ from flyq.raft.core.raft_log import RaftLog
 from flyq.raft.hints import Hints
 from flyq.raft.journal_format import KIND_COMMAND, KIND_VOTERS, Entry, scan
 from flyq.raft.machine_types import SKIPPED_TERMS, AppendGroup, SetMemberMarker, StoreRecovery, StoreTerm
-from flyq.raft.store.marker import Marker, encode_marker
 from flyq.raft.store.member_store import COPIED_FILE, SUPERSEDED_FILE, MemberStore
 from flyq.raft.store.snapshot import Snapshot, decode_snapshot
 from flyq.raft.store.store import STANDALONE_FILE, STANDALONE_TERM, StandaloneStore
-from flyq.raft.store.term_file import TermVote, decode_term, encode_term
+from flyq.raft.store.term_file import TermVote, encode_term
 from flyq.raft.voter_set import encode_voters
 
 
@@ -157,22 +156,8 @@ def require_rejoin(fs: FileSystem, directory: str) -> None:
 
 
 def mark_copied(fs: FileSystem, directory: str) -> None:
-    """Record that the directory is an unused copy made by `copy_member`, so the node has not voted yet (RF22).
+    """Record that the directory is an unused copy from an older `cluster grow`, so the node has not voted yet (RF22).
 
     `COPIED_FILE` is a copy of the term file. The directory counts as unused while the two files are equal.
     """
     write_durably(fs, f"{directory}/{COPIED_FILE}", fs.read_bytes(f"{directory}/term"))
-
-
-def copy_member(fs: FileSystem, source: str, owner: Marker, target: str, node_id: int) -> None:
-    """Give the new voter `node_id` the log, term and vote of the cluster's only voter so far.
-
-    `source` is that voter's Raft directory, on which `recover` must have run. `owner` is its cluster id and node id.
-    """
-    fs.make_dirs(target)
-    for name in ("snapshot", "journal", "hints"):
-        if fs.exists(f"{source}/{name}"):
-            write_durably(fs, f"{target}/{name}", fs.read_bytes(f"{source}/{name}"))
-    term = decode_term(fs.read_bytes(f"{source}/term"), f"{source}/term", *owner)
-    write_durably(fs, f"{target}/term", encode_term(owner.cluster_id, node_id, term))
-    write_durably(fs, f"{target}/marker", encode_marker(Marker(owner.cluster_id, node_id)))

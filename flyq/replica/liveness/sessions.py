@@ -62,6 +62,7 @@ class Sessions:
         self._started_at = now
         self._next_tick_at = now + TICK_SECONDS
         self._sessions: dict[int, _Session] = {}
+        self._has_ticked = False
         self._fenced_index: dict[int, int] = {}
 
     def record_heartbeat(self, broker: int, heartbeat: BrokerHeartbeat, now: float) -> bool:
@@ -105,7 +106,7 @@ class Sessions:
             session.expires_at += pause
             if session.refused_at is not None:
                 session.refused_at += pause
-            if session.registered_incarnation not in (None, broker.incarnation):
+            if self._has_ticked and session.registered_incarnation != broker.incarnation:
                 # A new incarnation has just registered, so it is alive even if no heartbeat has arrived yet.
                 session.expires_at, session.refused_at = max(session.expires_at, now + SESSION_SECONDS), None
             session.registered_incarnation = broker.incarnation
@@ -119,6 +120,7 @@ class Sessions:
             if command is not None and now - session.proposed_at >= RETRY_SECONDS:
                 session.proposed_at = now
                 commands.append(command)
+        self._has_ticked = True
         return commands
 
     def _check_session(

@@ -35,6 +35,8 @@ class Method(IntEnum):
     """Request from a voter the checksum of its metadata at an index (M13)."""
     DESCRIBE_QUORUM = 7
     """Request from the Raft leader the progress of each voter and observer."""
+    DESCRIBE_PEERS = 8
+    """Request the registered peer and Raft addresses of all brokers (M18)."""
 
 
 class Quota:

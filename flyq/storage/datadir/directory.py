@@ -138,6 +138,12 @@ def translate_os_errors(operation: str, data_dir: str) -> Iterator[None]:
         raise StorageFailed(f"{operation} failed: {error}; check the disk") from error
 
 
+def have_voters_changed(fs: FileSystem, data_dir: str) -> bool:
+    """Return whether `raise_directory_format` has run. Raises the errors of `read_directory_meta`."""
+    meta = read_directory_meta(fs, data_dir)
+    return meta is not None and meta.format_version >= VOTER_ENTRY_FORMAT_VERSION
+
+
 def partition_directories(fs: FileSystem, data_dir: str) -> list[str]:
     """Return the subdirectory names that have the form of a partition directory's name."""
     names = [name for name in fs.list_dir(data_dir) if PARTITION_NAME.match(name)]

@@ -1,4 +1,4 @@
-"""The `voters` file: the Raft voter set that a data directory belongs to (RF21)."""
+"""The `voters` file: the founding voters of the cluster that a data directory belongs to (RF21)."""
 
 from __future__ import annotations
 
@@ -13,10 +13,15 @@ _KIND = b"FQVT"
 
 
 class VoterSet(msgspec.Struct, frozen=True):
-    """The voters' sorted broker ids. `growing_from` is the previous set until `flyq admin cluster grow` finishes."""
+    """The founders' sorted broker ids.
+
+    `growing_from` is set while `flyq admin cluster grow` converts the directory. `wanted` are the voters that it was
+    asked for, until the running cluster has them.
+    """
 
     voters: tuple[int, ...]
     growing_from: tuple[int, ...] = ()
+    wanted: tuple[int, ...] = ()
 
 
 def read_voters(fs: FileSystem, data_dir: str) -> VoterSet | None:

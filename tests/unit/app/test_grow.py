@@ -22,10 +22,12 @@ from flyq.metadata.commands.commands import AddBroker, SetFeatureLevel, encode_c
 from flyq.model.errors import ConfigError, CorruptState, DataFolderLocked, UsageError
 from flyq.raft.journal_format import KIND_COMMAND, Entry
 from flyq.raft.machine_types import AppendGroup, StoreTerm
+from flyq.raft.store.marker import Marker, encode_marker
 from flyq.raft.store.member_store import MemberStore
 from flyq.raft.store.store import StandaloneStore, check_mode, mark_standalone
+from flyq.raft.store.term_file import TermVote, encode_term
 from flyq.storage.datadir.directory import write_directory_meta
-from flyq.storage.datadir.voters import check_not_growing
+from flyq.storage.datadir.voters import VoterSet, check_not_growing, read_voters, write_voters
 from tests.support.metadata_cluster import MetadataCluster
 
 FS = os_filesystem.OsFileSystem()
@@ -137,22 +139,22 @@ def test_an_interruption_at_any_step_is_safe_and_can_be_resumed(tmp_path: Path, 
     for step in itertools.count():
         shutil.copytree(tmp_path / "original", root)
         finished = grow_until(step, root, ids)
-        assert len(set(voting(root).values())) <= 1, f"both voter sets can start after step {step}"
+        assert set(voting(root).values()) <= {voters}, f"the founders have changed after step {step}"
         grow(root, ids)
-        assert voting(root) == dict.fromkeys((1, 2, 3), voters + 2), step
+        assert voting(root) == dict.fromkeys(ids[:voters], voters), step
         assert len({path.read_bytes() for path in root.rglob("*authority.pem")}) == 1
         for broker in ids:
             config, _ = load_config(f"{root}/{broker}/flyq.toml", {}, {})
-            assert config.cluster.grown and not config.cluster.observer
+            assert bool(config.cluster.observer) == (broker > voters)
+            assert read_voters(FS, config.broker.data_dir) == VoterSet(tuple(ids[:voters]), wanted=tuple(ids))
         PeerCertificateCheck(load_config(f"{root}/1/flyq.toml", {}, {})[0], FS, SystemClock()).check()
         if finished:
             break
         shutil.rmtree(root)
-    assert step > 40
+    assert step > 30
 
 
-@pytest.mark.parametrize("standalone", [True, False])
-def test_a_copied_log_is_new_until_its_broker_votes(tmp_path: Path, standalone: bool) -> None:
+def test_a_log_that_an_older_release_copied_is_new_until_its_broker_votes(tmp_path: Path) -> None:
     def starts_as_new(broker: int, then: StoreTerm | None = None) -> bool:
         record_first_start(FS, f"{tmp_path}/{broker}/data", "c", broker)
         write_directory_meta(FS, f"{tmp_path}/{broker}/data", "c", broker)
@@ -163,8 +165,11 @@ def test_a_copied_log_is_new_until_its_broker_votes(tmp_path: Path, standalone: 
         store.close()
         return new
 
-    stopped_cluster(tmp_path, 1, standalone=standalone)
-    grow(tmp_path, [1, 2, 3])
+    stopped_cluster(tmp_path, 1)
+    for broker in (2, 3):
+        copy = Path(shutil.copytree(tmp_path / "1/data/raft", tmp_path / f"{broker}/data/raft"))
+        (copy / "term").write_bytes(encode_term("c", broker, TermVote(1, 1)))
+        (copy / "marker").write_bytes(encode_marker(Marker("c", broker)))
     assert [starts_as_new(broker) for broker in (1, 2, 3)] == [False, True, True]
     assert starts_as_new(2, then=StoreTerm(1, 0, 2, 1))
     assert not starts_as_new(2)
@@ -181,11 +186,18 @@ def test_a_finished_run_does_not_create_a_voter_twice(tmp_path: Path) -> None:
     assert contents(tmp_path) == before
 
 
+def test_an_older_release_must_finish_its_own_conversion(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 1)
+    write_voters(FS, f"{tmp_path}/1/data", VoterSet((1, 2, 3), growing_from=(1,)))
+    with pytest.raises(UsageError, match="an older release has partly converted"):
+        grow(tmp_path, [2, 3])
+
+
 def test_a_data_directory_without_a_configuration(tmp_path: Path) -> None:
     stopped_cluster(tmp_path, 1, standalone=True)
     for action in ("converted", "unchanged"):
         assert grow(tmp_path / "new", [1, 2, 3], tmp_path / "1/data")[0] == action
-    assert voting(tmp_path / "new") == {1: 3, 2: 3, 3: 3}
+    assert voting(tmp_path / "new") == {1: 1}
 
 
 def test_refusals_and_dry_runs_change_nothing(tmp_path: Path) -> None:

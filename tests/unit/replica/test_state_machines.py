@@ -213,6 +213,14 @@ def test_a_new_registration_is_not_fenced_for_its_previous_incarnation() -> None
     assert FenceBroker(2, 2) in check_sessions(sessions, image, 5.0 + SESSION_SECONDS - 0.2, 7.5)
 
 
+def test_an_added_broker_gets_a_whole_session_for_its_first_heartbeat() -> None:
+    sessions = Sessions(1, 0.0)
+    check_sessions(sessions, metadata(1).image, 0.1, 5.0)
+    image, nearly_expired = metadata(2).image, 5.0 + SESSION_SECONDS - 0.2
+    assert check_sessions(sessions, image, 5.0, nearly_expired) == []
+    assert FenceBroker(2, 1) in check_sessions(sessions, image, nearly_expired, 7.5)
+
+
 # -- B1 -------------------------------------------------------------------------------------------------------
 
 

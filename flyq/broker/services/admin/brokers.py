@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from flyq.broker.cluster.raft_view import STANDALONE_ADVICE, StandaloneRaftView
 from flyq.broker.services.admin.cluster import raft_view_of
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.proposer import Proposer
@@ -23,8 +24,8 @@ async def alter_broker(
     """
     message = request.message
     deadline = asyncio.get_running_loop().time() + message.timeout_ms / 1000
-    command = _command(context, message)
     await proposer.refresh(deadline)
+    command = _command(context, message)
     level = SetFeatureLevel(max(REASSIGNMENT_LEVEL, context.image().feature_level))
     result = proposer.validate(command, after=level)
     if not message.validate_only:
@@ -35,16 +36,16 @@ async def alter_broker(
 
 def _command(context: ClusterContext, message: AlterBrokerRequest) -> Command:
     broker_id = message.broker_id
-    voters = raft_view_of(context).voters
+    raft = raft_view_of(context)
     if message.action == "resume":
         return DrainBroker(broker_id, draining=False)
-    if broker_id in voters:
+    if broker_id in raft.voters:
         raise InvalidRequest(
-            f"broker {broker_id} is a voter and cannot be added or removed; to move it to another machine, use "
-            "`flyq admin brokers replace`"
+            f"broker {broker_id} is a voter and cannot be added or removed; use `flyq admin raft voters set` first, "
+            "or `flyq admin brokers replace` to move it to another machine"
         )
-    if len(voters) == 1:
-        raise InvalidRequest("a single broker cannot have observers; use `flyq admin cluster grow` first")
+    if isinstance(raft, StandaloneRaftView):
+        raise InvalidRequest(STANDALONE_ADVICE)
     if message.action == "add":
         return AddBroker(broker_id)
     return DrainBroker(broker_id, draining=True) if message.action == "drain" else RemoveBroker(broker_id)

@@ -1,4 +1,4 @@
-"""Describes the cluster and its Raft state, transfers Raft leadership, and manages cluster-wide topic defaults."""
+"""Describes the cluster and its Raft state, changes the Raft leader and voters, and manages topic defaults."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from flyq.broker.cluster.raft_view import RaftView, StandaloneRaftView
+from flyq.broker.cluster.voter_plan import check_count
 from flyq.broker.services.admin.cluster_controller import ClusterController
 from flyq.broker.services.context import ClusterContext
 from flyq.broker.services.metadata import brokers
@@ -14,6 +15,8 @@ from flyq.metadata.image.image import MetadataImage
 from flyq.model.messages.cluster import (
     AlterConfigsRequest,
     AlterConfigsResponse,
+    AlterVotersRequest,
+    AlterVotersResponse,
     BrokerDescription,
     DescribeClusterRequest,
     DescribeClusterResponse,
@@ -118,8 +121,7 @@ def _describe(broker: BrokerInfo, image: MetadataImage, counts: _Counts, voters:
         leads=counts.leads[broker.broker_id],
         replicas=counts.replicas[broker.broker_id],
         in_sync=counts.in_sync[broker.broker_id],
-        # The founding brokers are voters. `roster.added` lists the brokers that joined later, as observers.
-        voter=broker.broker_id in voters or broker.broker_id not in image.roster.added,
+        voter=broker.broker_id in voters,
         draining=broker.broker_id in image.roster.draining,
         disk_full=state is not None and state.disk_full,
         disk_stalled=state is not None and state.disk_stalled,
@@ -155,6 +157,14 @@ async def transfer_raft(
     if not message.validate_only:
         successor = await raft.transfer(message.target, message.timeout_ms / 1000)
     return Reply(TransferRaftResponse(previous_leader, successor))
+
+
+async def alter_voters(
+    context: ClusterContext, request: ServiceRequest[AlterVotersRequest]
+) -> Reply[AlterVotersResponse]:
+    """Change the Raft voters. Raises the errors of `RaftView.set_voters`."""
+    check_count(request.message.voters, allow_even=request.message.allow_even)
+    return Reply(await raft_view_of(context).set_voters(request.message))
 
 
 def describe_configs(

@@ -58,6 +58,7 @@ TOKENS = AuditPolicy(
 ACLS = AuditPolicy(lambda message, image: _acl_changes(message))
 QUOTA = AuditPolicy(lambda message, image: [message.subject, *_settings(message.set_limits, message.remove_limits)])
 BROKER = AuditPolicy(lambda message, image: [f"{message.action} broker {message.broker_id}"])
+VOTERS = AuditPolicy(lambda message, image: [f"voters {sorted(message.voters)}"])
 REASSIGNMENTS = AuditPolicy(
     lambda message, image: [
         _partition(ref, image) + (" cancelled" if ref.replicas is None else f" to {ref.replicas}")

@@ -21,7 +21,7 @@ class Broker(MetadataCluster):
         self.failed = asyncio.get_running_loop().create_future()
         self.images = RecentImages(lambda: (self.index, self.image))
         self.check = MetadataCheck(
-            broker_id, voters, self.images, self, SystemClock(), self.marks.append, self.failed.set_result
+            broker_id, lambda: voters, self.images, self, SystemClock(), self.marks.append, self.failed.set_result
         )
         self.broker_id = broker_id
         self.apply(CreateTopic(topic, 1, 1))

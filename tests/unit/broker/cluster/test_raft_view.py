@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from flyq.broker.cluster.raft_view import ClusterRaftView
+from flyq.metadata.image.image import MetadataImage
 from flyq.model.errors import FlyqError, NotAvailable, NotLeader, RequestTimedOut, UnknownBroker
 from tests.support.raft_group import Companions, CountingMachine, Group
 from tests.support.sim_filesystem import SimFileSystem
@@ -27,20 +28,20 @@ async def group() -> AsyncIterator[Group]:
 
 async def test_status(group: Group) -> None:
     applied = (await group.propose(b"x")).index
-    leader = ClusterRaftView(group.node).describe()
+    leader = ClusterRaftView(group.node, lambda: MetadataImage("c")).describe()
     assert (leader.node_id, leader.role, leader.leader, leader.has_lease, leader.full) == (0, "leader", 0, True, True)
     assert leader.applied == applied <= leader.commit <= leader.last
     assert [voter.node_id for voter in leader.voters] == [0, 1, 2]
     assert leader.voters[0].matched == leader.last
     assert max(voter.matched for voter in leader.voters[1:]) >= applied, "one more has what is committed"
-    follower = ClusterRaftView(group.others[0]).describe()
+    follower = ClusterRaftView(group.others[0], lambda: MetadataImage("c")).describe()
     assert (follower.node_id, follower.role, follower.leader, follower.term) == (1, "follower", 0, leader.term)
     assert [voter.matched for voter in follower.voters] == [-1, -1, -1]
 
 
 async def test_transfer(group: Group) -> None:
     await group.propose(b"x")
-    raft = ClusterRaftView(group.node)
+    raft = ClusterRaftView(group.node, lambda: MetadataImage("c"))
     assert raft.successor(2) == 2
     assert raft.successor(None) in (1, 2)
     assert await raft.transfer(0, 1.0) == 0, "it leads already"
@@ -53,7 +54,7 @@ async def test_transfer(group: Group) -> None:
 
 
 async def test_ineligible_transfer_targets(group: Group) -> None:
-    raft = ClusterRaftView(group.node)
+    raft = ClusterRaftView(group.node, lambda: MetadataImage("c"))
     with pytest.raises(UnknownBroker, match="the voters are 0, 1, 2"):
         raft.successor(9)
     await group.others[1].stop()
@@ -66,4 +67,4 @@ async def test_ineligible_transfer_targets(group: Group) -> None:
 
 async def test_a_transfer_that_takes_too_long(group: Group) -> None:
     with pytest.raises(RequestTimedOut):
-        await ClusterRaftView(group.node).transfer(1, 0.0)
+        await ClusterRaftView(group.node, lambda: MetadataImage("c")).transfer(1, 0.0)

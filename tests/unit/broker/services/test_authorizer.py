@@ -115,6 +115,7 @@ CASES: dict[Api, Case] = {
     apis.DESCRIBE_MANAGED: Case(mg.DescribeManagedRequest(), (EVERYTHING,)),
     apis.ALTER_MANAGED: Case(mg.AlterManagedRequest(), (EVERYTHING,)),
     apis.FREEZE_TOPIC: Case(bk.FreezeTopicRequest(ORDERS), (EVERYTHING,)),
+    apis.ALTER_VOTERS: Case(c.AlterVotersRequest([1]), on_cluster(OP.CLUSTER_ACTION)),
     apis.ALTER_BROKER: Case(c.AlterBrokerRequest(4, "add"), on_cluster(OP.CLUSTER_ACTION)),
     apis.FIND_COORDINATOR: Case(o.FindCoordinatorRequest(b"shop"), (SEE_GROUP,)),
     apis.GROUP_HEARTBEAT: Case(g.GroupHeartbeatRequest(b"shop", b"m", 0, 1, topics=["orders"]), (READ_GROUP, READ)),

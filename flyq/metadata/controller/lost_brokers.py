@@ -1,0 +1,52 @@
+"""Continue without brokers that are permanently lost, after a forced recovery of the quorum (M17)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Set
+
+from msgspec.structs import replace
+
+from flyq.metadata.commands.commands import AbandonBrokers, FenceBroker
+from flyq.metadata.commands.reply import Reply
+from flyq.metadata.controller.brokers import elect_unclean, feature_level_records, fence_broker
+from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
+from flyq.metadata.image.image import MetadataImage, PartitionState
+from flyq.metadata.image.records import Record, RosterChanged
+from flyq.metadata.image.replay import replay_all
+from flyq.model.feature_levels import VOTERS_LEVEL
+
+
+def abandon_brokers(image: MetadataImage, index: int, command: AbandonBrokers) -> Decision:
+    """Fence the lost brokers, mark them as draining, and take them out of every partition that has another replica."""
+    lost = image.brokers.keys() & command.lost
+    records: list[Record] = []
+
+    def add(more: Iterable[Record]) -> None:
+        nonlocal image
+        more = tuple(more)
+        records.extend(more)
+        image = replay_all(image, index, more)
+
+    if image.feature_level < VOTERS_LEVEL:  # unlike M9, this cannot wait until the lost brokers are upgraded
+        add(feature_level_records(image, index, VOTERS_LEVEL))
+    for broker in sorted(lost):
+        add(fence_broker(image, index, FenceBroker(broker, image.brokers[broker].incarnation))[0])
+    if not lost <= image.roster.draining:
+        records.append(RosterChanged(replace(image.roster, draining=image.roster.draining | lost)))
+    for topic in image.topics_by_id.values():
+        records += changed_partitions(topic, [_without(image, state, lost) for state in topic.partitions])
+    return tuple(records), Reply({})
+
+
+def _without(image: MetadataImage, state: PartitionState, lost: Set[int]) -> PartitionState:
+    """`state.removed` does not get the lost brokers, so one that returns quarantines its replica and keeps it (A7)."""
+    kept = tuple(broker for broker in state.replicas if broker not in lost)
+    if not kept or kept == state.replicas:
+        return state
+    after = replace(state, replicas=kept, reassignment=None, elr=tuple(b for b in state.elr if b in kept))
+    after = change_isr(image, after, after.isr, image.min_insync(after))
+    if len(kept) == 1 and not (after.isr or after.elr):
+        after = elect_unclean(after, kept[0])
+        if kept[0] in image.fenced:  # it stays eligible, and leads once it has registered
+            after = change_isr(image, after, (), 1)
+    return replace(after, leader_epoch=after.leader_epoch + 1, partition_epoch=after.partition_epoch + 1)

@@ -1,0 +1,145 @@
+"""Changing the voters of a running cluster, and recovering from a lost majority, with the documented commands."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from flyq.model.errors import InvalidRequest, NotAvailable, UnknownBroker
+from flyq.model.ids import TopicPartition
+from tests.integration.cluster.test_scaling import round_trip
+from tests.support.cluster import TIMEOUT, Node, ProcessCluster
+from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
+from tests.support.traffic import Traffic
+
+
+async def write_brokers(cluster: ProcessCluster, command: str, *ids: int) -> list[Node]:
+    lines = [f"flyq admin brokers {command} {broker}@127.0.0.1 --dir new" for broker in ids]
+    await shell(cluster, with_free_ports("\n".join(lines)))
+    return [adopt(cluster, broker) for broker in ids]
+
+
+async def kill(cluster: ProcessCluster, broker_id: int) -> None:
+    """Kill a broker, and wait until the others have fenced it."""
+    await cluster.nodes[broker_id].kill()
+
+    async def fenced() -> bool:
+        responses = [await node.get("/readyz") for node in cluster.nodes.values() if node.running]
+        return all(status == 200 and broker_id not in json.loads(body)["brokers"] for status, body in responses)
+
+    await cluster.until(fenced, f"broker {broker_id} is fenced")
+
+
+async def test_one_to_three_to_five_and_back_without_a_failed_write(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new", 1) as cluster, Traffic(cluster, senders=1, rate=10) as traffic:
+        admin = (await cluster.client()).admin
+        added = await write_brokers(cluster, "add", 2, 3, 4, 5)
+        with pytest.raises(UnknownBroker, match="broker 2 has not joined the cluster; start it"):
+            await admin.set_voters([1, 2, 3])
+        await cluster.start(added)
+        level = (await admin.describe_cluster()).feature_level
+        plan = json.loads(await shell(cluster, "flyq admin raft voters set 1-3 --dry-run --format json"))
+        assert plan["steps"] == [{"action": "add", "broker": 2}, {"action": "add", "broker": 3}]
+        assert (await admin.describe_cluster()).feature_level == level
+        assert "the voters changed from 1 to 1,2,3" in await shell(cluster, procedure("Changing the voters"))
+        await admin.create_topics(["later"])
+        assert {len(state.replicas) for state in await admin.describe_partitions(["traffic", "later"])} == {3}
+
+        await admin.set_voters([1, 2, 3, 4], allow_even=True)
+        assert "even-voters" in await shell(cluster, "flyq admin cluster health", code=10)
+        for voters in ([1, 2, 3, 4, 5], [3, 4, 5], [2], [1, 2, 3]):
+            assert (await admin.set_voters(voters)).voters == voters
+            assert not (await admin.set_voters(voters)).steps
+            await expect_voters(cluster, *voters)
+            assert [b.broker_id for b in (await admin.describe_cluster()).brokers if b.voter] == voters
+            await traffic.acknowledged(2)
+
+        await cluster.in_sync()
+        await kill(cluster, 3)
+        with pytest.raises(NotAvailable, match=r"would have no quorum.*the voters are \[1, 2, 3\]"):
+            await admin.set_voters([3], timeout_ms=4_000)
+        await admin.set_voters([1, 2, 4])
+        await cluster.nodes[3].start()
+        await expect_voters(cluster, 1, 2, 4)
+        await admin.set_voters([1])
+        await traffic.acknowledged(2)
+        await traffic.verify(identical=False)
+        assert not traffic.errors
+
+
+async def test_a_cluster_outlives_its_founder(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new", 1) as cluster:
+        client = await cluster.client()
+        await client.admin.create_topics({"orders": {"num_partitions": 4}})
+        await round_trip(client, b"founder")
+        two, three = await write_brokers(cluster, "add", 2, 3)
+        await two.start()
+        await client.admin.set_voters([2])
+        await cluster.start([three])  # it knows only broker 1, which is not the controller
+        await client.admin.set_voters([1, 2, 3])
+        await shell(cluster, "flyq admin cluster rebalance --min-replication-factor 2 --wait --yes")
+
+        await cluster.nodes[1].kill()
+        cluster.nodes[1].wipe()
+        await cluster.start([cluster.nodes[1]])
+        await cluster.in_sync()
+        one = cluster.nodes.pop(1)
+        try:
+            assert "the voters are 2,3" in await shell(cluster, "flyq admin brokers decommission 1 --yes")
+            assert await one.wait_for_exit() == 1
+        finally:
+            await one.kill()
+        config = cluster.directory / "client.toml"
+        config.write_text(config.read_text().replace(one.address, two.address))
+        await shell(cluster, "flyq admin brokers add 4@127.0.0.1:{}:{}:{} --dir new".format(*cluster.ports))
+        await cluster.start([adopt(cluster, 4)])  # at the founder's address
+        await client.admin.set_voters([2, 3, 4])
+
+        await asyncio.gather(*(node.kill() for node in cluster.nodes.values()))
+        for node in cluster.nodes.values():
+            (node.data / "raft/hints").unlink()  # as after a power loss, no entry is known to be committed
+        await cluster.start()
+        await round_trip(client, b"successors")
+
+
+async def test_recovery_from_a_lost_majority(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new") as cluster:
+        one, two, three = cluster.nodes.values()
+        async with cluster.connect("", "") as client:
+            await client.admin.create_topics({"orders": {"num_partitions": 4}, "single": {"replication_factor": 1}})
+            await client.admin.reassign_partitions({TopicPartition("single", 0): [2]})
+            await client.admin.wait_for_reassignments(timeout=TIMEOUT)
+            await cluster.start(await write_brokers(cluster, "add", 4))
+            await round_trip(client, b"before")
+        await cluster.in_sync()
+        command, four = "flyq admin raft recover new/1/flyq.toml", cluster.nodes[4]
+        assert "in use" in await shell(cluster, f"! {command} --yes")
+        await asyncio.gather(*(node.kill() for node in cluster.nodes.values()))
+
+        logs = {path: path.read_bytes() for path in one.data.glob("*/*.log")}
+        preview = await shell(cluster, command, code=2)
+        assert all(text in preview for text in ("lost brokers: 2,3", "single", "no replica remains", "Pass --yes"))
+        assert "broker 1 is the only voter" in await shell(cluster, f"{command} --yes")
+        assert logs and logs == {path: path.read_bytes() for path in logs}
+        await one.start()
+        client = await cluster.client()
+        await round_trip(client, b"alone")
+        async with asyncio.timeout(TIMEOUT), client.consumer("orders", auto_offset_reset="earliest") as consumer:
+            assert sorted([(await consumer.getone()).value for _ in range(80)]) == [b"alone"] * 40 + [b"before"] * 40
+
+        assert "recover" in await refusal(two)
+        (four.data / "raft").rename(tmp_path / "raft")
+        await four.start()
+        with pytest.raises(InvalidRequest, match="is draining"):
+            await client.admin.set_voters([1, 2, 4])
+        for node in (two, three):
+            shutil.rmtree(node.directory)
+        await cluster.start(await write_brokers(cluster, "replace", 2, 3))
+        await shell(cluster, procedure("Changing the voters"))
+        await cluster.in_sync()
+        await one.kill()
+        await round_trip(client, b"restored")

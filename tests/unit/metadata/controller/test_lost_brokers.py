@@ -1,0 +1,57 @@
+"""The metadata after a forced recovery (M17)."""
+
+import pytest
+
+from flyq.metadata.commands.commands import AbandonBrokers, DrainBroker, RemoveBroker
+from flyq.metadata.machine import MetadataMachine
+from flyq.model.errors import UnknownBroker
+from tests.support.metadata_cluster import MetadataCluster
+
+
+def abandon(cluster, *lost):
+    cluster.do(AbandonBrokers(list(lost)))
+    restored = MetadataMachine("c")
+    restored.restore(cluster.machine.snapshot(), cluster.index)
+    cluster.do(AbandonBrokers(list(lost)))
+    assert restored.image == cluster.image
+
+
+@pytest.mark.parametrize("unfenced_again", [False, True])
+@pytest.mark.parametrize(("fenced", "loss"), [([], False), ([2, 1], False), ([2, 3, 1], False), ([1], True)])
+def test_the_survivor_leads_and_reports_a_loss_only_if_it_was_behind(fenced, loss, unfenced_again):
+    cluster = MetadataCluster.at_level(8)
+    cluster.create()
+    for broker in fenced:
+        cluster.fence(broker)
+    if unfenced_again:
+        cluster.unfence(1)
+    abandon(cluster, 2, 3)
+    assert cluster.state().leader not in cluster.image.fenced
+    cluster.register(1, level=9)
+    state = cluster.state()
+    assert (state.replicas, state.isr, state.leader, state.removed) == ((1,), (1,), 1, ())
+    assert state.data_loss_possible == loss and cluster.image.min_insync(state) == 1
+    assert [broker.broker_id for broker in cluster.image.assignable_brokers] == [1]
+    assert cluster.do(RemoveBroker(2))["changed"]
+
+
+def test_no_choice_is_made_among_replicas_that_are_behind():
+    cluster = MetadataCluster.at_level(9)
+    cluster.create(min_insync_replicas="1")
+    cluster.set_isr([leader := cluster.state().leader])
+    abandon(cluster, leader)
+    state = cluster.state()
+    assert (len(state.replicas), state.isr, state.elr, state.leader) == (2, (), (), None)
+
+
+def test_a_partition_without_a_survivor_keeps_its_replicas():
+    cluster = MetadataCluster.at_level(9, 5)
+    replicas = cluster.create().partitions[0].replicas
+    abandon(cluster, *replicas)
+    assert (cluster.state().replicas, cluster.state().leader) == (replicas, None)
+
+
+def test_a_founder_can_be_drained_only_from_level_nine():
+    with pytest.raises(UnknownBroker):
+        MetadataCluster.at_level(8).do(DrainBroker(1, True))
+    assert MetadataCluster.at_level(9).do(DrainBroker(1, True))["changed"]
