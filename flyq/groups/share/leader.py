@@ -79,7 +79,7 @@ class ShareLeader:
     def open(self, key: ShareKey, now: float) -> SharePartition | None:
         """Return the current state, or None if the group has no entry. Raises `NotLeader` or the errors of `Logs`."""
         state, share = self.image.partition(PartitionId(key[1], key[2])), self.shares.get(key)
-        offsets = self.image.groups and self.image.groups.partition_of(key[0])
+        offsets = None if self.image.groups is None else self.image.groups.partition_of(key[0])
         group = offsets.groups.get(key[0]) if offsets else None
         entry = group.offsets.get(key[1:]) if group is not None and group.share else None
         if share is not None and (state is None or entry is None or self._is_stale(share, state, entry)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import Meta, field
+from msgspec import Meta, Struct, field
 
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST, MAX_OFFSET_METADATA, MAX_SHARE_STATE_BYTES
 from flyq.model.messages.core import (
@@ -97,7 +97,7 @@ class OffsetFetchRequest(Message):
     timeout_ms: Millis = 30_000
 
 
-class ShareState(Message, frozen=True):
+class ShareState(Struct, frozen=True, omit_defaults=True, gc=False):
     """A share group's progress in one partition. The group's offset is that of the first unfinished record.
 
     Attributes:

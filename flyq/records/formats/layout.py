@@ -44,11 +44,18 @@ class KafkaLayout:
     def __init__(self, body: memoryview, count: int) -> None:
         self._body = body
         self._starts = array("I", [0])
-        position = 0
+        position, size = 0, len(body)
         for number in range(count):
-            length, position = _kafka_number(body, position)
+            # Positive lengths of one or two bytes are read here, because a call would take most of the loop's time.
+            first = body[position] if position + 1 < size else 1
+            if not first & 0x81:
+                length, position = first >> 1, position + 1
+            elif not first & 1 and (second := body[position + 1]) < 0x80:
+                length, position = (first & 0x7F) >> 1 | second << 6, position + 2
+            else:
+                length, position = _kafka_number(body, position)
             position += length
-            if length <= 0 or position > len(body):
+            if length <= 0 or position > size:
                 raise CorruptBatch(f"record {number} of {count} is truncated")
             self._starts.append(position)
         if position != len(body):

@@ -10,7 +10,7 @@ from flyq.broker.services.context import LogContext
 from flyq.broker.services.partition_errors import client_partition_error
 from flyq.broker.services.queues.driver import ShareDriver
 from flyq.broker.services.queues.requests import holder_of, lock_ms_of, share_group
-from flyq.model.errors import FlyqError, LeaseExpired, RequestTimedOut, ShareSessionNotFound
+from flyq.model.errors import FlyqError, InvalidRequest, LeaseExpired, RequestTimedOut, ShareSessionNotFound
 from flyq.model.ids import PartitionId
 from flyq.model.messages.share import ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareAcknowledgeResult
 from flyq.model.request import Reply, ServiceRequest, ServiceResult
@@ -35,8 +35,10 @@ class PendingAcknowledgement:
         self._future: asyncio.Future[Reply[ShareAcknowledgeResponse]] | None = None
 
     def start(self) -> ServiceResult[ShareAcknowledgeResponse]:
-        """Apply the request. Raises `ShareSessionNotFound`."""
+        """Apply the request. Raises `InvalidRequest` or `ShareSessionNotFound`."""
         message, leader, moment = self._message, self._driver.leader, self._driver.moment()
+        if len({(item.topic_id, item.partition) for item in message.partitions}) < len(message.partitions):
+            raise InvalidRequest("a request must have all acknowledgements of a partition in one item")
         for position, item in enumerate(message.partitions):
             token = self._unsettled[position] = partial(self._settle, position)
             try:

@@ -99,7 +99,9 @@ class FetchPass:
 
     def _acquire(self, share: SharePartition, partition: ServedPartition) -> None:
         moment = self._moment
-        log = CachedLogView(self._cache, share, partition, self._reader, self._bytes, not self.payload, moment.wall_ms)
+        log = CachedLogView(
+            self._cache, share, partition, self._reader, self._records, self._bytes, not self.payload, moment.wall_ms
+        )
         demand = Demand(self._holder, self._records, self._message.attempts, self._takes_suspect)
         acquired = self._driver.leader.acquire(share, demand, log, moment)
         if log.is_loading:

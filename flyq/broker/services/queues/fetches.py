@@ -52,7 +52,7 @@ class GroupFetches:
         self._group_id = group_id
         self._loop = asyncio.get_running_loop()
         self.waiting: dict[bytes, ShareFetch] = {}
-        self._is_scheduled = False
+        self._is_scheduled = self._is_watching = False
         self._rotation, self._rotated_at = 0, -inf
         self._lock_ms = lock_ms_of(None)
 
@@ -88,7 +88,7 @@ class GroupFetches:
 
     def close(self) -> None:
         """End all fetches, and stop watching their partitions."""
-        for partition in self._sources.context.partitions.partitions:
+        for partition in self._sources.context.partitions.partitions if self._is_watching else ():
             partition.watchers.pop(self, None)
         for fetch in list(self.waiting.values()):
             self._respond(fetch)
@@ -112,6 +112,7 @@ class GroupFetches:
                 fetch.future.set_exception(error)
 
     def _read(self, fetch: ShareFetch, group: GroupState, exhausted: set[object]) -> None:
+        self._is_watching = True
         found = FetchPass(self._sources, fetch.message, fetch.holder, group)
         first = self._rotation % (len(fetch.partitions) or 1)
         found.run(fetch.partitions[first:] + fetch.partitions[:first], self)

@@ -13,8 +13,8 @@ from flyq.model.limits import KIB, MIB
 from flyq.records.header import TIMESTAMP_LOG_APPEND
 from flyq.records.rewriting.selection import LocatedBatch
 
-_NEW_BYTES, _RETRY_BYTES = MIB, 16 * KIB
-"""The sizes of reads. Retries may be far apart."""
+_MIN_READ_BYTES, _MAX_READ_BYTES = 16 * KIB, MIB
+"""A read of new records has the minimum for each record wanted. Retries may be far apart, so they read no more."""
 _RECHECK_DELAY_MS = 1_000
 """A delayed record is checked this often, so that a lower `share.delay.ms` takes effect."""
 _MAX_FAILED_READS = 4
@@ -35,12 +35,14 @@ class CachedLogView:
         share: SharePartition,
         partition: ServedPartition,
         reader: Reader,
+        records: int,
         max_bytes: int,
         is_first: bool,
         wall_ms: int,
     ) -> None:
         self._cache, self._share, self._partition, self._reader = cache, share, partition, reader
         self._max_bytes, self._is_first, self._wall_ms = max_bytes, is_first, wall_ms
+        self._read_bytes = min(_MIN_READ_BYTES * records, _MAX_READ_BYTES)
         self.start, self.end = partition.log_start_offset, reader.end(partition)
         self.error: FlyqError | None = None
         self.is_loading = False
@@ -63,7 +65,7 @@ class CachedLogView:
         group, is_retry = self._share.key[0], offset < self._share.next
         if self.is_loading or (is_retry and self._failed_reads >= _MAX_FAILED_READS):
             return None
-        size = _RETRY_BYTES if is_retry else _NEW_BYTES
+        size = _MIN_READ_BYTES if is_retry else self._read_bytes
         try:
             batch = self._cache.get(group, self._partition, self._reader, offset, size)
         except OffsetOutOfRange:  # retention has just moved the log start

@@ -1,0 +1,70 @@
+"""Locks and confirmed jobs survive the loss of a leader and a move (Q2-Q5), and ACLs apply."""
+
+from __future__ import annotations
+
+import pytest
+
+import flyq
+from flyq.model.errors import FlyqError, NotAuthorized
+from flyq.model.messages import share as sh
+from flyq.model.messages.security import AclInfo, AlterAclsRequest
+from flyq.model.security import Operation, ResourceKind
+from flyq.net.client import ClientConnection
+from flyq.protocol import apis
+from tests.support import backups
+from tests.support.cluster import TIMEOUT, ProcessCluster
+from tests.support.share_members import ShareMember
+
+
+async def test_locks_follow_the_partition(tmp_path):
+    async def on_some_broker(request):
+        """Repeat a request until the coordinator or leader has served it."""
+        results = []
+
+        async def served():
+            for node in [node for node in cluster.nodes.values() if node.running]:
+                member.connection = connections[node.port]
+                try:
+                    results.append(await request())
+                    return True
+                except FlyqError as error:
+                    if not error.retriable:
+                        raise
+            return False
+
+        await cluster.until(served, "the request is served")
+        return results[0]
+
+    async with ProcessCluster(tmp_path, shim=False, security=True) as cluster:
+        client = await cluster.client()
+        await client.admin.create_topics({"t": {"replication_factor": 3}})
+        await client.admin.alter_group("g", {"share.record.lock.duration.ms": "1h", "session.timeout.ms": "30m"})
+        await backups.produce(client, "abcde", topic="t")
+        await cluster.in_sync()
+        connections = {node.port: await cluster.open(node, TIMEOUT) for node in cluster.nodes.values()}
+        member = ShareMember(None)
+        await on_some_broker(member.join)
+        jobs = await on_some_broker(lambda: member.take(3))
+        await on_some_broker(lambda: member.acknowledge(jobs[1:2]))
+
+        await (killed := await cluster.leader("t")).kill()
+        assert await on_some_broker(lambda: member.acknowledge(jobs[:1], sh.RENEW)) == []
+        [fourth] = await on_some_broker(lambda: member.fetch(1))
+        assert await on_some_broker(lambda: member.acknowledge([fourth])) == []
+
+        source = await cluster.leader("t", excluding=[killed])
+        [target] = [number for number, node in cluster.nodes.items() if node not in (killed, source)]
+        await client.admin.reassign_partitions({flyq.TopicPartition("t", 0): [target]})
+        node = await cluster.leader("t", excluding=[killed, source])
+        [fifth] = await on_some_broker(lambda: member.fetch(9))
+        assert (fourth.offset, fifth.offset) == (3, 4)
+        assert await on_some_broker(lambda: member.acknowledge([*jobs, fifth])) == []
+        assert (await member.stored()).offset == 5
+
+        group_only = AclInfo("anonymous", Operation.READ, ResourceKind.GROUP, "g")
+        await member.call(apis.ALTER_ACLS, AlterAclsRequest([group_only]))
+        member.connection = await ClientConnection.open(node.host, node.port, ssl=cluster.tls)
+        with pytest.raises(NotAuthorized, match="may not read topic"):
+            await member.fetch(1)
+        for connection in (member.connection, *connections.values()):
+            connection.close()

@@ -1,0 +1,177 @@
+"""The rules of share groups, on the metadata state machine."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from flyq.groups.expiry import expired
+from flyq.groups.members import Moment
+from flyq.groups.share.inputs import Demand, Span
+from flyq.groups.share.leader import ShareLeader
+from flyq.groups.share.lease import DeliveryLease
+from flyq.metadata.commands.commands import encode_command
+from flyq.metadata.commands.group_commands import OffsetReset, RemoveMember, ResetOffsets, SetGroup
+from flyq.metadata.image.group_configs import checked_group_configs
+from flyq.model import errors
+from flyq.model.limits import MAX_SHARE_STATE_BYTES, MAX_UNFINISHED_RECORDS
+from flyq.model.messages.share import ACCEPT, RELEASE, RENEW, RETURN, Acknowledgement, SessionLocks
+from flyq.model.request import Peer
+from flyq.model.share_runs import MAX_DELIVERY_COUNT, Run, encode_runs
+from tests.formats.write_metadata import share_machine
+
+GROUP = b"workers"
+KEY = GROUP, 3, 0
+WORKER = Peer()
+
+
+class Log:
+    start, end = 0, 100_000
+
+    def find(self, offset):
+        return Span(offset, self.end)
+
+    def take(self, first, end):
+        return end
+
+
+class World:
+    def __init__(self):
+        self.machine, self.now, self.index = share_machine(2), 0.0, 100
+        self.restart()
+
+    def restart(self):
+        self.leader = ShareLeader(1, self.machine.image, self, self.now, standalone=True)
+
+    def start(self, state):
+        return 0
+
+    @property
+    def moment(self):
+        return Moment(self.now, int(self.now * 1000), True)
+
+    def apply(self, command):
+        self.index += 1
+        reply = self.machine.apply(self.index, encode_command(command)).reply.unwrap()
+        self.leader.metadata(self.machine.image, self.now)
+        return reply.get("codes")
+
+    def store(self, after=0.2):
+        self.now += after
+        self.leader.tick(KEY, self.now)
+        if command := self.leader.take_command(self.moment):
+            self.leader.command_done(self.apply(command), self.now)
+        return self.machine.image.groups.group(GROUP).offsets[3, 0].share
+
+    def fetch(self, records, holder=WORKER, takes_suspect=True):
+        demand = Demand(holder, records, 0, lambda: takes_suspect)
+        return self.leader.acquire(self.leader.open(KEY, self.now), demand, Log(), self.moment)
+
+    def acknowledge(self, acquired, action=ACCEPT, holder=WORKER, delay_ms=0):
+        items = [Acknowledgement(a.first, a.last, action, a.token, delay_ms) for a in acquired]
+        return self.leader.acknowledge(object(), KEY, holder, items, self.moment)
+
+
+def ranges(acquired):
+    return [(a.first, a.last, a.count) for a in acquired]
+
+
+@pytest.fixture
+def world():
+    return World()
+
+
+def test_an_accept_and_its_repetition_wait_for_a_known_outcome(world):
+    jobs = world.fetch(3)
+    world.acknowledge(jobs)
+    delayed = world.leader.take_command(world.moment)
+    world.leader.command_done(None, world.now)
+    assert world.acknowledge(jobs) == world.leader.take_settled() == []
+    world.fetch(1)
+    world.store()
+    assert [error for _, error in world.leader.take_settled()] == [None, None]
+    assert (world.apply(delayed), world.store().next) == ([0], 4)
+
+
+def test_a_reset_fences_checkpoints_and_sessions(world):
+    jobs = world.fetch(3, session := SessionLocks())
+    delayed = world.leader.take_command(world.moment)
+    other_epoch = replace(delayed, checkpoints=[replace(delayed.checkpoints[0], leader_epoch=0)])
+    assert world.apply(other_epoch) == [errors.FencedLeaderEpoch.code]
+    world.apply(RemoveMember(1, GROUP, b"w", 1))
+    world.apply(ResetOffsets(1, GROUP, [OffsetReset(3, 0, 0)], 1))
+    assert world.apply(delayed) == [errors.OffsetConflict.code]
+    with pytest.raises(errors.ShareSessionNotFound):
+        world.acknowledge(jobs, holder=session)
+
+
+def test_a_new_leader_keeps_native_locks_and_returns_those_of_sessions(world):
+    native, _ = world.fetch(2), world.fetch(2, SessionLocks())
+    assert world.store().running == 4
+    world.restart()
+    assert ranges(world.fetch(2)) == [(2, 3, 1)]
+    world.store(29)
+    assert world.acknowledge(native, RENEW) == []
+    assert (world.store(29).running, world.store(2).running) == (2, 0)
+
+
+def test_suspects_are_delivered_alone_and_only_kafka_locks_exhaust_them(world):
+    for count in (1, 2, 3):
+        assert ranges(world.fetch(2)) == [(0, 1, count)]
+        world.store(31)
+    assert ranges(world.fetch(1, takes_suspect=False)) == [(2, 2, 1)]
+    for count in (4, 5):
+        assert ranges(world.fetch(9) + world.fetch(9, SessionLocks())) == [(0, 0, count), (1, 1, count)]
+        state = world.store(31)
+    assert (state.dead, ranges(world.fetch(9))) == (1, [(0, 0, 6)])
+
+
+def test_the_limit_stops_new_records_but_not_retries(world):
+    for _ in range(2):
+        jobs = world.fetch(9_999)
+        assert world.fetch(1) == []
+        world.acknowledge(jobs, RELEASE, delay_ms=5_000)
+    assert world.store().at_limit
+    assert world.fetch(1) == []
+    world.store(5)
+    world.acknowledge(world.fetch(1), RETURN)
+    assert ranges(world.fetch(1)) == [(1, 1, 2)], "the end of the lock on 0 is not stored"
+    world.store()
+    assert ranges(world.fetch(1)) == [(0, 0, 2)]
+
+
+def test_a_sessions_acknowledgements_apply_together(world):
+    jobs = world.fetch(1, session := SessionLocks()) + world.fetch(1)
+    with pytest.raises(errors.InvalidRecordState, match="offset 1"):
+        world.acknowledge(jobs, holder=session)
+    assert world.store().running == 2
+
+
+def test_the_largest_state_fits():
+    runs = [Run(n << 40, (n << 40) + 1, MAX_DELIVERY_COUNT, 24, 0, n % 2 << 62) for n in range(MAX_UNFINISHED_RECORDS)]
+    assert len(encode_runs(runs, 2**62)[1].runs) <= MAX_SHARE_STATE_BYTES
+
+
+def test_a_successor_waits_until_the_previous_lease_has_ended(world):
+    topics = world.machine.image.topics_by_id
+    elected = replace(topics[3].partitions[0], leader_epoch=2)
+    old, new = DeliveryLease(0, standalone=False), DeliveryLease(0, standalone=False)
+    old.confirm(10)
+    new.topics_changed(topics, 10)
+    states = [(old.is_fresh(now), new.has_taken_over(elected, now)) for now in (10.99, 11.01, 11.2)]
+    assert states == [(True, False), (False, False), (False, True)]
+
+
+def test_entries_expire_only_with_an_explicit_retention(world):
+    world.apply(RemoveMember(1, GROUP, b"w", 1))
+    assert not list(expired(world.machine.image.groups.partitions[0], 10**13))
+    world.apply(SetGroup(1, GROUP, {"offsets.retention.ms": "1000"}))
+    assert next(expired(world.machine.image.groups.partitions[0], 10**13)).entries == [KEY]
+
+
+@pytest.mark.parametrize(
+    "value", ["", "none", "by_duration:P", "by_duration:PT", "by_duration:-P1D", "by_duration:P1M"]
+)
+def test_invalid_start_positions(value):
+    with pytest.raises(errors.InvalidConfig, match="earliest, latest or a duration"):
+        checked_group_configs({"share.auto.offset.reset": value})
