@@ -388,7 +388,8 @@ def load_settings(file: str | None, env: Mapping[str, str], flags: Mapping[str, 
     for name, section in _SECTIONS.items():
         default = section()
         for field in section.__struct_fields__:
-            values[f"{name}.{field}"] = getattr(default, field)
+            if f"{name}.{field}" in KEYS:  # some topic settings have no broker default
+                values[f"{name}.{field}"] = getattr(default, field)
     origins = dict.fromkeys(values, "default")
     overrides = []
     if file is not None:

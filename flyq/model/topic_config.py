@@ -343,7 +343,7 @@ def parse_topic_config(canonical: Mapping[str, str]) -> TopicConfig:
 
 
 def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return the effective value and origin of every key.
+    """Return the effective value and origin of every key, except unset `SHARE_TOPIC_KEYS`.
 
     `layers` hold canonical values, lowest precedence first. The origin is the name of the last layer that sets the key,
     or `default`.
@@ -352,5 +352,7 @@ def describe_config(**layers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
     incomplete = merged.pop(RESTORE_INCOMPLETE, "")
     parsed = parse_topic_config(merged)
     origins = {key: name for name, layer in layers.items() for key in layer}
-    described = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in TOPIC_CONFIG_KEYS}
+    # Tools that write a description back must not raise the feature level by doing so.
+    keys = [key for key in TOPIC_CONFIG_KEYS if key in merged or key not in SHARE_TOPIC_KEYS]
+    described = {key: (str(getattr(parsed, field_name(key))), origins.get(key, "default")) for key in keys}
     return described | {RESTORE_INCOMPLETE: (incomplete, "topic")} if incomplete else described

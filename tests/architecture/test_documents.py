@@ -66,8 +66,8 @@ def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
             assert re.search(rf"[`=]{name}`", text), name
 
 
-def test_every_group_setting_is_in_the_groups_guide() -> None:
-    text = (ROOT / "docs" / "guides" / "groups.md").read_text()
+def test_every_group_setting_is_documented() -> None:
+    text = "".join((ROOT / "docs" / page).read_text() for page in ("guides/groups.md", "reference/configuration.md"))
     assert [key for key in GROUP_CONFIG_KEYS if f"| `{key}` |" not in text] == []
 
 

@@ -96,6 +96,7 @@ RANGES = {
     "flush.max.unflushed.bytes": (limits.MIB, 64 * limits.GIB),
     "max.message.bytes": (limits.KIB, limits.MAX_BATCH_BYTES),
     "min.insync.replicas": (1, 5),
+    "share.delay.ms": (10**15, 0),  # reversed, because a delay needs the timestamp type that the minimums use
     **dict.fromkeys(("segment.ms", "index.interval.ms", "flush.ms"), (1, 10**15)),
     **dict.fromkeys(("min.compaction.lag.ms", "delete.retention.ms", "file.delete.delay.ms"), (0, 10**15)),
     **dict.fromkeys(("retention.bytes", "retention.ms", "max.compaction.lag.ms"), (0, 10**18)),

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from flyq.model.errors import InvalidConfig
 from flyq.model.limits import MAX_BATCH_BYTES
 from flyq.model.topic_config import (
+    SHARE_TOPIC_KEYS,
     TOPIC_CONFIG_KEYS,
     TopicConfig,
     canonical_config,
@@ -84,7 +85,8 @@ def test_description_says_where_a_value_comes_from() -> None:
     described = describe_config(broker={"segment.ms": "7", "flush.ms": "9"}, topic={"segment.ms": "5"})
     assert described["segment.ms"] == ("5", "topic")
     assert described["flush.policy"] == ("group", "default")
-    assert list(described) == list(TOPIC_CONFIG_KEYS)
+    assert [*described, *SHARE_TOPIC_KEYS] == list(TOPIC_CONFIG_KEYS)
+    assert describe_config(topic={"share.delay.ms": "5"})["share.delay.ms"] == ("5", "topic")
 
 
 def test_every_key_has_a_description() -> None:

@@ -224,7 +224,7 @@ class _Planner:
         if 0 < factor < topic.replication_factor:
             plan.warnings.append(f"topic {name} will have fewer replicas and tolerate fewer failures")
         keys = [key for key in (*plan.defaults.set, *plan.defaults.remove) if configs and key not in entry.configs]
-        temporary = {key: describe_config(all=defaults)[key][0] for key in keys}
+        temporary = {key: value for key, (value, _) in describe_config(all=defaults).items() if key in keys}
         plan.altered_topics[name] = TopicUpdate(configs, temporary, partitions, factor)
         plan.changes.append(Change(ALTER, "topic", name, (*details, *_details(current, entry.configs, "default"))))
 

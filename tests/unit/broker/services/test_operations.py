@@ -19,6 +19,7 @@ READS = {"metadata", "fetch", "lookup", "offset_fetch", "find_coordinator", "ver
 CLIENT_TRAFFIC = {"produce", "init_producer_id", "group_heartbeat", "offset_commit"}
 READS |= {"kafka_offset_fetch", "kafka_describe_producers", "find_transaction_coordinator"}
 READS |= {"export_records", "alter_replica_log_dirs"}  # with one log directory, the latter only checks its request
+CLIENT_TRAFFIC |= {f"{port}share_{name}" for port in ("", "kafka_") for name in ("heartbeat", "fetch", "acknowledge")}
 CLIENT_TRAFFIC |= {
     "restore_records",
     "join_group",
