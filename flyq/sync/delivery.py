@@ -273,7 +273,8 @@ iteration checked, application threads might not get the GIL between two checks,
 """
 
 Entry: TypeAlias = "Delivery | asyncio.Future[None]"
-"""An inbox entry: a record, or a future that `Inbox.drain` waits on until the earlier records have left the inbox."""
+"""An inbox entry: a record, or a future that `Inbox.drain` waits on until the earlier records have left the inbox.
+The compiled fast path also adds blocks of records, which only `Inbox._first_entry` and `Handoff` handle."""
 
 
 class Inbox:
@@ -385,8 +386,10 @@ class Inbox:
     def _fail(self, error: FlyqError) -> None:
         """Fail all records that are still in the inbox."""
         with self.lock:
-            entries = list(self._entries)
-            self._entries.clear()
+            entries = []
+            while self._entries:
+                entries.append(self._first_entry())
+                self._entries.popleft()
             self._taken_bytes = self._put_bytes
             self._awake = False
         if self._space_waiter is not None:
@@ -405,7 +408,8 @@ class Inbox:
                 if not self._entries:
                     return
                 self._awake = True
-        blocked_delivery = self._transfer(min(len(self._entries), _MAX_RECORDS_PER_ITERATION))
+        queued = len(self._entries) + (0 if self.handoff is None else self.handoff.in_blocks)
+        blocked_delivery = self._transfer(min(queued, _MAX_RECORDS_PER_ITERATION))
         if self._transfer_callbacks:
             self._notify_transferred()
         if blocked_delivery is not None:
@@ -414,14 +418,14 @@ class Inbox:
             self.background.loop.call_soon(self._process_entries)
 
     def _transfer(self, count: int) -> Delivery | None:
-        """Give `count` entries to the producer. Stops at a record that does not fit, and returns it."""
+        """Give up to `count` records to the producer. Stops at a record that does not fit, and returns it."""
         handoff = None if self.writer.is_closed else self.handoff
-        while count:
+        while count and self._entries:
             if handoff is not None:
                 count -= handoff.take(count)
-                if not count:
+                if not count or not self._entries:
                     break
-            entry = self._entries[0]
+            entry = self._first_entry()
             if isinstance(entry, Delivery):
                 try:
                     # Only a record with completion callbacks can be withdrawn by another thread, and needs the lock.
@@ -438,6 +442,11 @@ class Inbox:
             self._entries.popleft()
             count -= 1
         return None
+
+    def _first_entry(self) -> Entry:
+        if self.handoff is not None:
+            self.handoff.unpack()
+        return self._entries[0]
 
     def _notify_transferred(self) -> None:
         for delivery in [delivery for delivery in self._transfer_callbacks if not delivery._is_queued]:

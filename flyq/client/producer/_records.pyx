@@ -52,6 +52,7 @@ cdef enum:
     ARRAY = 0x80
     NULL_ITEM = 0xF6
     HEADER_SPACE = 8192  # larger headers are left to Python
+    BLOCK_RECORDS = 128
     LONG_KEY = 256  # for keys of this length or more, the partitioner's CRC is faster than the table
 
 cdef Py_ssize_t HEADER_SIZE = header.HEADER_SIZE
@@ -164,6 +165,12 @@ cdef struct Checked:
 cdef inline bint put_header(Checked* record, name, value) except -1:
     cdef Py_ssize_t name_size, value_size = length(value)
     cdef const char* text
+    if type(value) is str:
+        try:
+            value = (<str>value).encode()
+        except UnicodeError:
+            return False
+        value_size = length(value)
     if type(name) is not str or value_size < 0:
         return False
     try:
@@ -446,11 +453,56 @@ cdef class Appender:
             indexes.append(self.index)
 
 
+cdef struct Queued:
+    PyObject* topic
+    PyObject* value
+    PyObject* key
+    PyObject* partition
+    PyObject* timestamp
+    PyObject* delivery  # NULL once the caller is known to have discarded it
+    int64_t size  # as the synchronous `Delivery._size`
+    int headers_at, headers_size
+
+
+cdef inline PyObject* keep(item) noexcept:
+    Py_INCREF(item)
+    return <PyObject*>item
+
+
+cdef inline void release(Queued* record) noexcept:
+    Py_XDECREF(record.topic)
+    Py_XDECREF(record.value)
+    Py_XDECREF(record.key)
+    Py_XDECREF(record.partition)
+    Py_XDECREF(record.timestamp)
+    Py_XDECREF(record.delivery)
+
+
+@cython.final
+@cython.internal
+cdef class Block:
+    """An inbox entry that holds `records[start:stop]`, and is never empty while it is in the inbox.
+
+    A thread queues thousands of records before the loop gets the GIL. As separate objects, they would not fit into the
+    CPU's cache, and would trigger the garbage collector.
+    """
+
+    cdef int start, stop, headers_size
+    cdef Queued records[BLOCK_RECORDS]
+    cdef char headers[HEADER_SPACE]
+
+    def __dealloc__(self):
+        cdef int i
+        for i in range(self.start, self.stop):
+            release(&self.records[i])
+
+
 @cython.final
 cdef class Handoff:
     """The per-record work of the synchronous `Inbox`. `now_ms` works as in `Appender`."""
 
     cdef public object now_ms
+    cdef readonly Py_ssize_t in_blocks  # the number of records
     cdef object inbox, entries, push, popleft
     cdef Appender appender
     cdef Slot put_bytes, taken_bytes, awake, closed
@@ -467,6 +519,34 @@ cdef class Handoff:
         self.inner, self.error, self.event, self.tell = slots(delivery, "_inner _error _event _tell")
         self.urgent = Slot(delivery, "_urgent")
 
+    cdef object new_delivery(self):
+        made = ALLOCATE(self.owner.owner)
+        PyObject_GC_UnTrack(<void*>made)  # safe, because a completed delivery is in no reference cycle
+        self.owner.set(made, self.inbox)
+        self.inner.set(made, None)
+        self.error.set(made, None)
+        self.event.set(made, None)
+        self.tell.set(made, None)
+        self.urgent.set(made, False)
+        return made
+
+    cdef inline Block last_block(self):
+        last = self.entries[-1] if self.in_blocks else None
+        return <Block>last if type(last) is Block else None
+
+    cdef inline object discarded_delivery(self, Block block):
+        """Take back a recent delivery that nothing refers to. A caller's variable may still hold the latest one."""
+        cdef int i
+        for i in range(block.stop - 1, max(block.start, block.stop - 2) - 1, -1):
+            if block.records[i].delivery != NULL:
+                delivery = <object>block.records[i].delivery
+                # The two references are the block's and this variable.
+                if Py_REFCNT(delivery) == 2 and self.tell.get(delivery) is None and self.event.get(delivery) is None:
+                    block.records[i].delivery = NULL
+                    Py_XDECREF(<PyObject*>delivery)
+                    return delivery
+        return None
+
     def put(self, topic, value, key, headers, partition, timestamp, /):
         """Queue a record and return its delivery, or None. Any thread may call this."""
         cdef Checked record
@@ -477,28 +557,29 @@ cdef class Handoff:
         if not check(&record, key, value, headers, timestamp):
             return None
         cdef int64_t size = record.size + EMPTY_SIZE
-        made = ALLOCATE(self.owner.owner)
-        PyObject_GC_UnTrack(<void*>made)  # safe, because a completed delivery is in no reference cycle
-        self.owner.set(made, self.inbox)
-        self.size.set(made, size)
-        self.topic.set(made, topic)
-        self.value.set(made, value)
-        self.key.set(made, key)
-        self.headers.set(made, PyBytes_FromStringAndSize(record.headers, record.used))
-        self.partition.set(made, partition)
-        self.timestamp.set(made, timestamp)
-        self.inner.set(made, None)
-        self.error.set(made, None)
-        self.event.set(made, None)
-        self.tell.set(made, None)
-        self.urgent.set(made, False)
+        cdef Block block = self.last_block()
+        made = None if block is None else self.discarded_delivery(block)
+        if made is None:
+            made = self.new_delivery()
+        self.topic.set(made, topic)  # for error messages; `unpack` sets the record's other fields if they are needed
+        block = self.last_block()  # a finalizer may have run, and so other threads
         # No Python code runs from here on, so the GIL makes the checks and the append one step.
         cdef int64_t waiting = self.put_bytes.number(self.inbox) - self.taken_bytes.number(self.inbox) + size
         if waiting > self.appender.buffer_memory - BUFFERED.number(self.appender.machine):
             return None
         if self.closed.get(self.inbox) is not False or self.awake.get(self.inbox) is not True:
             return None
-        self.push(made)
+        if block is None or block.stop == BLOCK_RECORDS or block.headers_size + record.used > HEADER_SPACE:
+            block = Block.__new__(Block)
+            self.push(block)
+        block.records[block.stop] = Queued(
+            keep(topic), keep(value), keep(key), keep(partition), keep(timestamp), keep(made),
+            size, block.headers_size, record.used,
+        )
+        memcpy(&block.headers[block.headers_size], record.headers, record.used)
+        block.headers_size += record.used
+        block.stop += 1
+        self.in_blocks += 1
         self.put_bytes.add(self.inbox, size)
         return made
 
@@ -507,31 +588,63 @@ cdef class Handoff:
         self.push(delivery)
         self.put_bytes.add(self.inbox, self.size.number(delivery))
 
+    cdef inline int remove_first(self, Block block) except -1:
+        block.start += 1
+        self.in_blocks -= 1
+        if block.start == block.stop:
+            self.popleft()
+        release(&block.records[block.start - 1])
+        return 0
+
+    def unpack(self):
+        """If the first entry is a block, move its first record into an entry of its own, for the Python code."""
+        if not self.in_blocks or type(self.entries[0]) is not Block:
+            return
+        cdef Block block = self.entries[0]
+        cdef Queued* record = &block.records[block.start]
+        made = self.new_delivery() if record.delivery == NULL else <object>record.delivery
+        self.size.set(made, record.size)
+        self.topic.set(made, <object>record.topic)
+        self.value.set(made, <object>record.value)
+        self.key.set(made, <object>record.key)
+        self.headers.set(made, PyBytes_FromStringAndSize(&block.headers[record.headers_at], record.headers_size))
+        self.partition.set(made, <object>record.partition)
+        self.timestamp.set(made, <object>record.timestamp)
+        self.remove_first(block)
+        self.entries.appendleft(made)
+
     def take(self, Py_ssize_t most, /):
-        """Move up to `most` records to the producer, until one is not accepted or has a waiter. Returns how many."""
+        """Move up to `most` records from blocks to the writer, until one is not accepted or has a waiter.
+
+        Returns how many. Other threads may call `put` meanwhile, because appending can run Python code.
+        """
         cdef Py_ssize_t taken
-        cdef int64_t size
-        cdef bytes headers
+        cdef Block block = None
+        cdef Queued* record
         for taken in range(most):
-            entry = self.entries[0]
-            if type(entry) is not self.owner.owner or self.error.get(entry) is not None:
-                return taken
-            name = self.topic.get(entry)
+            if block is None or block.start == block.stop:
+                if not self.in_blocks or type(self.entries[0]) is not Block:
+                    return taken
+                block = self.entries[0]
+            record = &block.records[block.start]
+            if block.start + 8 < block.stop:
+                PREFETCH(record[8].key)
+                PREFETCH(<char*>record[8].key + 40)
+                PREFETCH(record[8].value)
+                PREFETCH(record[8].delivery)
+            name = <object>record.topic
             topic = self.appender.topics.get(name) if isinstance(name, str) else None
-            if topic is None or self.tell.get(entry) is not None:
+            if topic is None or (record.delivery != NULL and self.tell.get(<object>record.delivery) is not None):
                 return taken
-            headers, size = self.headers.get(entry), self.size.number(entry)
             batch = self.appender.append(
-                topic, self.key.get(entry), self.value.get(entry), headers, len(headers), size - EMPTY_SIZE,
-                self.timestamp.get(entry), self.partition.get(entry),
+                topic, <object>record.key, <object>record.value, &block.headers[record.headers_at],
+                record.headers_size, record.size - EMPTY_SIZE, <object>record.timestamp, <object>record.partition,
             )
             if batch is None:
                 return taken
-            self.taken_bytes.add(self.inbox, size)
-            self.popleft()
-            if Py_REFCNT(entry) > 1:  # otherwise the caller has discarded the delivery
-                self.inner.set(entry, self.appender.delivery(batch))
-                self.key.set(entry, None)
-                self.value.set(entry, None)
-                self.headers.set(entry, b"")
+            self.taken_bytes.add(self.inbox, record.size)
+            if record.delivery != NULL:
+                delivery = <object>record.delivery  # this reference keeps `put` from reusing it
+                self.inner.set(delivery, self.appender.delivery(batch))
+            self.remove_first(block)
         return most

@@ -289,3 +289,30 @@ def test_a_send_that_times_out_while_the_loop_is_blocked_is_not_sent(client: syn
 def test_a_send_many_that_times_out_reports_an_unknown_outcome(silent: sync.Client) -> None:
     with silent.producer() as producer, pytest.raises(TimeoutError, match="may still be delivered"), sync.timeout(0.05):
         producer.send_many("t", [b"v"])
+
+
+@pytest.mark.parametrize("topic_is_open", [True, False])
+def test_a_backlog_with_kept_and_discarded_deliveries(client: sync.Client, topic: str, topic_is_open: bool) -> None:
+    """The accelerator packs queued records into blocks, and reuses the deliveries that the caller has discarded."""
+    sent = [(b"%d" % n, (("h", bytes(n * 37 % 9000 if n > 500 else 1)),)) for n in range(800)]
+    resume, kept, called, refused = threading.Event(), {}, {}, []
+    with client.producer() as producer:
+        if topic_is_open:
+            producer.send_many(topic, [])
+        producer._writer.background.call_soon(lambda: resume.wait(LONG_SECONDS))
+        try:
+            for n, (value, headers) in enumerate(sent):
+                delivery = producer.send(topic, value, headers=headers)
+                if n % 7 == 0:
+                    kept[n] = delivery
+                elif n % 11 == 0:
+                    delivery.add_done_callback(lambda done, n=n: called.update({n: done.result().offset}))
+                elif n % 100 == 1:
+                    refused.append(producer.send("missing", b"v"))
+        finally:
+            resume.set()
+    assert [(record.value, tuple(record.headers)) for record in read(client, topic, len(sent))] == sent
+    assert all(delivery.result().offset == n for n, delivery in kept.items())
+    assert called == {n: n for n in range(0, len(sent), 11) if n % 7}
+    assert {type(delivery.exception()) for delivery in refused} == {e.UnknownTopic}
+    assert producer.buffered_bytes == 0
