@@ -57,13 +57,15 @@ class Producer(Generic[K, V]):
     def __init__(self, client: ProducerOwner, settings: ProducerSettings, serializer: RecordSerializer | None) -> None:
         self._client = client  # keeps the client alive, because a garbage-collected client is closed
         self._settings = settings
-        self._serializer = serializer
+        # A transactional writer serializes by itself, because a failure must abort the transaction.
+        self._serializer = serializer if settings.transactional_id is None else None
+        self._transaction_serializer = serializer
         self._prepare = as_sequence if serializer is None else serializer.serialize_many
         # The reference is weak, so that an unreferenced client closes without waiting for the cycle collector.
         producer = weakref.proxy(self)
         self._tracing = SendTracing(client.settings.client_id, lambda: setattr(producer, "_handoff", None))
         self._writer: BlockingWriter | None = None
-        # The inbox's compiled fast path, for records that need no serializer, transaction or span.
+        # The inbox's compiled fast path, for records that need no transaction or span.
         self._handoff: _records.Handoff[Delivery] | None = None
         self._closed = False
 
@@ -113,10 +115,10 @@ class Producer(Generic[K, V]):
         if (writer := self._own_writer) is None:
             inner, inbox = self._client._open_producer(self._settings)
             if self._settings.transactional_id is None:
-                writer = BlockingWriter(inbox, self._serializer)
+                writer = BlockingWriter(inbox)
             else:
-                writer = BlockingTransactionalWriter(inbox, self._serializer, inner)
-            self._handoff = inbox.handoff if self._serializer is None else None
+                writer = BlockingTransactionalWriter(inbox, self._transaction_serializer, inner)
+            self._handoff = inbox.handoff
             self._writer = writer
             if self._closed:  # by another thread, while this was connecting
                 inbox.closed = True
@@ -189,6 +191,8 @@ class Producer(Generic[K, V]):
             InvalidRecord: A field has an invalid type or value.
             ClientClosed: The producer is closed.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         handoff = self._handoff
         if handoff is not None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
@@ -229,6 +233,8 @@ class Producer(Generic[K, V]):
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired. The record was not sent,
                 unless the error message says that it may still be delivered.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         handoff = self._handoff
         if handoff is not None and _get_running_loop() is None:
             delivery = handoff.put(topic, value, key, headers, partition, timestamp)
@@ -267,6 +273,8 @@ class Producer(Generic[K, V]):
             FlyqError: The record is invalid or its delivery failed.
             TimeoutError: The time limit of an enclosing `flyq.sync.timeout` block expired.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         record = (topic, value, key, headers, partition, timestamp)
         writer = self._connected()
         if (trace := self._tracing.start()) is not None:

@@ -27,7 +27,8 @@ class BlockingTransactionalWriter(BlockingWriter):
     _inner: TransactionalWriter
 
     def __init__(self, inbox: Inbox, serializer: RecordSerializer | None, producer: AsyncProducer) -> None:
-        super().__init__(inbox, serializer)
+        super().__init__(inbox)
+        self._serializer = serializer
         self.is_claimed = False
         self._producer = producer
         self._gate = SendGate(self._inner.refuse_send)
@@ -62,7 +63,7 @@ class BlockingTransactionalWriter(BlockingWriter):
         if self._inbox.closed:
             raise ClientClosed("the producer is closed")
         with self._gate:
-            return send(record)
+            return send(record if self._serializer is None else self._serializer.serialize(record))
 
     def _hold(self, record: Record) -> Delivery | None:
         """Buffer the record until the calling handler succeeds. Return None outside an exactly-once handler."""

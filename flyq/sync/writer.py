@@ -16,7 +16,7 @@ from flyq.client.producer.batch import EMPTY_SIZE
 from flyq.client.producer.columns import encode_headers
 from flyq.client.producer.results import SendResults
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import Prepare, Record, RecordSerializer, as_sequence
+from flyq.client.serialization import Prepare, Record, as_sequence
 from flyq.host.clock import SystemClock
 from flyq.model.errors import BufferFull, ClientClosed, DeliveryTimeout, FlyqError
 from flyq.model.limits import MIB
@@ -32,20 +32,14 @@ _PAUSE_SECONDS = 0.00005
 
 
 class BlockingWriter:
-    """The implementation of a connected `Producer` without transactions, which documents the methods.
+    """The implementation of a connected `Producer` without transactions, which documents the methods."""
 
-    It serializes in the calling thread, so the caller may change an object as soon as a send returns.
-    """
-
-    def __init__(self, inbox: Inbox, serializer: RecordSerializer | None) -> None:
+    def __init__(self, inbox: Inbox) -> None:
         self._inbox = inbox
         self.background = inbox.background
         self._inner = inbox.writer
-        self._serializer = serializer
 
     def send_nowait(self, record: Record) -> Delivery:
-        if self._serializer is not None:
-            record = self._serializer.serialize(record)
         # `handoff` is the compiled fast path. Its `put` returns None if the Python code below must handle the record,
         # which is always the case once the clock has moved past the millisecond `handoff.now_ms`.
         handoff = self._inbox.handoff
@@ -64,8 +58,6 @@ class BlockingWriter:
         return delivery
 
     def send(self, record: Record) -> Delivery:
-        if self._serializer is not None:
-            record = self._serializer.serialize(record)
         # `handoff` is the compiled fast path; see `send_nowait`.
         handoff = self._inbox.handoff
         if handoff is not None and _get_running_loop() is None:
@@ -84,8 +76,6 @@ class BlockingWriter:
         return delivery
 
     def send_and_wait(self, record: Record) -> RecordMetadata:
-        if self._serializer is not None:
-            record = self._serializer.serialize(record)
         self.background.check()
         delivery = self._delivery(record)
         done = threading.Lock()

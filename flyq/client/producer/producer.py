@@ -13,7 +13,7 @@ from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.producer.batch import Delivery
 from flyq.client.producer.results import SendResults
-from flyq.client.producer.send_tracing import SendTracing
+from flyq.client.producer.send_tracing import TRACING_API, SendTracing
 from flyq.client.producer.transaction import Transaction
 from flyq.client.producer.transactional import TransactionalWriter
 from flyq.client.producer.writer import Writer
@@ -53,9 +53,11 @@ class Producer(Generic[K, V]):
         self, cluster: Cluster, settings: ProducerSettings, serializer: RecordSerializer | None = None
     ) -> None:
         self.settings = settings
+        # A transactional writer serializes by itself, because a failure must abort the transaction.
+        self._serializer = serializer if settings.transactional_id is None else None
         self._prepare = as_sequence if serializer is None else serializer.serialize_many
         self._tracing = SendTracing(cluster.settings.client_id, self._disable_fast_path)
-        # The writer's compiled fast paths, for records that need no serializer, transaction or span.
+        # The writer's compiled fast paths, for records that need no transaction or span.
         self._appender: _records.Appender | None = None
         self._send_appender: _records.Appender | None = None
         self._writer: Writer | TransactionalWriter
@@ -63,10 +65,10 @@ class Producer(Generic[K, V]):
             self._writer = TransactionalWriter(cluster, settings, serializer)
             self._report_calls_at_once()
             return
-        self._writer = writer = Writer(cluster, settings, serializer)
+        self._writer = writer = Writer(cluster, settings)
         self._owner = writer.owner
-        if serializer is None:
-            self._appender, self._send_appender = writer.appender, writer.send_appender
+        self._appender, self._send_appender = writer.appender, writer.send_appender
+        if serializer is None:  # otherwise `send_nowait` would serialize a record again
             writer.replaced_send_nowait = self._replaced_send_nowait
 
     def _disable_fast_path(self) -> None:
@@ -93,7 +95,7 @@ class Producer(Generic[K, V]):
                 timestamp: Any = None,
             ) -> Coroutine[Any, Any, Any]:
                 record = (topic, value, key, headers, partition, timestamp)
-                trace = self._tracing.start()
+                trace = self._tracing.start() if TRACING_API in sys.modules else None  # saves a call per record
                 return write(record) if trace is None else trace.watch(write(trace.add_to(record)))
 
             return _marked_as_coroutine_function(send)
@@ -156,6 +158,8 @@ class Producer(Generic[K, V]):
             BufferFull: The buffer has no space for the record.
             FlyqError: See `send`.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         appender = self._appender
         if appender is not None and self._owner.verified:
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
@@ -195,6 +199,8 @@ class Producer(Generic[K, V]):
             UsageError: The partition does not exist.
             ClientClosed: The producer is closed.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         appender = self._send_appender
         if appender is not None and self._owner.verified:
             delivery = appender.send(topic, value, key, headers, partition, timestamp)
@@ -233,6 +239,8 @@ class Producer(Generic[K, V]):
             DeliveryUnknown: The record may have been written and cannot be retried safely.
             FlyqError: The broker rejected the record, or `send` failed.
         """
+        if self._serializer is not None:
+            key, value = self._serializer.key(key), self._serializer.value(value)
         record = (topic, value, key, headers, partition, timestamp)
         if (trace := self._tracing.start()) is not None:
             return await trace.watch(self._writer.send_and_wait(trace.add_to(record)))

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+TRACING_API = "opentelemetry.trace"
+"""Tracing is off until the application has imported this module."""
+
 _wall_ms = SystemClock().wall_ms
 
 
@@ -33,7 +36,7 @@ class SendTracing:
 
     def start(self) -> Trace | None:
         """Return the trace of a send call, or None if tracing is off."""
-        if "opentelemetry.trace" not in sys.modules or (now := _wall_ms()) == self._off_at_ms:
+        if TRACING_API not in sys.modules or (now := _wall_ms()) == self._off_at_ms:
             return None
         if (tracer := tracing.active()) is None:
             self._off_at_ms = now

@@ -58,7 +58,7 @@ class TransactionalWriter:
 
     def _new_writer(self) -> None:
         self._sequencer = TransactionSequencer()
-        self._writer = Writer(self.cluster, self.settings, self._serializer, self._sequencer)
+        self._writer = Writer(self.cluster, self.settings, self._sequencer)
         self.accumulator, self.sender = self._writer.accumulator, self._writer.sender
 
     async def start(self) -> None:
@@ -181,7 +181,7 @@ class TransactionalWriter:
             return self.holder.hold(attempt, record, self._serializer)
         transaction = self._open_transaction()
         try:
-            return self._writer.send_nowait(record)
+            return self._writer.send_nowait(record if self._serializer is None else self._serializer.serialize(record))
         except BufferFull:
             raise
         except Exception as error:
@@ -232,11 +232,18 @@ class TransactionalWriter:
 
     async def _send_one(self, unstarted: list[None], wait: bool, record: Record) -> Any:
         unstarted.pop()
-        send = self._writer.send_and_wait if wait else self._writer.send
+        writer = self._writer
         transaction = self._open_transaction()
         transaction._calls += 1
         try:
-            return await send(record)
+            if self._serializer is not None:
+                record = self._serializer.serialize(record)
+            if wait:
+                return await writer.send_and_wait(record)
+            appender = writer.send_appender
+            if appender is not None and writer.owner.verified and (delivery := appender.send(*record)) is not None:
+                return delivery
+            return await writer.send(record)
         except BaseException as error:
             transaction._send_failed(error)
             raise

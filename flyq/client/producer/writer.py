@@ -24,7 +24,7 @@ from flyq.client.producer.sender import Sender
 from flyq.client.producer.sequences import Sequencer
 from flyq.client.producer.unrouted import Unrouted
 from flyq.client.records import RecordMetadata
-from flyq.client.serialization import Prepare, Record, RecordSerializer
+from flyq.client.serialization import Prepare, Record
 from flyq.client.settings import ProducerSettings
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
@@ -59,19 +59,17 @@ _STALE_METADATA_ERRORS = (RecordTooLarge, UsageError)
 
 
 class Writer:
-    """The implementation of a `Producer` without transactions. `Producer` documents the methods that they share."""
+    """Writes serialized records, without transactions. `Producer` documents the methods that they share."""
 
     def __init__(
         self,
         cluster: Cluster,
         settings: ProducerSettings,
-        serializer: RecordSerializer | None = None,
         sequencer: Sequencer | None = None,
     ) -> None:
         self.settings = settings
         self._cluster = cluster
         self._wall_ms = SystemClock().wall_ms
-        self._serializer = serializer
         self.replaced_send_nowait: Callable[[], Callable[..., Delivery] | None] = lambda: None
         """Returns the mock or override of `Producer.send_nowait`, if there is one. It must see every record."""
         self.accumulator = Accumulator(
@@ -108,9 +106,7 @@ class Writer:
 
     # -- one record ---------------------------------------------------------------------------------------
 
-    def send_nowait(self, record: Record, serialized: bool = False) -> Delivery:
-        if self._serializer is not None and not serialized:
-            record = self._serializer.serialize(record)
+    def send_nowait(self, record: Record) -> Delivery:
         topic, value, key, headers, partition, timestamp = record
         # Check that the caller is in the producer's event loop, unless that was checked in this loop iteration.
         if not self.owner.verified and not self._closing:
@@ -196,7 +192,7 @@ class Writer:
                 return Delivery(batch, len(batch.values) - 1)
         headers = decode_headers(encoded)
         try:
-            return self.send_nowait((topic, value, key, headers, partition, timestamp), True)
+            return self.send_nowait((topic, value, key, headers, partition, timestamp))
         except _STALE_METADATA_ERRORS:
             return self._unrouted.add(topic, Message(value, key, headers, timestamp), partition)
 
@@ -208,11 +204,7 @@ class Writer:
             await self.sender.topics.wait_for_recheck(topic, self.settings.delivery_timeout_ms / 1000)
 
     async def send(self, record: Record) -> Delivery:
-        if self._serializer is not None:
-            record = self._serializer.serialize(record)
-        appender = self.send_appender
-        if appender is not None and self.owner.verified and (delivery := appender.send(*record)) is not None:
-            return delivery
+        """Callers try `send_appender` first, which is faster than starting a coroutine."""
         # If this task was cancelled while its previous `send` yielded, raise that before enqueuing another record.
         if self._yield.deferred:
             await self._yield.deliver_cancellation()
@@ -239,7 +231,11 @@ class Writer:
                 self.owner.verify()
 
     async def send_and_wait(self, record: Record) -> RecordMetadata:
-        delivery = await self._enqueue(record if self._serializer is None else self._serializer.serialize(record))
+        delivery = None
+        if self.appender and self.owner.verified and not self._space_waiters and self.replaced_send_nowait() is None:
+            delivery = self.appender.send(*record)
+        if delivery is None:
+            delivery = await self._enqueue(record)
         self.accumulator.expedite(delivery._batch, self._time())
         self.sender.send_if_due()
         return await delivery
@@ -253,7 +249,7 @@ class Writer:
         while True:
             try:
                 if (replaced := self.replaced_send_nowait()) is None:
-                    return self.send_nowait(record, True)
+                    return self.send_nowait(record)
                 return replaced(topic, value, key=key, headers=headers, partition=partition, timestamp=timestamp)
             except BufferFull:
                 await self.room(size_of(key, value, headers) + EMPTY_SIZE)
