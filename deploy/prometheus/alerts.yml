@@ -277,7 +277,11 @@ groups:
   - name: flyq-groups
     rules:
       - alert: FlyqGroupLate
-        expr: max by (cluster, group, topic) (flyq_consumer_group_lag_seconds) > 300
+        expr: |
+          (
+            max by (cluster, group, topic) (flyq_queue_wait_seconds)
+            or max by (cluster, group, topic) (flyq_consumer_group_lag_seconds)
+          ) > 300
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -308,3 +312,21 @@ groups:
           summary: "Group {{ $labels.group }} has no members and a lag of {{ $value }} records"
           description: "Start its consumers, or remove an unused group with flyq admin groups delete."
           runbook: docs/runbook.md#consumer-lag
+
+      - alert: FlyqQueueAtLimit
+        expr: max by (cluster, group, topic) (flyq_queue_at_limit) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} delivers no new jobs from a partition of {{ $labels.topic }}"
+          description: "Too many jobs are unfinished, usually because they wait for a retry."
+          runbook: docs/runbook.md#queue-limit
+
+      - alert: FlyqDeadLetters
+        expr: sum by (cluster, topic) (flyq_dead_letters_waiting) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} dead letters are waiting in {{ $labels.topic }}"
+          description: "Replay or discard them with flyq dead-letters before retention removes them."
+          runbook: docs/runbook.md#dead-letters

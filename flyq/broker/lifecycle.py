@@ -29,6 +29,7 @@ from flyq.broker.groups.manager import Groups
 from flyq.broker.monitoring.describe_broker import BrokerDescriber
 from flyq.broker.monitoring.health import HealthFacts, not_healthy, warnings
 from flyq.broker.monitoring.history import History
+from flyq.broker.monitoring.lag import job_outcome_snapshots
 from flyq.broker.monitoring.monitoring import start_monitoring
 from flyq.broker.monitoring.process_monitor import ProcessMonitor
 from flyq.broker.monitoring.recent_events import ADMIN, DELETIONS, REPLICAS, SLOW_SECONDS, TRANSACTIONS, RecentEvents
@@ -309,7 +310,7 @@ class BrokerCore:
         assert control_plane is not None and partitions is not None
         settings = self._settings
         cluster, logs = self._contexts(control_plane, partitions, groups)
-        self._process_monitor, lag = start_monitoring(
+        self._process_monitor, lag, dead_letters = start_monitoring(
             logs,
             groups.driver,
             self.registry,
@@ -332,6 +333,7 @@ class BrokerCore:
             lag,
             self._clock.wall_ms,
             partitions.directory.leader_log_starts,
+            dead_letters,
         )
         self._history.start()
         self._rewinder = OffsetRewinder(cluster, logs.partitions)
@@ -341,6 +343,7 @@ class BrokerCore:
             cluster, logs, self._security.quotas, auditor, groups.driver, describer.describe, self._history.describe,
             transactions=manager.transactions,
         )  # fmt: skip
+        self.metrics.source(partial(job_outcome_snapshots, self._services.queues.counts))
         control_plane.add_listener(self._services.queues.changed)
         self._services.queues.upkeep.report = lambda text, topic: self._events.add(DELETIONS, text, topic=topic)
         if partitions.driver is not None:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from flyq.metadata.commands.group_commands import ExpireOffsets
 from flyq.metadata.image.group_configs import NUMERIC_CONFIGS, RETENTION_MS
 from flyq.metadata.image.group_image import GroupState, OffsetsPartition
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.limits import MAX_COMMIT_ENTRIES
 
 TOMBSTONE_MS = 24 * 3_600_000
@@ -78,6 +79,8 @@ def _expired_offsets(group_id: bytes, group: GroupState, before_ms: int) -> Iter
         return  # without its entries, a queue would repeat or skip jobs (Q12)
     if len(group.members) or group.emptied_ms >= before_ms:
         return
+    if group_id == DEAD_LETTER_GROUP:
+        return  # without its offsets, replayed letters would be waiting again
     for (topic_id, number), entry in group.offsets.items():
         if entry.time_ms < before_ms:
             yield group_id, topic_id, number

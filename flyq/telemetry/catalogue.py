@@ -198,6 +198,23 @@ SECTIONS: dict[str, tuple[Metric, ...]] = {
                ("group", "state"), "`rebalancing` for minutes"),
         Metric("flyq_consumer_group_rebalances_total", COUNTER, "Group rebalances", _GROUP, "more than a few an hour"),
     ),
+    "Queues and dead letters": (
+        Metric("flyq_queue_jobs", GAUGE,
+               "Unfinished jobs by state (`waiting`, `running`, `retrying`, `dead`); reported by the partition leader",
+               (*_GROUP_PARTITION, "state"), "`waiting` or `retrying` keeps growing"),
+        Metric("flyq_queue_wait_seconds", GAUGE, "How long the next job has been due without a first delivery",
+               _GROUP_PARTITION, "above 300"),
+        Metric("flyq_queue_at_limit", GAUGE, "1 if so many jobs are unfinished that no new ones are delivered",
+               _GROUP_PARTITION, "1"),
+        Metric("flyq_queue_outcomes_total", COUNTER,
+               "Jobs `delivered`, `accepted`, `released`, `expired`, `dead_lettered` by the broker, `dropped`, or "
+               "`removed` by retention", ("group", "outcome"), "`dropped` or `removed` increases"),
+        Metric("flyq_dead_letters_waiting", GAUGE,
+               "Dead letters that are neither replayed nor discarded; reported by the partition leader", _PARTITION,
+               "above 0"),
+        Metric("flyq_dead_letters_oldest_seconds", GAUGE, "Age of the oldest waiting dead letter", _PARTITION,
+               "near the topic's `retention.ms`"),
+    ),
     "Transactions": (
         Metric("flyq_transactions_open", GAUGE, "Open transactions in the cluster"),
         Metric("flyq_transaction_oldest_open_seconds", GAUGE, "Age of the oldest open transaction, or 0", (),

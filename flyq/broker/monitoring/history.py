@@ -9,10 +9,12 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
+from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.lag import GroupLag, GroupPartition
 from flyq.broker.monitoring.recent_events import RecentEvents
 from flyq.broker.monitoring.recent_metrics import read_totals, sample
 from flyq.model.errors import FlyqError
+from flyq.model.group_lag import total_jobs
 from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, SampleInfo
 from flyq.model.request import Reply, ServiceRequest
 from flyq.telemetry.metrics import Metrics
@@ -40,11 +42,13 @@ class History:
         lag: GroupLag,
         wall_ms: Callable[[], int],
         log_starts: Callable[[], dict[tuple[str, int], int]] = dict,
+        dead_letters: DeadLetterMonitor | None = None,
     ) -> None:
         self._broker_id = broker_id
         self._metrics = metrics
         self._events = events
         self._lag = lag
+        self._dead_letters = dead_letters
         self._wall_ms = wall_ms
         self._log_starts = log_starts
         self._samples: deque[SampleInfo] = deque(maxlen=MAX_SAMPLES)
@@ -61,6 +65,8 @@ class History:
     def stop(self) -> None:
         for task in self._tasks:
             task.cancel()
+        if self._dead_letters is not None:
+            self._dead_letters.stop()
 
     async def describe(self, request: ServiceRequest[DescribeHistoryRequest]) -> Reply[DescribeHistoryResponse]:
         message = request.message
@@ -72,6 +78,9 @@ class History:
         if message.groups:
             await self._lag.refresh()
             response.groups = await self.group_trends()
+        if message.dead_letters and self._dead_letters is not None:
+            await self._dead_letters.refresh()
+            response.dead_letters = self._dead_letters.topics()
         return Reply(response)
 
     async def _take_samples(self) -> None:
@@ -112,6 +121,9 @@ class History:
             total.partitions += 1
             total.lag += row.records
             total.trend = sum_trends(total.trend, self._trends.get((row.group, row.topic, row.partition), ()))
+            if row.jobs is not None:
+                total.jobs = total_jobs((total.jobs, row.jobs))
+                total.wait_ms = max(total.wait_ms, round((row.wait_seconds or 0) * 1000))
             if row.seconds is not None:
                 total.lag_ms = max(total.lag_ms, round(row.seconds * 1000))
             if number % _ROWS_PER_YIELD == 0:

@@ -21,9 +21,13 @@ from flyq.broker.services.reads.read_pacer import ReadPacer
 from flyq.broker.services.reads.visible_reads import Reader, read_visible
 from flyq.groups.state import GroupStateCache
 from flyq.metadata.image.group_image import GroupState, PartitionKey
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
+from flyq.model.group_lag import JOB_STATES, backlog, lag_seconds, offsets_behind, queue_state
 from flyq.model.ids import PartitionId
 from flyq.model.limits import KIB
+from flyq.model.messages.history import JobCounts
+from flyq.model.messages.offset import ShareState
 from flyq.model.names import group_text
 from flyq.records.decoding.slices import find_first_timestamp
 from flyq.telemetry.exposition import Snapshot
@@ -46,13 +50,26 @@ _ROWS_PER_YIELD = 200
 
 
 class Lag(NamedTuple):
-    """One group's lag in one partition. `seconds` is None if unknown."""
+    """One group's lag in one partition. `seconds` is None if unknown.
+
+    For a queue, `wait_seconds` is how long its first undelivered job has been due. Unlike `seconds`, it does not grow
+    because of a long job, a retry or the topic's delay.
+    """
 
     group: bytes
     topic: str
     partition: int
     records: int
     seconds: float | None
+    jobs: JobCounts | None = None
+    wait_seconds: float | None = None
+
+
+class _Committed(NamedTuple):
+    group: bytes
+    partition: ServedPartition
+    offset: int
+    queue: ShareState | None
 
 
 GroupPartition: TypeAlias = tuple[bytes, str, int]
@@ -94,7 +111,7 @@ class GroupLag:
 
             async def compute_rows() -> None:
                 for number, item in enumerate(remaining):
-                    if (row := await self._compute_row(*item)) is not None:
+                    if (row := await self._compute_row_with_jobs(item)) is not None:
                         rows.append(row)
                     if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                         await asyncio.sleep(0)  # let other tasks run even if no row waits for a disk read
@@ -112,31 +129,35 @@ class GroupLag:
         lags: dict[GroupPartition, int] = {}
         async with self._lock:
             self._reset_read_limits()
-            for group, replica, offset in found:
-                records = max(0, replica.high_watermark - max(offset, replica.log_start_offset))
+            for group, replica, offset, queue in found:
+                records = offsets_behind(offset, replica.log_start_offset, replica.high_watermark)
                 # Only the leader can tell whether the remaining offsets hold any records.
                 if records and replica.log.has_transactions:
                     await asyncio.sleep(0)
                     if (row := await self._compute_row(group, replica, offset)) is not None:
                         records = row.records
-                lags[group, replica.topic, replica.id.partition] = records
+                lags[group, replica.topic, replica.id.partition] = backlog(
+                    records, replica.high_watermark, queue
+                ).records
         return lags
 
     async def _committed_offsets(
         self, replicas: Mapping[PartitionKey, ServedPartition]
-    ) -> tuple[list[tuple[bytes, ServedPartition, int]], int]:
+    ) -> tuple[list[_Committed], int]:
         """Return up to `MAX_ROWS` committed offsets for these replicas, and the number left out."""
         groups = self._context.image().groups
-        found: list[tuple[bytes, ServedPartition, int]] = []
+        found: list[_Committed] = []
         omitted = 0
         for offsets in groups.partitions if groups is not None and replicas else ():
             for group_id, group in offsets.groups.items():
                 for key, entry in group.offsets.items():
                     partition = replicas.get(key)
-                    if partition is None:
+                    if partition is None or group_id == DEAD_LETTER_GROUP:
                         continue
                     if len(found) < MAX_ROWS:
-                        found.append((group_id, partition, entry.offset))
+                        found.append(
+                            _Committed(group_id, partition, entry.offset, queue_state(group.share, entry.share))
+                        )
                     else:
                         omitted += 1
             await asyncio.sleep(0)  # yield to other tasks
@@ -151,6 +172,18 @@ class GroupLag:
             if state is not None and (state.leader == broker_id if leaders_only else broker_id in state.isr):
                 found[(partition.id.topic_id, partition.id.partition)] = partition
         return found
+
+    async def _compute_row_with_jobs(self, committed: _Committed) -> Lag | None:
+        group, partition, offset, queue = committed
+        end = partition.high_watermark
+        row = await self._compute_row(group, partition, offset)
+        if row is None or queue is None:
+            return row
+        records, jobs = backlog(row.records, end, queue)
+        undelivered = await self._compute_row(group, partition, queue.next) if queue.next > offset else row
+        age = None if undelivered is None else undelivered.seconds
+        wait = None if age is None else max(0.0, age - partition.config.share_delay_ms / 1000)
+        return row._replace(records=records, jobs=jobs, wait_seconds=wait)
 
     async def _compute_row(self, group: bytes, partition: ServedPartition, offset: int) -> Lag | None:
         """Compute one row. Return None, rather than zero lag, if the partition's end offset is unknown."""
@@ -170,7 +203,7 @@ class GroupLag:
             timestamp_ms, search_end = None, offset
         if timestamp_ms is None and search_end >= end:  # the remaining offsets hold no records
             return Lag(group, partition.topic, partition.id.partition, 0, 0.0)
-        seconds = None if timestamp_ms is None else max(0.0, (self._context.wall_ms() - timestamp_ms) / 1000)
+        seconds = lag_seconds(end - offset, timestamp_ms, self._context.wall_ms())
         return Lag(group, partition.topic, partition.id.partition, end - offset, seconds)
 
     async def _timestamp_at(self, partition: ServedPartition, offset: int) -> tuple[int | None, int]:
@@ -217,15 +250,23 @@ class GroupLag:
         """
         lag = Series("flyq_consumer_group_lag", self._by_topic)
         seconds = Series("flyq_consumer_group_lag_seconds", self._by_topic)
+        jobs = Series("flyq_queue_jobs", self._by_topic)
+        at_limit = Series("flyq_queue_at_limit", self._by_topic)
+        wait = Series("flyq_queue_wait_seconds", self._by_topic)
         for number, row in enumerate(self.rows):
             labels = _labels(row)
             lag.add(labels, row.records)
             if row.seconds is not None:
                 seconds.add(labels, row.seconds)
+            if row.jobs is not None:
+                at_limit.add(labels, int(row.jobs.at_limit))
+                for state in JOB_STATES:
+                    jobs.add((*labels, state), getattr(row.jobs, state))
+            if row.wait_seconds is not None:
+                wait.add(labels, row.wait_seconds)
             if number % _ROWS_PER_YIELD == _ROWS_PER_YIELD - 1:
                 yield None
-        yield lag.snapshot()
-        yield seconds.snapshot()
+        yield from (series.snapshot() for series in (lag, seconds, jobs, at_limit, wait))
         yield single_snapshot("flyq_consumer_group_lag_left_out", self.left_out)
         yield from self._group_metrics()
 
@@ -250,6 +291,11 @@ class GroupLag:
         rebalances = driver.coordinator.rebalances + driver.classic.rebalances if driver is not None else {}
         counts = [(name, rebalances.get(group_id, 0)) for name, (group_id, _) in zip(names, found, strict=True)]
         yield metric_snapshot("flyq_consumer_group_rebalances_total", counts)
+
+
+def job_outcome_snapshots(counts: Mapping[tuple[bytes, str], int]) -> list[Snapshot]:
+    samples = [((group_text(group), outcome), count) for (group, outcome), count in islice(counts.items(), MAX_ROWS)]
+    return [metric_snapshot("flyq_queue_outcomes_total", samples)]
 
 
 def _labels(row: Lag) -> tuple[str, ...]:

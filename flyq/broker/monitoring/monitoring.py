@@ -8,6 +8,7 @@ from concurrent.futures import Executor
 from flyq.broker.cluster.control_plane import ControlPlane
 from flyq.broker.groups.driver import GroupDriver
 from flyq.broker.monitoring.collectors import BrokerCollector
+from flyq.broker.monitoring.dead_letters import DeadLetterMonitor
 from flyq.broker.monitoring.health import HealthFacts
 from flyq.broker.monitoring.lag import GroupLag
 from flyq.broker.monitoring.partition_collectors import PartitionCollector
@@ -34,21 +35,22 @@ def start_monitoring(
     threads: Executor,
     *,
     by_topic: bool,
-) -> tuple[ProcessMonitor, GroupLag]:
-    """Start monitoring, and register all sources with `context.metrics`. The caller must stop the returned monitor."""
+) -> tuple[ProcessMonitor, GroupLag, DeadLetterMonitor]:
+    """Start monitoring, and register all sources with `context.metrics`. The caller must stop the two monitors."""
     metrics = context.metrics.metrics
     monitor = ProcessMonitor(context.metrics, threads, registry, disk_reserve)
     monitor.start()
     logs = PartitionCollector(partitions, context.secondary, context.wall_ms, by_topic=by_topic)
     lag = GroupLag(context, groups, by_topic=by_topic)
-    for prepare in (monitor.prepare, logs.prepare, lag.refresh):
+    dead_letters = DeadLetterMonitor(context, by_topic=by_topic)
+    for prepare in (monitor.prepare, logs.prepare, lag.refresh, dead_letters.refresh):
         metrics.before_scrape(prepare)
     collector = BrokerCollector(context, registry, partitions, control_plane, health_facts, certificates)
-    for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots):
+    for source in (monitor.snapshots, collector.snapshots, logs.snapshots, lag.snapshots, dead_letters.snapshots):
         metrics.source(source)
     metrics.source(
         lambda: transaction_snapshots(
             transactions, context.image(), context.wall_ms(), partitions.context.swept_transactions
         )
     )
-    return monitor, lag
+    return monitor, lag, dead_letters

@@ -13,12 +13,15 @@ from flyq.cli.admin.raft import current_voters, even_voters_warning, node_rows
 from flyq.cli.admin.reassign import rebalance
 from flyq.cli.admin.voters import RAISE_REPLICATION
 from flyq.cli.common.exit_codes import EXIT_CODES, OK, UNHEALTHY
+from flyq.cli.common.group_names import id_text
+from flyq.cli.common.leader_reports import leader_reports
 from flyq.cli.common.options import change_options, confirm, dry_run_option, format_option, with_client
 from flyq.cli.common.output import TABLE, Column, emit, note, yes_no
 from flyq.cli.common.runtime import utc_now
 from flyq.model import reasons as codes
 from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError, UnknownApi, UsageError
+from flyq.model.group_lag import QUEUE_LIMIT_TEXT
 from flyq.model.reasons import runbook
 
 if TYPE_CHECKING:
@@ -85,6 +88,10 @@ async def health(client: Client, form: str) -> int:
         emit(form, {"healthy": not rows, "reasons": rows}, rows, columns)
     else:
         print("healthy")
+    if not rows:  # only a warning, because failing jobs must not hold up a rolling restart
+        queues = (await leader_reports(client, queues=True)).queues
+        for group in sorted({queue.group for queue in queues if queue.jobs is not None and queue.jobs.at_limit}):
+            note(f"flyq: warning: queue {id_text(group)}: {QUEUE_LIMIT_TEXT}; see {runbook(codes.QUEUE_LIMIT)}")
     return UNHEALTHY if rows else OK
 
 

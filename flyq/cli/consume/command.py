@@ -29,6 +29,7 @@ from flyq.cli.consume.bounds import find_bounds
 from flyq.cli.consume.group import GroupEnd, check_spec, group_consumer, until_sigterm
 from flyq.cli.consume.offset_spec import From, OffsetSpec, parse_offset_spec
 from flyq.cli.consume.offsets_lines import RecordPrinter, stdout_printer
+from flyq.cli.consume.pipe_guard import PipeGuard
 from flyq.cli.consume.where import NEWEST, ORDERS, Where, parse_where, write_matches
 from flyq.cli.produce.record_lines import parse_header
 from flyq.client.records import ConsumerRecord
@@ -144,7 +145,8 @@ def consume(
     Each value is written unchanged, followed by a newline. Control characters are escaped on a terminal. TIME is
     ISO 8601 (UTC by default), Unix milliseconds or an age: 2024-05-01T12:00, 1714564800000, 90m.
 
-    With -g, a record counts as processed once it is written; adding -p assigns partitions manually. Type a
+    With -g, a record counts as processed once it is written, even if the reader of a pipe later fails. Adding -p
+    assigns partitions manually. Type a
     group ID with unprintable bytes in the escaped form printed by flyq admin groups list.
     """
     if group is None and (instance is not None or no_commit):
@@ -248,6 +250,7 @@ async def copy_records(
 ) -> None:
     """Print records until `job.limit` or `at_end`, dropping those at or after their partition's offset in `stops`."""
     remaining = job.limit
+    output = PipeGuard(commits=job.group is not None and job.commit)
     while not await at_end():
         try:
             max_records = _MAX_POLL_RECORDS if remaining is None else min(remaining, _MAX_POLL_RECORDS)
@@ -267,11 +270,10 @@ async def copy_records(
             stop = stops.get(tp)
             wanted = [r for r in records if (stop is None or r.offset < stop) and job.matches(r)][:remaining]
             await job.printer.fetch_topic_names(client, wanted)
-            sys.stdout.buffer.write(b"".join(map(job.printer.format_record, wanted)))
+            await output.write(b"".join(map(job.printer.format_record, wanted)))
             counter.add(len(wanted), sum(len(record.value or b"") for record in wanted))
             if remaining is not None:
                 remaining -= len(wanted)
-        sys.stdout.buffer.flush()
         if remaining == 0:
             return
 

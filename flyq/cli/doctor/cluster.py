@@ -9,7 +9,8 @@ from flyq.cli.common.output import short_seconds
 from flyq.cli.doctor.facts import Facts
 from flyq.cli.doctor.finding import ERROR, INFO, OK, WARNING, Finding, abbreviate
 from flyq.model import reasons as codes
-from flyq.model.group_lag import is_lagging
+from flyq.model.dead_letters import describe_waiting
+from flyq.model.group_lag import QUEUE_LIMIT_TEXT, is_lagging
 from flyq.model.messages.core import TopicDescription
 
 MAX_RAFT_LAG = 10_000
@@ -117,7 +118,7 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
     """Report groups that are far behind, each with its worst partition."""
     lagging: dict[bytes, tuple[float, str]] = {}
     for position in facts.lagging:
-        if position.seconds is not None and is_lagging(position.seconds):
+        if position.jobs is None and position.seconds is not None and is_lagging(position.seconds):
             location = f"{position.topic}-{position.partition} ({position.lag:,} records)"
             observation = f"{_text(position.group)} is {short_seconds(position.seconds)} behind in {location}"
             lagging[position.group] = max(lagging.get(position.group, (0.0, "")), (position.seconds, observation))
@@ -127,6 +128,25 @@ def group_lag(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             WARNING, codes.CONSUMER_LAG, f"{len(lagging)} group{'s' if len(lagging) > 1 else ''}", observation, advice
         )
+
+
+def queues(facts: Facts) -> Iterator[Finding]:
+    """Report queues that are at their limit or late. Long and delayed jobs do not make a queue late."""
+    for group in sorted({queue.group for queue in facts.queues if queue.jobs is not None and queue.jobs.at_limit}):
+        advice = "find out in the workers' logs why jobs fail; see flyq admin groups describe"
+        yield Finding(WARNING, codes.QUEUE_LIMIT, f"queue {_text(group)}", QUEUE_LIMIT_TEXT, advice)
+    longest_waits = dict(sorted((queue.group, queue.wait_ms / 1000) for queue in facts.queues))
+    for group, seconds in longest_waits.items():
+        if is_lagging(seconds):
+            observation = f"a job has waited {short_seconds(seconds)} for a worker"
+            yield Finding(WARNING, codes.CONSUMER_LAG, f"queue {_text(group)}", observation, "start more workers")
+
+
+def dead_letters(facts: Facts) -> Iterator[Finding]:
+    for letters in facts.dead_letters:
+        if letters.waiting:
+            advice = f"see flyq dead-letters list {letters.topic}; fix the cause, then replay or discard them"
+            yield Finding(WARNING, codes.DEAD_LETTERS, f"topic {letters.topic}", describe_waiting(letters), advice)
 
 
 def indexes(facts: Facts) -> Iterator[Finding]:

@@ -35,6 +35,8 @@ CHECKS = (
     racks.placement,
     cluster.groups,
     cluster.group_lag,
+    cluster.queues,
+    cluster.dead_letters,
     transactions.unfinished,
     transactions.id_limit,
     cluster.compaction,

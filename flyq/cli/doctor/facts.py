@@ -8,16 +8,18 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flyq.cli.common.leader_reports import LeaderReports, leader_reports
 from flyq.cli.common.runtime import Target
 from flyq.cli.exporter.snapshot import ClusterPoller, Position, compile_name_filter
 from flyq.client.cluster.bootstrap import Address, parse_bootstrap
 from flyq.host import accelerator
 from flyq.host.clock import SystemClock
-from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable
+from flyq.model.errors import BrokerUnreachable, FlyqError, NotAvailable, UnknownApi
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages.compaction import CompactionInfo
 from flyq.model.messages.core import ConfigValue, TopicDescription
+from flyq.model.messages.history import GroupTrend, WaitingDeadLetters
 from flyq.model.messages.index import IndexInfo
 from flyq.model.messages.offset import GroupListing
 from flyq.model.messages.transaction import TransactionInfo
@@ -88,6 +90,8 @@ class Facts(msgspec.Struct):
     cluster_configs: dict[str, ConfigValue] = {}
     groups: list[GroupListing] = []
     lagging: list[Position] = []
+    queues: list[GroupTrend] = []
+    dead_letters: list[WaitingDeadLetters] = []
     compaction: list[tuple[int, CompactionInfo]] = []
     indexes: list[tuple[int, IndexInfo]] = []
     metrics: dict[int, str] = {}
@@ -151,13 +155,18 @@ async def _query_cluster(client: Client, facts: Facts, seconds: float, tls: SSLC
     }
     # A broker without a port lacks the listener through which the client connected.
     registered_brokers = [info for info in facts.cluster.brokers if info.port] if facts.cluster is not None else []
-    responses, facts.advertised, facts.transactions = await asyncio.gather(
+    reports = leader_reports(client, dead_letters=True, queues=True)
+    responses, facts.advertised, facts.transactions, (facts.dead_letters, facts.queues, errors) = await asyncio.gather(
         asyncio.gather(*(_request_or_default(facts, name, *request) for name, request in requests.items())),
         asyncio.gather(
             *(probe(Address(info.host, info.port), seconds, info.broker_id, tls) for info in registered_brokers)
         ),
         _request_or_default(facts, "transactions", _transactions(client, facts.cluster), []),
+        _request_or_default(facts, "queues and dead letters", reports, LeaderReports([], [], {})),
     )
+    for broker, error in errors.items():
+        if not isinstance(error, UnknownApi):
+            facts.failed_checks[f"queues and dead letters of broker {broker}"] = error.message
     raft, brokers, facts.partitions, topics, facts.cluster_configs, facts.groups, facts.lagging, compaction, indexes = (
         responses
     )

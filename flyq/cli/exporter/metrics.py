@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flyq.cli.exporter.snapshot import ClusterSnapshot, Position
+from flyq.model.group_lag import JOB_STATES
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.names import group_text
 from flyq.telemetry.catalogue import GAUGE, METRICS, Metric
@@ -146,6 +147,9 @@ def _groups(snapshot: ClusterSnapshot) -> NamedSamples:
     yield "flyq_consumer_group_committed_offset", [(labels, row.committed) for labels, row in rows]
     yield "flyq_consumer_group_lag", [(labels, row.lag) for labels, row in rows if row.lag is not None]
     yield "flyq_consumer_group_lag_seconds", [(labels, row.seconds) for labels, row in rows if row.seconds is not None]
+    queues = [(labels, row.jobs) for labels, row in rows if row.jobs is not None]
+    yield "flyq_queue_jobs", [((*at, state), getattr(jobs, state)) for at, jobs in queues for state in JOB_STATES]
+    yield "flyq_queue_at_limit", [(labels, int(jobs.at_limit)) for labels, jobs in queues]
     listings = snapshot.sample.listings
     yield "flyq_consumer_group_members", [((group_text(group.group),), group.members) for group in listings]
     yield "flyq_consumer_group_state", [((group_text(group.group), group.state), 1) for group in listings]
@@ -169,7 +173,8 @@ def _kafka_topics(snapshot: ClusterSnapshot) -> NamedSamples:
 
 
 def _kafka_groups(snapshot: ClusterSnapshot) -> NamedSamples:
-    rows = _rows(snapshot)
+    # A long job holds back a queue's offset, which alerts on these metrics would take for a stuck consumer.
+    rows = [(labels, row) for labels, row in _rows(snapshot) if row.jobs is None]
     by_topic: dict[tuple[str, ...], list[Position]] = {}
     for labels, row in rows:
         by_topic.setdefault(labels[:2], []).append(row)

@@ -15,7 +15,10 @@ from flyq.cli.top.sample import MAX_GROUPS, Sample, SampleRequest, take_sample
 from flyq.client.consumer.lag import OffsetLag
 from flyq.host.name_pattern import NamePattern
 from flyq.model.errors import RequestTimedOut, UsageError
+from flyq.model.group_lag import backlog, lag_seconds, offsets_behind, queue_state
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.history import JobCounts
+from flyq.model.messages.offset import ShareState
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
@@ -64,7 +67,8 @@ def compile_name_filter(topics: str, exclude_topics: str, groups: str, exclude_g
 class Position(NamedTuple):
     """A group's position in a partition.
 
-    `lag` counts records, and `seconds` is the age of the next unread record. Each is None if unknown.
+    `lag` counts records, and `seconds` is the age of the next unread record. Each is None if unknown. Only a queue
+    has `jobs`.
     """
 
     group: bytes
@@ -73,6 +77,7 @@ class Position(NamedTuple):
     committed: int
     lag: int | None
     seconds: float | None
+    jobs: JobCounts | None = None
 
 
 class ClusterSnapshot(msgspec.Struct, frozen=True):
@@ -131,7 +136,7 @@ class ClusterPoller:
         exported = entries[:MAX_POSITIONS]
         lagging: dict[tuple[int, int, int], TopicPartition] = {}
         skipped, self._skipped = self._skipped, {}
-        # Each row is a position and the (topic ID, partition, offset) of the group's next unread record.
+        # Each row is a position, the (topic ID, partition, offset) of the next unread record, and a queue's state.
         rows = []
         for group, entry in exported:
             key = (entry.topic_id, entry.partition)
@@ -139,24 +144,25 @@ class ClusterPoller:
             offset, lag = entry.offset, None
             if log is not None and log.high_watermark >= 0:
                 offset = max(entry.offset, log.log_start_offset)
-                lag = max(0, log.high_watermark - offset)
+                lag = offsets_behind(offset, log.log_start_offset, log.high_watermark)
             if lag and skipped.get((*key, offset)) == offset + lag:  # nothing was written since the last poll
                 self._skipped[*key, offset] = offset + lag
             elif lag:
                 lagging[*key, offset] = TopicPartition(topics[key], entry.partition)
-            rows.append((Position(group, topics[key], entry.partition, entry.offset, lag, None), (*key, offset)))
+            position = Position(group, topics[key], entry.partition, entry.offset, lag, None)
+            rows.append((position, (*key, offset), queue_state(sample.groups[group].share, entry.share)))
         await self._read_timestamps(client, lagging, skipped)
-        return [self._with_time_lag(row, record_key, sample.wall_ms) for row, record_key in rows], len(entries) - len(
-            exported
-        )
+        return [self._measured(*row, sample.wall_ms) for row in rows], len(entries) - len(exported)
 
-    def _with_time_lag(self, row: Position, record_key: tuple[int, int, int], now_ms: int) -> Position:
-        if row.lag and record_key in self._skipped:
-            row = row._replace(lag=max(0, record_key[2] + row.lag - self._skipped[record_key]))
-        if not row.lag:
-            return row._replace(seconds=None if row.lag is None else 0.0)
-        timestamp = self._timestamps.get(record_key)
-        return row if timestamp is None else row._replace(seconds=max(0, now_ms - timestamp) / 1000)
+    def _measured(
+        self, row: Position, record_key: tuple[int, int, int], queue: ShareState | None, now_ms: int
+    ) -> Position:
+        if row.lag is None:
+            return row
+        offset = record_key[2]
+        end = offset + row.lag
+        lag, jobs = backlog(offsets_behind(offset, self._skipped.get(record_key, 0), end), end, queue)
+        return row._replace(lag=lag, jobs=jobs, seconds=lag_seconds(lag, self._timestamps.get(record_key), now_ms))
 
     async def _read_timestamps(
         self,

@@ -205,8 +205,8 @@ async def _produce(target: Target, job: Job, settings: dict[str, Any], create_to
     async with target.connect() as client:
         if create_topic:
             await ensure_topic(client, job.topic, 1)
-        if job.partition is not None:
-            await _check_partition(client, job.topic, job.partition)
+        # Fail before reading the input, which `flyq consume -g` commits once it is read.
+        await _check_partition(client, job.topic, job.partition or 0)
         settings |= {"linger_ms": _LINGER_MS, "delivery_timeout_ms": target.settings.timeout_ms + _LINGER_MS}
         async with client.producer(**settings) as producer:
             try:

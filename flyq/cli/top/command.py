@@ -102,9 +102,8 @@ class _Watch:
 
 async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[str, Any]]) -> None:
     """Fill in `lag_seconds` for the displayed groups only, because measuring it requires reading records."""
-    from flyq.cli.admin.groups.view import lag_seconds, measure_group_lags, positions
+    from flyq.cli.admin.groups.view import group_document, measure_group_lags
     from flyq.cli.common.group_names import id_bytes
-    from flyq.client.consumer.lag import OffsetLag
 
     names = {state.topic_id: state.topic for state in sample.states}
     infos, budget = [], _MAX_POSITIONS
@@ -123,14 +122,11 @@ async def _add_lag_seconds(client: Client, sample: Sample, rows: Sequence[dict[s
         group = id_bytes(row["group"])
         info = sample.groups.get(group)
         if row["lag_seconds"] is None and info in infos and info is not None:
-            committed = [tp for tp, offset in positions(info, names).items() if offset >= 0]
-            lags = [found.get((group, tp)) for tp in committed]
-            seconds = [lag_seconds(lag if isinstance(lag, OffsetLag) else None, wall_ms) for lag in lags]
-            known = [value for value in seconds if value is not None]
-            row["lag_seconds"] = max(known, default=0.0) if len(known) == len(seconds) else None
-            # Prefer the measured lags, which exclude trailing offsets without records, such as transaction markers.
-            if all(isinstance(lag, OffsetLag) for lag in lags):
-                row["lag_records"] = min(row["lag_records"], sum(lag.lag for lag in lags if isinstance(lag, OffsetLag)))
+            measured = group_document(info, names, found, wall_ms)
+            row["lag_seconds"] = measured["lag_seconds"]
+            # Prefer the measured lag, which excludes trailing offsets without records, such as transaction markers.
+            if measured["lag_records"] is not None and measured["lag_records"] < row["lag_records"]:
+                row.update({key: measured[key] for key in ("lag_records", "jobs") if key in measured})
 
 
 async def _once(client: Client, watch: _Watch, interval_seconds: float) -> dict[str, Any]:

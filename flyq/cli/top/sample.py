@@ -13,6 +13,7 @@ import msgspec
 
 from flyq.cli.common.topic_names import select_topics
 from flyq.host.clock import SystemClock
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError
 
 if TYPE_CHECKING:
@@ -83,7 +84,7 @@ async def _groups(
     listings: list[GroupListing] = []
     try:
         async with asyncio.timeout(_GROUPS_TIMEOUT_SECONDS):
-            all_groups = await client.admin.list_groups()
+            all_groups = [entry for entry in await client.admin.list_groups() if entry.group != DEAD_LETTER_GROUP]
             selected = (
                 None
                 if group_filter is None

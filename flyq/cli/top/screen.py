@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from flyq.cli.admin.groups.view import JOB_COLUMNS, with_job_cells
 from flyq.cli.common.output import (
     PARTITION_ID_COLUMNS,
     Column,
@@ -109,11 +110,12 @@ def sections(document: Row) -> list[tuple[str, list[dict[str, Any]], Sequence[Co
     """
     brokers = [{**row, "in_sync_of": f"{row['in_sync']}/{row['replicas']}"} for row in document["brokers"]]
     topics = [{**row, "in_sync_of": f"{row['in_sync']}/{row['partitions']}"} for row in document["topics"]]
+    job_columns = JOB_COLUMNS if any("jobs" in row for row in document["groups"]) else ()
     found: list[tuple[str, list[dict[str, Any]], Sequence[Column]]] = [
         ("", brokers, BROKERS),
         (_footer(document, "topics"), topics, TOPICS),
         (_footer(document, "partitions"), document["partitions"], PARTITIONS),
-        (_footer(document, "groups"), document["groups"], GROUPS),
+        (_footer(document, "groups"), with_job_cells(document["groups"]), (*GROUPS, *job_columns)),
     ]
     return [section for section in found if section[1]]
 

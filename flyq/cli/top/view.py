@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from flyq.cli.common.group_names import id_text
 from flyq.cli.top.sample import Sample
+from flyq.model.group_lag import Backlog, backlog, jobs_field, offsets_behind, queue_state, total_jobs
 from flyq.model.messages.cluster import PartitionDescription
 from flyq.model.messages.core import LogInfo
 
@@ -134,13 +135,14 @@ def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
     rows = []
     for listing in current.listings:
         info = current.groups.get(listing.group)
-        lags: list[int | None] = []
+        lags: list[Backlog | None] = []
         if info is not None:
             for entry in info.offsets:
                 key = (entry.topic_id, entry.partition)
                 if key in ends and entry.offset >= 0:
                     start = current.logs[key].log_start_offset if key in current.logs else 0
-                    lags.append(max(0, ends[key] - max(entry.offset, start)) if ends[key] >= 0 else None)
+                    behind, queue = offsets_behind(entry.offset, start, ends[key]), queue_state(info.share, entry.share)
+                    lags.append(backlog(behind, ends[key], queue) if ends[key] >= 0 else None)
         if not lags and not every_group:
             continue
         rows.append(
@@ -149,10 +151,11 @@ def group_rows(current: Sample, *, every_group: bool = True) -> list[Row]:
                 "state": listing.state,
                 "members": listing.members,
                 "partitions": listing.partitions,
-                "lag_records": sum(lag for lag in lags if lag is not None)
+                "lag_records": sum(lag.records for lag in lags if lag is not None)
                 if info is not None and None not in lags
                 else None,
                 "lag_seconds": None,
+                **jobs_field(None if None in lags else total_jobs(lag.jobs for lag in lags if lag is not None)),
             }
         )
     return rows

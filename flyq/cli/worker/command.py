@@ -25,7 +25,8 @@ from flyq.model.units import parse_duration_ms
 
 @click.command(epilog=EXIT_CODES, context_settings={"show_default": True})
 @click.argument("handler")
-@click.option("-t", "--topic", "topics", multiple=True, metavar="TOPIC", help="Topic to read. Repeatable.")
+@click.option("-t", "--topic", "topics", multiple=True, metavar="TOPIC", help="Topic to read in order. Repeatable.")
+@click.option("-q", "--queue", "queues", multiple=True, metavar="TOPIC", help="Topic of independent jobs. Repeatable.")
 @click.option("-g", "--group", required=True, metavar="GROUP", help="Group whose workers share the records.")
 @click.option("--processes", type=click.IntRange(1, 256), default=1, metavar="N", help="Number of processes.")
 @click.option(
@@ -45,6 +46,7 @@ from flyq.model.units import parse_duration_ms
     metavar="TOPIC",
     help="Topic for records whose last attempt failed. Without one, such a record stops the worker.",
 )
+@click.option("--drop-failed", is_flag=True, help="With --queue: drop failed jobs instead of keeping dead letters.")
 @click.option(
     "--value-codec",
     metavar="CODEC",
@@ -58,7 +60,9 @@ from flyq.model.units import parse_duration_ms
 )
 @click.option("--wait-for-topics", is_flag=True, help="Wait for missing topics instead of failing.")
 @click.option("--transactional-id", metavar="ID", help="Write what the handler sends with `producer` exactly once.")
-@click.option("--handler-timeout", metavar="DURATION", help="When a handler counts as stuck.  [default: 5m]")
+@click.option(
+    "--handler-timeout", metavar="DURATION", help="When a handler counts as stuck.  [default: 5m; 1h with --queue]"
+)
 @click.option("--shutdown-timeout", default="5s", metavar="DURATION", help="Time for handlers to finish on SIGTERM.")
 @click.option("--listen", metavar="HOST:PORT", help="Serve /livez, /readyz and /metrics.")
 @click.option("--reload", is_flag=True, help="Restart when a Python file under the current directory changes.")
@@ -67,6 +71,9 @@ from flyq.model.units import parse_duration_ms
 )
 @target_options
 def worker(
+    topics: tuple[str, ...],
+    queues: tuple[str, ...],
+    drop_failed: bool,
     group: str,
     processes: int,
     handler_timeout: str | None,
@@ -80,13 +87,17 @@ def worker(
     HANDLER is package.module:function, an async or plain function that takes a record. If DJANGO_SETTINGS_MODULE is
     set, Django is set up first. The worker waits for brokers that are not up yet. Stop it with SIGTERM or Ctrl-C.
     """
+    if bool(topics) == bool(queues):
+        raise UsageError("specify either --topic or --queue")
     options = WorkerOptions(
+        topics=topics or queues,
+        is_queue=bool(queues),
         group=group_bytes(group),
-        handler_timeout_ms=_duration_ms("--handler-timeout", handler_timeout or "5m"),
+        handler_timeout_ms=_duration_ms("--handler-timeout", handler_timeout or ("1h" if queues else "5m")),
         shutdown_timeout_ms=_duration_ms("--shutdown-timeout", shutdown_timeout),
         **others,
     )
-    _check(options)
+    _check(options, drop_failed)
     address = None if listen is None else listen_address(listen)
     if reload and find_spec("watchfiles") is None:
         raise UsageError("--reload needs the watchfiles package; install flyq[reload]")
@@ -103,9 +114,14 @@ def _duration_ms(option: str, text: str) -> int:
         return parse_duration_ms(text)
 
 
-def _check(options: WorkerOptions) -> None:
-    if not options.topics:
-        raise UsageError("name at least one --topic")
+def _check(options: WorkerOptions, drop_failed: bool) -> None:
+    if options.is_queue:
+        if drop_failed == (options.dead_letter_topic is not None):
+            raise UsageError("--queue needs either --dead-letter-topic or --drop-failed")
+        if options.ordering or options.auto_offset_reset or options.transactional_id is not None:
+            raise UsageError("--ordering, --auto-offset-reset and --transactional-id need --topic instead of --queue")
+    elif drop_failed:
+        raise UsageError("--drop-failed needs --queue")
     if options.dead_letter_topic in options.topics:
         raise UsageError("the worker must not read its own --dead-letter-topic: a failing record would repeat forever")
 

@@ -20,6 +20,7 @@ class WorkerOptions(NamedTuple):
     target: Target
     handler: str
     topics: tuple[str, ...]
+    is_queue: bool
     group: bytes
     concurrency: int | None
     ordering: Ordering | None

@@ -17,7 +17,7 @@ from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.status import CallMeter, Status
 from flyq.client.api import Client
 from flyq.client.events import KINDS, StateEvent
-from flyq.model.errors import FlyqError, HandlerFailed
+from flyq.model.errors import FlyqError, HandlerFailed, UnknownTopic
 from flyq.sync.executor import DaemonExecutor
 
 _LOGGED_EVENTS = frozenset({"group_joined", "group_left", "partitions_assigned", "partitions_revoked"})
@@ -52,7 +52,7 @@ class WorkerProcess:
             if not (self._stopping and self._task.cancelled()):
                 self._task.result()
         except HandlerFailed as error:
-            if self._options.dead_letter_topic is not None:
+            if self._options.dead_letter_topic is not None or self._options.is_queue:
                 raise
             raise HandlerFailed(f"{error.message}; use --dead-letter-topic to continue after a failure") from error
         log.info("stopped")
@@ -87,11 +87,16 @@ class WorkerProcess:
                     return
             except FlyqError as error:
                 # Once the run has started, the client itself waits for the brokers.
-                if self._started or self._stopping or not (error.retriable or exit_code_of(error) == UNREACHABLE):
+                if self._started or self._stopping or not self._is_worth_waiting(error):
                     raise
                 log.warning("waiting for the brokers: %s", error.message)
             await asyncio.sleep(delay)
             delay = min(2 * delay, _MAX_RECONNECT_SECONDS)
+
+    def _is_worth_waiting(self, error: FlyqError) -> bool:
+        if isinstance(error, UnknownTopic):
+            return self._options.wait_for_topics
+        return error.retriable or exit_code_of(error) == UNREACHABLE
 
     async def _join(self, client: Client, stack: AsyncExitStack) -> Callable[[], Awaitable[None]]:
         """Join the group, and return the function that runs the handler."""
@@ -111,6 +116,16 @@ class WorkerProcess:
         }
         if not application.is_async:
             settings["executor"] = stack.enter_context(DaemonExecutor(application.concurrency, "flyq-handler"))
+        if options.is_queue:
+            worker = client.worker(
+                options.topics,
+                group_id=options.group,
+                key_deserializer=application.key_codec,
+                value_deserializer=application.value_codec,
+                job_timeout_ms=options.handler_timeout_ms,
+            )
+            await stack.enter_async_context(worker)
+            return partial(worker.run, handler, **settings)
         consumer = client.consumer(
             options.topics,
             group_id=options.group,

@@ -309,7 +309,8 @@ class Admin:
             group: The group ID.
 
         Returns:
-            The lag in records and seconds for each partition that has a committed offset.
+            The lag in records and seconds for each partition that has a committed offset. For a queue, `jobs` counts
+            the waiting, running and retrying jobs, and `seconds` is the age of the oldest.
         """
         return await self._groups.group_lag(group)
 

@@ -20,6 +20,7 @@ from flyq.model.errors import (
     UsageError,
     error_from_code,
 )
+from flyq.model.group_lag import backlog, queue_state
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_COMMIT_ENTRIES, MAX_GROUPS_PER_REQUEST
 from flyq.model.messages import offset as o
@@ -52,7 +53,7 @@ class GroupMemberInfo(msgspec.Struct, frozen=True):
 
 
 class GroupDescription(msgspec.Struct, frozen=True):
-    """A consumer group. `offsets` omits deleted topics. If `error` is set, only `group` is valid."""
+    """A group, or with `share` a queue. `offsets` omits deleted topics. If `error` is set, only `group` is valid."""
 
     group: bytes
     state: str = ""
@@ -61,6 +62,7 @@ class GroupDescription(msgspec.Struct, frozen=True):
     members: list[GroupMemberInfo] = []
     offsets: dict[TopicPartition, OffsetAndMetadata] = {}
     error: FlyqError | None = None
+    share: bool = False
 
 
 class GroupAdmin:
@@ -106,8 +108,17 @@ class GroupAdmin:
         return offsets
 
     async def group_lag(self, group: GroupName) -> dict[TopicPartition, Lag]:
-        offsets = await self.group_offsets(group)
-        return await lag_of(self._cluster, {tp: offset.offset for tp, offset in offsets.items()})
+        [info] = (await self.describe([id_bytes("group", group)])).values()
+        if not info.share:
+            offsets = await self.group_offsets(group)
+            return await lag_of(self._cluster, {tp: offset.offset for tp, offset in offsets.items()})
+        names = await self._topic_names()
+        entries = {TopicPartition(names[e.topic_id], e.partition): e for e in info.offsets if e.topic_id in names}
+        lags = await lag_of(self._cluster, {tp: entry.offset for tp, entry in entries.items()})
+        for tp, lag in lags.items():
+            records, jobs = backlog(lag.records, lag.end, queue_state(True, entries[tp].share))
+            lags[tp] = msgspec.structs.replace(lag, records=records, jobs=jobs)
+        return lags
 
     async def _topic_names(self) -> dict[int, str]:
         return {topic.topic_id: topic.name for topic in await TopicAdmin(self._executor).list_topics()}
@@ -301,7 +312,7 @@ def _group_description(group: bytes, info: o.GroupInfo, names: Mapping[int, str]
         for e in info.offsets
         if e.topic_id in names and (offset := as_offset(e)) is not None
     }
-    return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets)
+    return GroupDescription(group, info.state, info.coordinator, dict(info.configs), members, offsets, share=info.share)
 
 
 def split_resets(resets: Sequence[o.ResetPartition]) -> list[list[o.ResetPartition]]:

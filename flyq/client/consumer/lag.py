@@ -20,9 +20,11 @@ from flyq.client.cluster.leaders import LeaderRef, raise_first_error, request_le
 from flyq.client.consumer.decode import check, to_records
 from flyq.host.clock import SystemClock
 from flyq.model.errors import CorruptBatch, FlyqError, OffsetOutOfRange, UnsupportedCodec
+from flyq.model.group_lag import lag_seconds, offsets_behind
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MIB
 from flyq.model.messages.core import FetchPartition, FetchRequest, FetchResponse, FetchResult
+from flyq.model.messages.history import JobCounts
 from flyq.protocol import apis
 from flyq.records.header import iter_headers
 
@@ -43,12 +45,15 @@ class Lag(msgspec.Struct, frozen=True):
         seconds: The age of the next unread record: 0 at the end of the log, None if the record cannot be read.
         position: The offset of the next record to read.
         end: The high watermark.
+        jobs: For a queue, the numbers of `waiting`, `running`, `retrying` and `dead` jobs, and whether it is
+            `at_limit`. `records` is then their sum, and `seconds` and `position` refer to the oldest of them.
     """
 
     records: int
     seconds: float | None
     position: int
     end: int
+    jobs: JobCounts | None = None
 
 
 async def lag_of(
@@ -67,10 +72,7 @@ async def lag_of(
 
 
 def _lag(measured: OffsetLag, position: int, now_ms: int) -> Lag:
-    seconds = 0.0 if not measured.lag else None
-    if measured.lag and measured.next_timestamp_ms is not None:
-        seconds = max(0, now_ms - measured.next_timestamp_ms) / 1000
-    return Lag(measured.lag, seconds, position, measured.end)
+    return Lag(measured.lag, lag_seconds(measured.lag, measured.next_timestamp_ms, now_ms), position, measured.end)
 
 
 class OffsetLag(msgspec.Struct, frozen=True):
@@ -200,7 +202,7 @@ class _LagQuery:
             return
         start, end = int(details["start"]), int(details["end"])
         if self._offsets[tp] < start:
-            self.results[tp] = OffsetLag(start, end, max(0, end - start))
+            self.results[tp] = OffsetLag(start, end, offsets_behind(self._offsets[tp], start, end))
             self._offsets[tp] = start
             self.progress = True
         else:

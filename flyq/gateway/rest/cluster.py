@@ -14,9 +14,10 @@ from flyq.gateway.responses import error_body, json_response, message_to_dict
 from flyq.gateway.rest.groups import RestGroups
 from flyq.gateway.rest.transactions import RestTransactions
 from flyq.model import reasons as codes
+from flyq.model.dead_letters import describe_waiting, merge_waiting
 from flyq.model.disk_health import disk_reasons
 from flyq.model.errors import FlyqError
-from flyq.model.group_lag import GROUP_LATE_SECONDS
+from flyq.model.group_lag import GROUP_LATE_SECONDS, QUEUE_LIMIT_TEXT
 from flyq.model.messages import broker as b
 from flyq.model.messages import cluster as c
 from flyq.model.messages import history as h
@@ -31,7 +32,7 @@ _DAY_SECONDS = 86_400
 
 
 class RestCluster:
-    """The handlers of `/v1/cluster...`, `/v1/history` and `/v1/activity`."""
+    """The handlers of `/v1/cluster...`, `/v1/dead-letters`, `/v1/history` and `/v1/activity`."""
 
     def __init__(self, dispatch: RequestDispatcher, wall_ms: Callable[[], int]) -> None:
         self._dispatch = dispatch
@@ -44,6 +45,7 @@ class RestCluster:
             web.get("/v1/cluster", self.cluster),
             web.get("/v1/cluster/health", self.health),
             web.get("/v1/cluster/brokers", self.brokers),
+            web.get("/v1/dead-letters", self.dead_letters),
             web.get("/v1/history", self.history),
             web.get("/v1/activity", self.activity),
         ]
@@ -64,15 +66,16 @@ class RestCluster:
         return json_response(message_to_dict(await self._cluster(request)))
 
     async def health(self, request: web.Request) -> web.Response:
-        """Report the same problems as `flyq admin cluster health`. `?lag=1` adds groups and transactions."""
+        """Report the problems of `flyq admin cluster health`. `?lag=1` adds groups, dead letters and transactions."""
         cluster = await self._cluster(request)
         ids = [broker.broker_id for broker in cluster.brokers]
         with_lag = request.query.get("lag") in ("1", "true")
-        responses, unhealthy, groups, overdue = await asyncio.gather(
+        responses, unhealthy, groups, overdue, letters = await asyncio.gather(
             self._dispatch.broadcast(request, apis.DESCRIBE_BROKER, b.DescribeBrokerRequest(), ids),
             asyncio.gather(*(self._unhealthy_partitions(request, broker) for broker in (None, *ids))),
             self._lagging_groups(request, with_lag),
             self._overdue_transactions(request, cluster, with_lag),
+            self._dead_letters(request, with_lag),
         )
         problems: list[tuple[str, str, str]] = []
         if cluster.controller is None:
@@ -84,6 +87,9 @@ class RestCluster:
             problems += [(f"{topic}-{partition}", problem.kind, problem.reason) for problem in state.problems]
         explanation = f"more than {GROUP_LATE_SECONDS // 60} minutes behind"
         problems += [(f"group {row['group']}", codes.CONSUMER_LAG, explanation) for row in groups if row["late"]]
+        full = [row["group"] for row in groups if "jobs" in row and row["jobs"]["at_limit"]]
+        problems += [(f"group {group}", codes.QUEUE_LIMIT, QUEUE_LIMIT_TEXT) for group in full]
+        problems += [(f"topic {it.topic}", codes.DEAD_LETTERS, describe_waiting(it)) for it in letters if it.waiting]
         problems += overdue
         extra = {"lagging": groups[:MAX_LAGGING_GROUPS]} if with_lag else {}
         reasons = [
@@ -95,6 +101,18 @@ class RestCluster:
 
     async def _lagging_groups(self, request: web.Request, enabled: bool) -> list[dict[str, Any]]:
         return await self._groups.lagging(request) if enabled else []
+
+    async def dead_letters(self, request: web.Request) -> web.Response:
+        """List the dead-letter topics, with the number of waiting letters and the age of the oldest."""
+        rows = [
+            {"topic": letters.topic, "waiting": letters.waiting, "oldest_seconds": letters.oldest_ms / 1000}
+            for letters in await self._dead_letters(request, True)
+        ]
+        return json_response({"topics": rows})
+
+    async def _dead_letters(self, request: web.Request, enabled: bool) -> list[h.WaitingDeadLetters]:
+        responses = await self._history(request, samples=False, events=False, dead_letters=True) if enabled else {}
+        return merge_waiting(row for response in responses.values() for row in response.dead_letters)
 
     async def _overdue_transactions(
         self, request: web.Request, cluster: c.DescribeClusterResponse, enabled: bool

@@ -16,8 +16,18 @@ from flyq.broker.monitoring.history import sum_trends
 from flyq.broker.monitoring.lag import MAX_EMPTY_BATCHES
 from flyq.gateway.dispatcher import RequestDispatcher
 from flyq.gateway.responses import json_response
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import CorruptBatch, FlyqError, InvalidRequest, OffsetOutOfRange, error_from_code
-from flyq.model.group_lag import is_lagging
+from flyq.model.group_lag import (
+    age_seconds,
+    backlog,
+    is_lagging,
+    jobs_field,
+    offsets_behind,
+    queue_state,
+    total_jobs,
+    total_jobs_field,
+)
 from flyq.model.limits import MAX_GROUP_ID
 from flyq.model.messages import core as m
 from flyq.model.messages import history as h
@@ -84,12 +94,18 @@ class RestGroups:
             return json_response({"groups": [], "next_page": ""})
         message = o.DescribeGroupsRequest([listing.group for listing in page.groups])
         found, _ = await self._dispatch(request, apis.DESCRIBE_GROUPS, message)
+        trends = (await self._group_lags(request))[0] if any(info.share for info in found.groups) else {}
         rows = []
         # `found.groups` may be the shorter list, because a response that would be too large omits the last groups.
         for listing, info in zip(page.groups, found.groups, strict=False):
             committed = [entry for entry in info.offsets if entry.topic_id == topic.topic_id]
+            if info.group == DEAD_LETTER_GROUP:
+                continue
             if committed or any(topic.name in member.topics for member in info.members):
-                rows.append(_summary(listing) | _topic_lag(await self._offsets(request, committed, {})))
+                row = _summary(listing) | _topic_lag(await self._offsets(request, committed, {}, info.share))
+                if info.share:
+                    row["late"] &= info.group in trends and _is_late(trends[info.group])
+                rows.append(row)
         more = page.more or len(found.groups) < len(page.groups)
         return json_response({"groups": rows, "next_page": quote(found.groups[-1].group, "") if more else ""})
 
@@ -102,13 +118,13 @@ class RestGroups:
         if info.error:
             raise error_from_code(info.error, info.message, info.details)
         names = await self._topic_names(request)
-        offsets = await self._offsets(request, info.offsets, names)
+        offsets = await self._offsets(request, info.offsets, names, info.share)
         lag_is_known = all(row["lag"] is not None for row in offsets)
         lags, trend_ms = await self._group_lags(request)
         group_lag = lags.get(group_id, GroupTrend(group_id))
         return json_response(
             {
-                **_name_and_path(group_id),
+                **_identity(info),
                 "state": info.state,
                 "coordinator": _broker(info.coordinator),
                 "leader_epoch": info.leader_epoch,
@@ -121,6 +137,7 @@ class RestGroups:
                 else None,
                 "trend": group_lag.trend if group_lag.partitions >= len(offsets) else [],
                 "trend_ms": trend_ms,
+                **total_jobs_field(offsets),
             }
         )
 
@@ -141,6 +158,8 @@ class RestGroups:
             total.partitions += group_lag.partitions
             total.lag += group_lag.lag
             total.lag_ms = max(total.lag_ms, group_lag.lag_ms)
+            total.jobs = total_jobs((total.jobs, group_lag.jobs))
+            total.wait_ms = max(total.wait_ms, group_lag.wait_ms)
             total.trend = sum_trends(total.trend, group_lag.trend)
         return found, max((response.trend_ms for response in successes), default=0)
 
@@ -155,13 +174,14 @@ class RestGroups:
             message = m.MetadataRequest(after=found.next_page)
 
     async def _offsets(
-        self, request: web.Request, offsets: list[o.CommittedPartition], names: dict[int, str]
+        self, request: web.Request, offsets: list[o.CommittedPartition], names: dict[int, str], is_queue: bool
     ) -> list[dict[str, Any]]:
         slots = asyncio.Semaphore(MAX_CONCURRENT_LOOKUPS)
 
         async def offset_row(entry: o.CommittedPartition) -> dict[str, Any]:
             async with slots:
-                lag, seconds, reason = await self._lag(request, entry)
+                behind, end, seconds, reason = await self._lag(request, entry)
+            lag, jobs = (None, None) if behind is None else backlog(behind, end, queue_state(is_queue, entry.share))
             row = {
                 "topic": names.get(entry.topic_id),
                 "topic_id": entry.topic_id,
@@ -172,14 +192,17 @@ class RestGroups:
                 "time_ms": entry.time_ms,
                 "lag": lag,
                 "lag_seconds": seconds,
+                **jobs_field(jobs),
             }
             return row | {"reason": reason} if reason else row
 
         return list(await asyncio.gather(*map(offset_row, offsets)))
 
-    async def _lag(self, request: web.Request, entry: o.CommittedPartition) -> tuple[int | None, float | None, str]:
-        """Return the lag in records and in seconds, and the reason if either is unknown."""
-        offset, lag, uncommitted = entry.offset, None, False
+    async def _lag(
+        self, request: web.Request, entry: o.CommittedPartition
+    ) -> tuple[int | None, int, float | None, str]:
+        """Return the lag in offsets, the end that it counts to, the lag in seconds, and why either is unknown."""
+        offset, lag, end, uncommitted = entry.offset, None, 0, False
         for _ in range(MAX_EMPTY_BATCHES):
             query = m.FetchPartition(entry.topic_id, entry.partition, offset, 1)
             fetch = m.FetchRequest([query], 0, formats=ALL_FORMATS, read_uncommitted=uncommitted)
@@ -189,35 +212,35 @@ class RestGroups:
                 details = result.details or {}
                 start, end = int(details.get("start", 0)), int(details.get("end", 0))
                 if offset >= start:
-                    return 0, 0.0, ""
-                offset, lag = start, max(0, end - start)
+                    return 0, end, 0.0, ""
+                offset, lag = start, offsets_behind(offset, start, end)
                 continue
             if result.error:
-                return lag, None, result.message
+                return lag, end, None, result.message
             stable, watermark = result.ends
             if not uncommitted and stable <= offset < watermark:  # the group waits for an open transaction
-                lag, uncommitted = watermark - offset, True
+                lag, end, uncommitted = watermark - offset, watermark, True
                 continue
             if offset >= watermark:
-                return 0, 0.0, ""
+                return 0, end, 0.0, ""
             if lag is None:
-                lag = watermark - offset
+                lag, end = watermark - offset, watermark
             if not len(data):
-                return lag, None, ""
+                return lag, end, None, ""
             try:
                 timestamp_ms, offset = await find_first_timestamp(data, offset)
             except CorruptBatch as error:
-                return lag, None, error.message
+                return lag, end, None, error.message
             if timestamp_ms is not None:
-                return lag, max(0.0, (self._wall_ms() - timestamp_ms) / 1000), ""
+                return lag, end, age_seconds(timestamp_ms, self._wall_ms()), ""
             if offset >= watermark:
-                return 0, 0.0, ""  # the remaining offsets hold no records
-        return lag, None, "too many empty batches after the committed offset"
+                return 0, end, 0.0, ""  # the remaining offsets hold no records
+        return lag, end, None, "too many empty batches after the committed offset"
 
 
 def _summary(listing: o.GroupListing) -> dict[str, Any]:
     return {
-        **_name_and_path(listing.group),
+        **_identity(listing),
         "state": listing.state,
         "members": listing.members,
         "partitions": listing.partitions,
@@ -230,8 +253,9 @@ def _total_lag(listing: o.GroupListing, lags: GroupTrend) -> dict[str, Any]:
     return {
         "lag": lags.lag if lag_is_known else None,
         "lag_seconds": seconds if lag_is_known else None,
-        "late": is_lagging(seconds),
+        "late": _is_late(lags),
         "trend": lags.trend if lag_is_known else [],
+        **jobs_field(lags.jobs),
     }
 
 
@@ -243,11 +267,17 @@ def _topic_lag(offsets: list[dict[str, Any]]) -> dict[str, Any]:
         "lag": sum(row["lag"] for row in offsets) if lag_is_known else None,
         "lag_seconds": seconds if lag_is_known else None,
         "late": is_lagging(seconds),
+        **total_jobs_field(offsets),
     }
 
 
-def _name_and_path(group: bytes) -> dict[str, str]:
-    return {"group": group_text(group), "path": f"/v1/groups/{quote(group, '')}"}
+def _is_late(lags: GroupTrend) -> bool:
+    return is_lagging((lags.lag_ms if lags.jobs is None else lags.wait_ms) / 1000)
+
+
+def _identity(group: o.GroupListing | o.GroupInfo) -> dict[str, Any]:
+    names: dict[str, Any] = {"group": group_text(group.group), "path": f"/v1/groups/{quote(group.group, '')}"}
+    return names | {"queue": True} if group.share else names
 
 
 def _broker(number: int) -> int | None:

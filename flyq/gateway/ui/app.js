@@ -10,6 +10,7 @@ const PAGES = [
   ["partitions", "Partition health", "partitions"],
   ["messages", "Messages", "messages"],
   ["groups", "Groups", "groups"],
+  ["dead-letters", "Dead letters", "dead_letters"],
   ["transactions", "Transactions", "transactions"],
   ["compaction", "Compaction", "compaction"],
   ["activity", "Activity", "activity"],

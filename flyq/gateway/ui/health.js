@@ -31,7 +31,7 @@ export class Reasons {
     const bySeverity = [...kinds].sort(([first], [other]) => CRITICAL_CODES.has(other) - CRITICAL_CODES.has(first));
     const lines = bySeverity.flatMap(([code, reasons]) => {
       const total = response.counts[code] ?? reasons.length;
-      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, first.reason)) : [this.line(code, reasons[0], plural(total, /^(broker|group|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), `${reasons[0].what}: ${reasons[0].reason}`)];
+      return total <= MAX_LISTED_PER_KIND ? reasons.map((first) => this.line(`${code} ${first.what}`, first, first.what, first.reason)) : [this.line(code, reasons[0], plural(total, /^(broker|group|topic|transaction) /.exec(reasons[0].what)?.[1] ?? "partition"), `${reasons[0].what}: ${reasons[0].reason}`)];
     });
     this.node.replaceChildren(...lines);
     this.node.hidden = !lines.length;

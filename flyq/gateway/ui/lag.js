@@ -18,3 +18,12 @@ export const GROUP_COLUMNS = [
 ];
 
 export const TREND_COLUMN = { title: "Lag trend", hideIfNarrow: true, of: (row) => row.trend, draw: (trend) => sparkline(trend) };
+
+const jobColumn = (title, name, more = {}) => ({ title, numeric: true, of: (row) => (row.jobs && row.lag !== null ? count(row.jobs[name]) : "–"), by: (row) => row.jobs?.[name] ?? -1, ...more });
+
+/** The columns of a queue, or of one of its partitions. */
+export const JOB_COLUMNS = [
+  jobColumn("Waiting", "waiting"), jobColumn("Running", "running", { hideIfNarrow: true }), jobColumn("Retrying", "retrying"),
+  { ...GROUP_COLUMNS.at(-1), title: "Oldest job" },
+  { title: "Limit", hideIfNarrow: true, of: (row) => Boolean(row.jobs?.at_limit), draw: (reached) => (reached ? state("warn", "reached", "No new jobs are delivered until some finish") : "–") },
+];

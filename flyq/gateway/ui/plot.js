@@ -49,10 +49,13 @@ const line = (piece) => piece.map(([x, y], at) => `${at ? "L" : "M"}${x.toFixed(
 /** The length of the time axis. It is shorter for a new cluster, which has little history. */
 export const minutesToShow = (points) => Math.min(15, Math.max(2, Math.ceil((Date.now() - (points[0]?.at ?? Date.now())) / 60_000)));
 
-/** A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. */
+/**
+ * A chart with a title and the latest value. `bars` draws bars instead of a line, for event counts. `sparse` is for values
+ * that exist only while there is traffic: the last one stays displayed.
+ */
 export class Plot {
-  constructor({ title, format, bars = false, units = [1], sum = false, about = "" }) {
-    Object.assign(this, { format, bars, units, sum, title });
+  constructor({ title, format, bars = false, sparse = false, units = [1], sum = false, about = "" }) {
+    Object.assign(this, { format, bars, sparse, units, sum, title });
     this.points = [];
     this.valueAxis = h("div", { class: "value-axis", "aria-hidden": "true" });
     this.timeAxis = h("div", { class: "time-axis", "aria-hidden": "true" });
@@ -61,7 +64,8 @@ export class Plot {
     this.cursor = h("span", { class: "cursor", hidden: true });
     this.area = svg("path", { class: "area" });
     this.line = svg("path", { class: "line" });
-    this.drawing = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, this.area, this.line);
+    this.dots = svg("path", { class: "line dots" });
+    this.drawing = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" }, this.area, this.line, this.dots);
     this.frame = h("div", { class: "frame", tabIndex: 0, role: "img", on: {
       pointermove: (event) => this.showValueAt((event.clientX - this.frame.getBoundingClientRect().left) / this.frame.clientWidth),
       pointerleave: () => this.showValueAt(null),
@@ -87,8 +91,11 @@ export class Plot {
     } else {
       const found = splitAtGaps(this.points, x, y);
       this.line.setAttribute("d", found.map(line).join(""));
+      // A point without neighbours makes no line.
+      this.dots.setAttribute("d", found.filter((piece) => piece.length === 1).map((piece) => `${line(piece)}h0.01`).join(""));
       this.area.setAttribute("d", found.map((piece) => `${line(piece)}V${HEIGHT}H${piece[0][0].toFixed(1)}Z`).join(""));
     }
+    if (this.sparse) this.points = this.points.filter((point) => point.value !== null);
     setChildren(this.valueAxis, [top, top / 2, 0].map((value) => h("span", {}, value ? highest > 0 && this.format(value) : "0")));
     this.timeAxis.replaceChildren(...timeLabels(this.start, this.end));
     this.frame.setAttribute("aria-label", `${this.title}: now ${this.newest()}, highest ${this.format(highest)} in ${this.minutes} minutes`);

@@ -13,12 +13,14 @@ class DescribeHistoryRequest(Message):
     """Requests the receiving broker's samples and events since `since_ms`.
 
     With `groups`, the broker also reports consumer lag in the partitions that it leads, which requires some log reads.
+    So does `dead_letters`.
     """
 
     since_ms: Id = 0
     samples: bool = True
     events: bool = True
     groups: bool = False
+    dead_letters: bool = False
 
 
 class SampleInfo(Message):
@@ -60,6 +62,24 @@ class EventInfo(Message):
     index: int = 0
 
 
+class JobCounts(Message):
+    """The unfinished jobs of a queue.
+
+    Attributes:
+        waiting: Offsets that were never delivered. A log with compaction or transactions may hold fewer jobs.
+        running: Jobs that a worker holds.
+        retrying: Jobs that await another delivery.
+        dead: Jobs whose dead letter the broker has yet to write.
+        at_limit: A partition has so many unfinished jobs that it delivers no new ones.
+    """
+
+    waiting: int = 0
+    running: int = 0
+    retrying: int = 0
+    dead: int = 0
+    at_limit: bool = False
+
+
 class GroupTrend(Message):
     """A group's lag in the partitions that this broker leads and whose end offset it knows.
 
@@ -68,6 +88,8 @@ class GroupTrend(Message):
         lag: The current lag in records.
         lag_ms: The age of the oldest unconsumed record, or -1 if unknown.
         trend: Earlier values of `lag`, oldest first.
+        jobs: The counts of a queue, or None for a consumer group.
+        wait_ms: For a queue, the longest time that a job has been due without a first delivery.
     """
 
     group: bytes
@@ -75,6 +97,16 @@ class GroupTrend(Message):
     lag: int = 0
     lag_ms: int = -1
     trend: list[int] = field(default_factory=list)
+    jobs: JobCounts | None = None
+    wait_ms: int = 0
+
+
+class WaitingDeadLetters(Message):
+    """The number of a topic's dead letters that are neither replayed nor discarded, and the age of the oldest."""
+
+    topic: str
+    waiting: int = 0
+    oldest_ms: int = 0
 
 
 class DescribeHistoryResponse(Message):
@@ -89,3 +121,4 @@ class DescribeHistoryResponse(Message):
     samples: list[SampleInfo] = field(default_factory=list)
     events: list[EventInfo] = field(default_factory=list)
     groups: list[GroupTrend] = field(default_factory=list)
+    dead_letters: list[WaitingDeadLetters] = field(default_factory=list)

@@ -34,6 +34,7 @@ from flyq.client.records import ConsumerRecord
 from flyq.gateway.origin import split_host
 from flyq.gateway.rest.produce_input import parse_records
 from flyq.model.config_input import normalize_config
+from flyq.model.dead_letters import Settled, decode_settled
 from flyq.model.errors import FlyqError
 from flyq.model.security import ResourceKind
 from flyq.model.topic_config import canonical_config
@@ -233,6 +234,7 @@ TARGETS = (
     Target(
         "config-options", text(_config_options), [b"retention.ms=PT1H segment.bytes=1Gi", b"cleanup.policy=[compact]"]
     ),
+    Target("settled-letters", lambda data: decode_settled(3, data), [Settled(3, b"\x06\xff", 9).metadata()]),
     Target("where", text(parse_where), [b"key=5", b"header.trace=a*", b"json.a.b=x\\*", b"cbor.a=1"]),
     Target(
         "offset-spec",

@@ -31,8 +31,11 @@ OF_CLUSTERS = {
 OF_TROUBLE = {
     "flyq_health_problems", "flyq_request_item_errors_total", "flyq_forwarded_requests_total",
     "flyq_validator_refusals_total", "flyq_partition_unstable_records",
+    "flyq_dead_letters_waiting", "flyq_dead_letters_oldest_seconds",
 }  # fmt: skip
 """A broker that is well has none."""
+OF_QUEUES = {name for name in METRICS if name.startswith("flyq_queue_")}
+"""Checked in tests/integration/cli/test_queues.py."""
 OF_TLS = {"flyq_certificate_expiry_timestamp_seconds"}
 OF_BACKUPS = {"flyq_last_backup_timestamp_seconds"}
 
@@ -73,7 +76,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
     found = await families(rig)
     with contextlib.suppress(TimeoutError):  # then the last assertion names what is missing
         async with asyncio.timeout(30):
-            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_TLS - OF_BACKUPS:  # lag and indexes are read later
+            while empty(found) - OF_CLUSTERS - OF_TROUBLE - OF_TLS - OF_BACKUPS - OF_QUEUES:  # some are read later
                 await asyncio.sleep(0.1)
                 found = await families(rig)
     assert found.keys() == METRICS.keys()
@@ -82,7 +85,7 @@ async def test_the_catalogue_and_the_broker_agree(rig: Any, make_batch: Any) -> 
         assert (family.type, family.documentation) == (known.kind, known.meaning), name
         for sample in family.samples:
             assert sample.labels.keys() - {"le"} == set(known.labels), sample
-    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS | OF_BACKUPS
+    assert empty(found) == OF_CLUSTERS | OF_TROUBLE | OF_TLS | OF_BACKUPS | OF_QUEUES
 
 
 async def test_index_metrics_match_the_protocol(rig: Any, monkeypatch: pytest.MonkeyPatch) -> None:

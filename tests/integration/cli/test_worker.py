@@ -42,6 +42,10 @@ async def forward(record, producer):
 def fail(record):
     raise KeyError("currency")
 
+def fatal(record):
+    if record.value == b"fatal":
+        os._exit(7)
+
 def generator(record):
     yield
 
@@ -135,6 +139,16 @@ def test_a_dead_process_is_replaced_and_none_outlives_the_parent(flyq, worker, t
     assert stop(process, signal.SIGKILL)[2].count(b"flyq.worker: stopped") == 2
 
 
+def test_a_job_that_kills_its_process_becomes_the_only_dead_letter(flyq, worker, topic):
+    flyq("admin", "topics", "create", dlq := f"{topic}.dlq")
+    flyq("produce", topic, "-p", 0, stdin=b"a\nfatal\nb\n")
+    process = worker("jobs:fatal", "--processes=2", "--attempts=2", "--dead-letter-topic", dlq, source="--queue")
+    wait_for_log(process, "exited with code 7; starting another")
+    wait_for_log(process, "dead_letter")
+    assert stop(process)[0] == 0
+    assert flyq("consume", dlq, "-o", "start", "-e").out == b"fatal\n"
+
+
 def test_a_failed_record_stops_all_processes(flyq, worker, topic):
     flyq("produce", topic, "x")
     process = worker("jobs:fail", "--processes", "2", "--retry-on", "OSError")
@@ -226,6 +240,8 @@ def test_a_missing_topic_is_an_error(worker):
         ("jobs:generator -t t", "is a generator function"),
         ("jobs:two -t t", "must take one record"),
         ("jobs:show", "--topic"),
+        ("jobs:show -q t", "--dead-letter-topic or --drop-failed"),
+        ("jobs:show -q t --drop-failed --ordering key", "need --topic"),
         ("jobs:show -t t --value-codec yaml", "takes text, json, cbor"),
         ("jobs:show -t t --retry-on int", "not an exception class"),
         ("jobs:show -t t --backoff soon", "backoff must have the form"),

@@ -122,6 +122,8 @@ CASES = [
     ),
     Case("FlyqGroupStuck", 11, {BEHIND: (5, 1), COMMITTED: (7, 0)}, {COMMITTED: (7, 1)}),
     Case("FlyqGroupWithoutMembers", 10, {LAG: (5, 0), MEMBERS: (0, 0)}, {MEMBERS: (1, 0)}),
+    above_zero("FlyqQueueAtLimit", 1, f"flyq_queue_at_limit{{{AT}}}"),
+    above_zero("FlyqDeadLetters", 1, f"flyq_dead_letters_waiting{{{AT}}}"),
 ]  # fmt: skip
 
 

@@ -34,6 +34,7 @@ PAGES = {
     "messages/orders": "Newest first",
     "groups": "workers",
     "groups/workers": "Committed",
+    "dead-letters": "No topic has dead letters",
     "transactions": "No unfinished transactions",
     "compaction": "latest-0",
     "activity": "create topics",
@@ -107,6 +108,7 @@ async def test_every_page_records_and_a_killed_leader(
     await hostile_input_is_escaped(browser, cluster)
 
     await check_lag_and_axes(browser, cluster)
+    await check_sparse_latency(browser)
 
     await kill_a_leader(browser, cluster)
     await browser.until("/led by|changed leader/.test(document.querySelector('.events').innerText)")
@@ -131,6 +133,15 @@ async def check_lag_and_axes(browser: Browser, cluster: ProcessCluster) -> None:
     await show(browser, cluster, "topics/old", "archiver")
     await client.admin.delete_groups(["archiver"])
     await show(browser, cluster, "", "Everything is healthy")
+
+
+async def check_sparse_latency(browser: Browser) -> None:
+    script = """import('./plot.js').then(({ Plot }) => {
+        const plot = new Plot({ title: 'p99', format: String, sparse: true });
+        plot.set([5, null, 7, null].map((value, n) => ({ at: Date.now() - 8000 + 2000 * n, value })));
+        return [plot.value.textContent, plot.dots.getAttribute('d').split('M').length - 1];
+    })"""
+    assert await browser.evaluate(script) == ["7", 2]
 
 
 async def find_a_record_by_keys(browser: Browser, cluster: ProcessCluster) -> None:

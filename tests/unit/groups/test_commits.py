@@ -109,6 +109,7 @@ def entry(time_ms: int, log_offset: int) -> OffsetEntry:
 def test_expiry_selects_old_offsets_of_empty_groups() -> None:
     groups = {
         b"old": GroupState(offsets=PersistentMap([((4, 0), entry(100, 0)), ((4, 1), entry(900, 1))])),
+        b"flyq-dead-letters": GroupState(offsets=PersistentMap([((4, 0), entry(100, 2))])),
         b"left lately": GroupState(offsets=PersistentMap([((4, 0), entry(100, 2))]), emptied_ms=950),
         b"keeps long": GroupState(
             offsets=PersistentMap([((4, 0), entry(100, 3))]), configs={"offsets.retention.ms": "5000"}

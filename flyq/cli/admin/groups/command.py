@@ -18,7 +18,15 @@ from flyq.cli.admin.groups.offset_moves import (
     print_results,
 )
 from flyq.cli.admin.groups.offset_plan import ResetKind, ResetTarget
-from flyq.cli.admin.groups.view import assigned_text, group_document, group_error, measure_group_lags, topic_names
+from flyq.cli.admin.groups.view import (
+    JOB_COLUMNS,
+    assigned_text,
+    group_document,
+    group_error,
+    measure_group_lags,
+    topic_names,
+    with_job_cells,
+)
 from flyq.cli.admin.previews import describe_time
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.group_names import (
@@ -46,6 +54,7 @@ from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
 from flyq.model.errors import UnknownGroup, UsageError
+from flyq.model.group_lag import QUEUE_LIMIT_TEXT
 from flyq.model.ids import TopicPartition
 from flyq.model.times import parse_time_ms
 from flyq.model.units import parse_duration_ms
@@ -63,7 +72,7 @@ _NO_MATCH = "no group matches the expression; see flyq admin groups list"
 
 @click.group(epilog=EXIT_CODES)
 def groups() -> None:
-    """Manage consumer groups and their offsets.
+    """Manage consumer groups, queues and their offsets.
 
     Group IDs are arbitrary bytes. Unprintable bytes and backslashes are shown and typed as \\xNN.
     """
@@ -78,7 +87,7 @@ def groups() -> None:
 @format_option
 @with_client
 async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) -> int:
-    """List consumer groups.
+    """List consumer groups and queues.
 
     A group with committed offsets but no members is `empty`.
     """
@@ -88,14 +97,17 @@ async def list_(client: Client, names: tuple[str, ...], regex: bool, form: str) 
     for group in wanted:
         results.add(id_text(group), "listed", None if group in found else unknown_group(group))
     rows = [listing_row(found[group]) for group in wanted if group in found]
-    columns = (
+    columns: tuple[Column, ...] = (
         Column("GROUP", "group"),
         Column("STATE", "state"),
         Column("MEMBERS", "members", number=True),
         Column("PARTITIONS", "partitions", number=True),
         Column("COORDINATOR", "coordinator", number=True),
     )
-    emit(form, {"groups": rows, "errors": results.failed()}, rows, columns)
+    if any("queue" in row for row in rows):
+        columns += (Column("TYPE", "type"),)
+    typed = [row | {"type": "queue" if "queue" in row else "consumer"} for row in rows]
+    emit(form, {"groups": rows, "errors": results.failed()}, typed, columns)
     return results.report_errors()
 
 
@@ -107,6 +119,7 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
         "members": listing.members,
         "partitions": listing.partitions,
         "coordinator": None if listing.coordinator < 0 else listing.coordinator,
+        **({"queue": True} if listing.share else {}),
     }
 
 
@@ -123,7 +136,7 @@ def listing_row(listing: GroupListing) -> dict[str, Any]:
 async def describe(client: Client, names: tuple[str, ...], members: bool, offsets: bool, regex: bool, form: str) -> int:
     """Show members, assignments, offsets and lag.
 
-    LAG TIME is the age of the next record to consume.
+    LAG TIME is the age of the next record to consume. For a queue, OLDEST is the age of the oldest unfinished job.
     """
     results = Results()
     infos = await describe_selected(client, names, regex=regex)
@@ -137,17 +150,24 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
     if form == JSON:
         emit_json({"groups": documents, "errors": results.failed()})
         return results.report_errors()
+    consumers = [document for document in documents if "queue" not in document]
+    queues = [document for document in documents if "queue" in document]
     # Each entry is (whether to show the table, rows, columns). The group summary is omitted if only one of --members
     # and --offsets is given.
     tables = [
-        (members == offsets, documents, GROUP_COLUMNS),
+        (members == offsets, consumers, GROUP_COLUMNS),
+        (members == offsets, with_job_cells(queues), QUEUE_COLUMNS),
         (members or not offsets, list(_flatten(documents, "members")), MEMBER_COLUMNS),
-        (offsets or not members, list(_flatten(documents, "offsets")), OFFSET_COLUMNS),
+        (offsets or not members, list(_flatten(consumers, "offsets")), OFFSET_COLUMNS),
+        (offsets or not members, with_job_cells(_flatten(queues, "offsets")), QUEUE_OFFSET_COLUMNS),
     ]
     for index, (rows, columns) in enumerate([(rows, columns) for wanted, rows, columns in tables if wanted and rows]):
         if index:
             print()
         emit_table(rows, columns)
+    for row in _flatten(queues, "offsets"):
+        if "jobs" in row and row["jobs"]["at_limit"]:
+            note(f"flyq: warning: {row['group']} in {row['topic']}-{row['partition']}: {QUEUE_LIMIT_TEXT}")
     return results.report_errors()
 
 
@@ -205,6 +225,9 @@ OFFSET_COLUMNS = (
     Column("CLIENT", "client_id"),
     Column("METADATA", "metadata"),
 )
+_OLDEST = Column("OLDEST", "lag_seconds", short_seconds, number=True)
+QUEUE_COLUMNS = (*GROUP_COLUMNS[:5], *JOB_COLUMNS, _OLDEST)
+QUEUE_OFFSET_COLUMNS = (*OFFSET_COLUMNS[:5], *JOB_COLUMNS, _OLDEST)
 
 
 # -- delete -----------------------------------------------------------------------------------------------
@@ -221,13 +244,16 @@ async def delete(
 ) -> int:
     """Delete groups and their committed offsets.
 
-    The groups must have no members; see remove-members.
+    The groups must have no members; see remove-members. Deleting a queue does not remove its jobs: new workers run the
+    whole topic again. To drop the jobs, use reset-offsets --to-latest.
     """
     results = Results()
-    existing_groups = [listing.group for listing in await client.admin.list_groups()] if regex else []
-    wanted = select_groups(names, existing_groups, regex=regex)
+    listings = await client.admin.list_groups()
+    wanted = select_groups(names, [listing.group for listing in listings], regex=regex)
     if regex and not wanted and not if_exists:
         raise UnknownGroup(_NO_MATCH)
+    for queue in sorted({listing.group for listing in listings if listing.share}.intersection(wanted)):
+        note(f"flyq: warning: {id_text(queue)} is a queue; once it is deleted, new workers repeat its finished jobs")
     if wanted and not dry_run:
         confirm(f"Delete {_groups_text(wanted)} with all committed offsets?", yes=yes)
     errors = await client.admin.delete_groups(
@@ -440,6 +466,8 @@ async def export_offsets(client: Client, names: tuple[str, ...], regex: bool, fo
     topics = await fetch_topics(client)
     for info in infos:
         results.add(id_text(info.group), "exported", group_error(info))
+        if any(entry.share and entry.share.next - entry.offset > entry.share.unfinished for entry in info.offsets):
+            note(f"flyq: warning: {id_text(info.group)} has finished jobs after these offsets; an import repeats them")
         offsets += [
             FileOffset(info.group, tp.topic, tp.partition, committed.offset, committed.metadata)
             for tp, committed in sorted(committed_offsets(info, topics).items())

@@ -53,7 +53,7 @@ def committed_offsets(info: GroupInfo, topics: Topics) -> dict[TopicPartition, C
     """Return a group's committed offsets, omitting deleted topics."""
     return {
         TopicPartition(topics.names[entry.topic_id], entry.partition): CurrentOffset(
-            entry.offset, entry.index, entry.metadata
+            entry.offset, entry.index, entry.metadata, entry.share
         )
         for entry in info.offsets
         if entry.topic_id in topics.names
@@ -230,8 +230,7 @@ def _add_results(results: Results, group_plan: GroupPlan, error: FlyqError | Non
 
 
 def _print_counts(group_plan: GroupPlan) -> None:
-    shifts = [move.after - move.before for move in group_plan.moves if move.before is not None]
-    skipped, repeated = sum(max(0, shift) for shift in shifts), sum(max(0, -shift) for shift in shifts)
+    skipped, repeated = sum(move.skipped for move in group_plan.moves), sum(move.repeated for move in group_plan.moves)
     lag = sum(move.lag for move in group_plan.moves)
     note(f"{id_text(group_plan.group)}: {skipped:,} records to skip, {repeated:,} to read again; {lag:,} left to read")
 

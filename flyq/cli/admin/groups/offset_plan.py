@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from flyq.model.errors import UsageError
 from flyq.model.ids import TopicPartition
+from flyq.model.messages.offset import ShareState
 
 
 class ResetKind(enum.Enum):
@@ -32,6 +33,7 @@ class CurrentOffset(NamedTuple):
     offset: int
     commit_index: int
     metadata: bytes = b""
+    queue: ShareState | None = None
 
 
 class Bounds(NamedTuple):
@@ -56,6 +58,26 @@ class Move(NamedTuple):
     end: int
     commit_index: int
     metadata: bytes = b""
+    queue: ShareState | None = None
+
+    @property
+    def skipped(self) -> int:
+        """The unfinished records before the new offset. An upper bound if it is among a queue's delivered jobs."""
+        if self.before is None or self.after <= self.before:
+            return 0
+        if self.queue is None:
+            return self.after - self.before
+        return min(self.after - self.before, self.queue.unfinished + max(0, self.after - self.queue.next))
+
+    @property
+    def repeated(self) -> int:
+        """The finished records from the new offset on. An upper bound in the same case."""
+        if self.before is None:
+            return 0
+        if self.queue is None:
+            return max(0, self.before - self.after)
+        finished = self.queue.next - min(self.before, self.after) - self.queue.unfinished
+        return max(0, min(finished, self.queue.next - self.after))
 
     @property
     def lag(self) -> int:
@@ -91,6 +113,7 @@ def plan(
                 log_bounds.end,
                 _commit_index(committed),
                 metadata,
+                None if committed is None else committed.queue,
             )
         )
     if bounds and not moves:

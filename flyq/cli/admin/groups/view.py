@@ -7,9 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from flyq.cli.common.group_names import id_text, member_text, unknown_group
+from flyq.cli.common.output import Column
 from flyq.cli.common.results import error_document, error_of
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import FlyqError, UnknownGroup
+from flyq.model.group_lag import backlog, jobs_field, lag_seconds, queue_state, total_jobs_field
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import GroupInfo, MemberInfo
 
@@ -103,6 +105,8 @@ def group_document(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, n
         "lag_seconds": max(seconds, default=0.0) if None not in seconds else None,
         "members": [member_row(member, names) for member in info.members],
         "offsets": offsets,
+        **({"queue": True} if info.share else {}),
+        **total_jobs_field(offsets),
     }
 
 
@@ -139,32 +143,35 @@ def offset_rows(info: GroupInfo, names: Mapping[int, str], lags: GroupLags, now_
         entry, owner = entries.get(tp), owners.get(tp)
         measured = lags.get((info.group, tp))
         offset_lag = measured if isinstance(measured, OffsetLag) else None
-        lag_known = entry is not None and offset_lag is not None
+        records = jobs = seconds = None
+        if entry is not None and offset_lag is not None:
+            records, jobs = backlog(offset_lag.lag, offset_lag.end, queue_state(info.share, entry.share))
+            seconds = lag_seconds(records, offset_lag.next_timestamp_ms, now_ms)
         rows.append(
             {
                 "topic": tp.topic,
                 "partition": tp.partition,
                 "committed": None if entry is None else entry.offset,
                 "end": offset_lag.end if offset_lag is not None else None,
-                "lag_records": offset_lag.lag if lag_known and offset_lag is not None else None,
-                "lag_seconds": lag_seconds(offset_lag, now_ms) if lag_known else None,
+                "lag_records": records,
+                "lag_seconds": seconds,
                 "committed_at_ms": None if entry is None else entry.time_ms,
                 "metadata": None if entry is None else id_text(entry.metadata),
                 "member": None if owner is None else member_text(owner.member),
                 "client_id": None if owner is None else owner.client_id,
                 "error": error_document(measured) if isinstance(measured, FlyqError) else None,
+                **jobs_field(jobs),
             }
         )
     return rows
 
 
-def lag_seconds(measured: OffsetLag | None, now_ms: int) -> float | None:
-    """Return the age of the next unread record: 0 at the end of the log, None if unknown."""
-    if measured is None:
-        return None
-    if not measured.lag:
-        return 0.0
-    return None if measured.next_timestamp_ms is None else max(0, now_ms - measured.next_timestamp_ms) / 1000
+JOB_COLUMNS = tuple(Column(state.upper(), state, number=True) for state in ("waiting", "running", "retrying"))
+
+
+def with_job_cells(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Add the keys of `JOB_COLUMNS` to rows, which have `jobs` only if they describe a queue."""
+    return [{**row, **{column.key: row.get("jobs", {}).get(column.key) for column in JOB_COLUMNS}} for row in rows]
 
 
 def assigned_text(assigned: Sequence[Mapping[str, Any]]) -> str:

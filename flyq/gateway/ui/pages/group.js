@@ -1,12 +1,14 @@
 // A consumer group's offsets, lag and members.
 import { h, setChildren, pageUrl } from "../dom.js";
 import { formatTime, count, duration, plural } from "../format.js";
-import { groupState } from "../lag.js";
+import { JOB_COLUMNS, groupState } from "../lag.js";
 import { MILLISECONDS, Plot } from "../plot.js";
 import { Table } from "../table.js";
 
 // The IDs of classic Kafka members begin with the client ID and end with a UUID.
 const memberLabel = (member) => member.instance ?? `${member.client_id || "member"} ${member.member.slice(-36).slice(0, 6)}`;
+
+const PARTITION_COLUMN = { title: "Partition", of: (row) => [row.topic, row.partition, row.offset], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` };
 
 export default function group(page) {
   const path = `/v1/groups/${location.hash.split("?")[0].split("/")[2]}`;
@@ -17,7 +19,7 @@ export default function group(page) {
   const offsets = new Table({
     label: "Committed offsets", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No committed offsets.",
     columns: [
-      { title: "Partition", of: (row) => [row.topic, row.partition, row.offset], draw: ([topic, partition, offset]) => (topic === null ? "deleted topic" : h("a", { href: pageUrl(["messages", topic], { partition, from: offset }), title: "Messages from this offset" }, `${topic}-${partition}`)), by: (row) => `${row.topic} ${String(row.partition).padStart(6, "0")}` },
+      PARTITION_COLUMN,
       { title: "Committed", numeric: true, of: (row) => count(row.offset) },
       { title: "Lag", numeric: true, of: (row) => (row.lag === null ? "unknown" : count(row.lag)), by: (row) => row.lag ?? -1 },
       { title: "Time lag", numeric: true, of: (row) => (row.lag ? duration(row.lag_seconds === null ? null : row.lag_seconds * 1000) : "–"), by: (row) => row.lag_seconds ?? -1 },
@@ -25,23 +27,25 @@ export default function group(page) {
       { title: "Member", hideIfNarrow: true, of: (row) => owners.get(`${row.topic_id}:${row.partition}`) ?? "unassigned" },
     ],
   });
+  const jobs = new Table({ label: "Jobs", key: (row) => `${row.topic_id}:${row.partition}`, empty: "No job has been fetched.", columns: [PARTITION_COLUMN, ...JOB_COLUMNS] });
+  const partitions = h("div", {}, offsets.node);
   const members = new Table({
     label: "Members", key: (row) => row.member, empty: "No active members.",
     columns: [
       { title: "Member", of: memberLabel, by: memberLabel },
       { title: "Address", hideIfNarrow: true, of: (row) => row.host },
       { title: "Topics", of: (row) => row.topics.join(", ") },
-      { title: "Partitions", numeric: true, of: (row) => count(row.assigned.length), by: (row) => row.assigned.length },
+      { title: "Partitions", numeric: true, of: (row) => (row.queue ? "all" : count(row.assigned.length)), by: (row) => row.assigned.length },
       { title: "", of: (row) => (row.away ? "away" : "") },
     ],
   });
-  page.cleanups.push(() => { offsets.close(); members.close(); });
+  page.cleanups.push(() => { offsets.close(); jobs.close(); members.close(); });
   const points = [];
   const timeLagPoints = [];
-  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), h("h2", {}, "Partitions"), offsets.node, h("h2", {}, "Members"), members.node);
+  page.node.append(h("div", { class: "plots" }, lag.node, timeLag.node), h("h2", {}, "Partitions"), partitions, h("h2", {}, "Members"), members.node);
   page.follow({ [path]: (response) => {
     setChildren(page.title, response.group);
-    setChildren(page.sub, groupState(response.state, response.members.length), ` · ${plural(response.members.length, "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
+    setChildren(page.sub, groupState(response.state, response.members.length), ` · ${plural(response.members.length, response.queue ? "worker" : "member")} · ${response.coordinator === null ? "no coordinator" : `coordinated by broker ${response.coordinator}`}`);
     owners.clear();
     for (const member of response.members) for (const assignment of member.assigned) owners.set(`${assignment.topic_id}:${assignment.partition}`, memberLabel(member));
     const now = Date.now();
@@ -51,7 +55,9 @@ export default function group(page) {
     for (const list of [points, timeLagPoints]) if (list.length > 1000) list.shift();
     lag.set(points);
     timeLag.set(timeLagPoints);
-    offsets.set(response.offsets);
-    members.set(response.members);
+    const table = response.queue ? jobs : offsets;
+    if (partitions.firstChild !== table.node) partitions.replaceChildren(table.node);
+    table.set(response.offsets);
+    members.set(response.members.map((member) => ({ ...member, queue: response.queue })));
   } }, 2);
 }

@@ -1,8 +1,11 @@
-// Consumer groups, sorted by lag.
+// Consumer groups and queues, sorted by lag.
 import { h, setChildren } from "../dom.js";
 import { count, plural } from "../format.js";
-import { GROUP_COLUMNS, TREND_COLUMN } from "../lag.js";
+import { GROUP_COLUMNS, JOB_COLUMNS, TREND_COLUMN } from "../lag.js";
 import { Table } from "../table.js";
+
+// It has no consumers, and only records which dead letters are waiting.
+const DEAD_LETTER_GROUP = "flyq-dead-letters";
 
 export default function groups(page) {
   page.head("Groups");
@@ -14,13 +17,17 @@ export default function groups(page) {
     label: "Groups", key: (row) => row.path, sort: { index: 4, descending: true }, empty: "No matching groups. To create one, set group_id on a consumer or run flyq consume -g NAME.",
     columns: [...GROUP_COLUMNS, TREND_COLUMN],
   });
+  const queues = new Table({ label: "Queues", key: (row) => row.path, sort: { index: 3, descending: true }, columns: [...GROUP_COLUMNS.slice(0, 3), ...JOB_COLUMNS, TREND_COLUMN] });
+  const queueSection = h("div", { hidden: true }, h("h2", {}, "Queues"), queues.node, h("h2", {}, "Consumer groups"));
   function show() {
     const word = search.value.trim().toLowerCase();
     const rows = all.filter((row) => row.group.toLowerCase().includes(word));
     setChildren(countLabel, `${rows.length === all.length ? "" : `${count(rows.length)} of `}${plural(all.length, "group")}${more ? " (list truncated)" : ""}`);
-    table.set(rows);
+    queueSection.hidden = !rows.some((row) => row.queue);
+    queues.set(rows.filter((row) => row.queue));
+    table.set(rows.filter((row) => !row.queue));
   }
-  page.cleanups.push(() => table.close());
-  page.node.append(h("div", { class: "tools" }, search, countLabel), table.node);
-  page.follow({ "/v1/groups?lag=1": (response) => { all = response.groups; more = Boolean(response.next_page); show(); } }, 2);
+  page.cleanups.push(() => { table.close(); queues.close(); });
+  page.node.append(h("div", { class: "tools" }, search, countLabel), queueSection, table.node);
+  page.follow({ "/v1/groups?lag=1": (response) => { all = response.groups.filter((row) => row.group !== DEAD_LETTER_GROUP); more = Boolean(response.next_page); show(); } }, 2);
 }

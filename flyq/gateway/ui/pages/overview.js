@@ -13,8 +13,8 @@ const PLOTS = [
   ["received_bytes", { title: "Bytes in", format: bytesPerSecond, units: BYTES, about: "Bytes produced, as stored in the log" }],
   ["received_records", { title: "Records in", format: perSecond, about: "Records produced" }],
   ["sent_bytes", { title: "Bytes out", format: bytesPerSecond, units: BYTES, about: "Bytes fetched by consumers" }],
-  ["produce_p99_us", { title: "Produce p99", format: micros, about: "99th percentile of produce latency on the slowest broker" }],
-  ["fsync_p99_us", { title: "Flush p99", format: micros, about: "99th percentile of fsync latency on the slowest broker" }],
+  ["produce_p99_us", { title: "Produce p99", format: micros, sparse: true, about: "99th percentile of produce latency on the slowest broker" }],
+  ["fsync_p99_us", { title: "Flush p99", format: micros, sparse: true, about: "99th percentile of fsync latency on the slowest broker" }],
   ["leader_changes", { title: "Leader changes", format: count, bars: true, sum: true, about: "Partition leader changes" }],
 ];
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from flyq.cli.admin.groups.view import assigned_text, group_document, lag_seconds, ranges, split_lag_requests
+from flyq.cli.admin.groups.view import assigned_text, group_document, ranges, split_lag_requests
 from flyq.cli.common.output import short_seconds
 from flyq.client.consumer.lag import OffsetLag
 from flyq.model.errors import BrokerUnreachable
+from flyq.model.group_lag import lag_seconds
 from flyq.model.ids import TopicPartition
 from flyq.model.messages.offset import CommittedPartition, GroupInfo, MemberInfo
 
@@ -51,12 +52,12 @@ def test_nothing_committed_is_no_lag() -> None:
 @pytest.mark.parametrize(
     ("standing", "seconds"),
     [
-        (None, None), (OffsetLag(0, 5, 0), 0.0), (OffsetLag(0, 5, 2), None), (OffsetLag(0, 5, 2, 400), 0.6),
+        (OffsetLag(0, 5, 0), 0.0), (OffsetLag(0, 5, 2), None), (OffsetLag(0, 5, 2, 400), 0.6),
         (OffsetLag(0, 5, 2, 4_000), 0.0),
     ],
 )  # fmt: skip
-def test_lag_in_seconds(standing: OffsetLag | None, seconds: float | None) -> None:
-    assert lag_seconds(standing, 1_000) == seconds
+def test_lag_in_seconds(standing: OffsetLag, seconds: float | None) -> None:
+    assert lag_seconds(standing.lag, standing.next_timestamp_ms, 1_000) == seconds
 
 
 def test_a_position_is_requested_once() -> None:

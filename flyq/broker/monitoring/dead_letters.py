@@ -1,0 +1,154 @@
+"""Counts the waiting dead letters in the partitions that this broker leads.
+
+Applications need not register their dead-letter topics: a partition is recognized by the headers of its first record,
+which is read once. Its batch headers are then counted incrementally, so that transaction markers are left out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from flyq.broker.monitoring.series import Series
+from flyq.broker.services.context import LogContext, ServedPartition
+from flyq.broker.services.reads.read_pacer import ReadPacer
+from flyq.broker.services.reads.visible_reads import Reader, read_visible
+from flyq.host.filesystem import Buffer
+from flyq.metadata.image.group_image import OffsetEntry
+from flyq.model.dead_letters import DEAD_LETTER_GROUP, ORIGIN_HEADERS, decode_settled, merge_waiting
+from flyq.model.errors import CorruptBatch, CorruptLog, FlyqError, UnsupportedCodec
+from flyq.model.ids import PartitionId
+from flyq.model.limits import KIB
+from flyq.model.messages.history import WaitingDeadLetters
+from flyq.model.names import is_internal
+from flyq.records.decoding import budget
+from flyq.records.decoding.slices import open_slices
+from flyq.records.header import check_batch, iter_headers
+from flyq.telemetry.exposition import Snapshot
+
+WAIT_SECONDS = 0.5
+"""How long a report waits for the counting. After that, it uses earlier counts and the counting continues."""
+MAX_COUNTING_READS = 16
+"""The limit per partition and refresh. The offsets that remain are assumed to hold one letter each."""
+_READ_BYTES = 256 * KIB
+_PARTITIONS_PER_YIELD = 200
+
+
+@dataclass
+class _Count:
+    """The waiting letters below `position`. It is valid while `version` is unchanged."""
+
+    version: tuple[int, ...]
+    position: int
+    letters: int = 0
+    oldest_at_ms: int | None = None
+
+
+class DeadLetterMonitor:
+    """Call `refresh`, then `topics` or `snapshots`. `by_topic` merges each topic's partitions in the metrics."""
+
+    def __init__(self, context: LogContext, *, by_topic: bool = False) -> None:
+        self._context = context
+        self._by_topic = by_topic
+        self._pacer = ReadPacer()
+        self._holds_letters: dict[PartitionId, bool] = {}
+        self._counts: dict[PartitionId, _Count] = {}
+        self._rows: dict[PartitionId, WaitingDeadLetters] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def refresh(self) -> None:
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._count_all(), name="flyq-dead-letters")
+        await asyncio.wait([self._task], timeout=WAIT_SECONDS)
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def topics(self) -> list[WaitingDeadLetters]:
+        return merge_waiting(self._rows.values())
+
+    def snapshots(self) -> Iterator[Snapshot]:
+        waiting = Series("flyq_dead_letters_waiting", self._by_topic)
+        oldest = Series("flyq_dead_letters_oldest_seconds", self._by_topic)
+        for partition, row in self._rows.items():
+            waiting.add((row.topic, str(partition.partition)), row.waiting)
+            oldest.add((row.topic, str(partition.partition)), row.oldest_ms / 1000)
+        yield waiting.snapshot()
+        yield oldest.snapshot()
+
+    async def _count_all(self) -> None:
+        image, led = self._context.image(), await self._led_partitions()
+        for cache in (self._holds_letters, self._counts, self._rows):
+            for moved in cache.keys() - led.keys():
+                del cache[moved]
+        group = None if image.groups is None else image.groups.group(DEAD_LETTER_GROUP)
+        entries = {} if group is None else dict(group.offsets.items())
+        tracked = {topic_id for topic_id, _ in entries}
+        candidates = [p for p in led.values() if p.id.topic_id in tracked or self._holds_letters.get(p.id, True)]
+        # Short logs come first, because they are the likeliest to hold dead letters.
+        for partition in sorted(candidates, key=lambda p: p.high_watermark - p.log_start_offset):
+            with suppress(FlyqError):  # leadership is moving, or the log is damaged; other metrics report that
+                if partition.id.topic_id in tracked or await self._is_recognized(partition):
+                    entry = entries.get((partition.id.topic_id, partition.id.partition))
+                    self._rows[partition.id] = await self._count(partition, entry)
+
+    async def _led_partitions(self) -> dict[PartitionId, ServedPartition]:
+        """Return the partitions with records that this broker leads."""
+        image, led = self._context.image(), {}
+        for number, partition in enumerate(list(self._context.partitions.partitions), 1):
+            state = image.partition(partition.id)
+            leads = state is not None and state.leader == self._context.broker_id
+            if leads and partition.high_watermark > partition.log_start_offset and not is_internal(partition.topic):
+                led[partition.id] = partition
+            if number % _PARTITIONS_PER_YIELD == 0:
+                await asyncio.sleep(0)
+        return led
+
+    async def _is_recognized(self, partition: ServedPartition) -> bool:
+        offset = partition.log_start_offset
+        try:
+            while partition.id not in self._holds_letters:
+                data = await self._read(partition, Reader(committed=False), offset, 1)
+                if not len(data):
+                    return False
+                _, header = next(iter_headers(data))
+                offset = header.next_offset
+                if header.record_count:
+                    self._holds_letters[partition.id] = await budget.run(None, partial(_starts_with_letter, data))
+        except (CorruptBatch, CorruptLog, UnsupportedCodec):
+            self._holds_letters[partition.id] = False
+        return self._holds_letters[partition.id]
+
+    async def _count(self, partition: ServedPartition, entry: OffsetEntry | None) -> WaitingDeadLetters:
+        settled = decode_settled(0, b"") if entry is None else decode_settled(entry.offset, entry.metadata)
+        start, end = max(settled.offset, partition.log_start_offset), partition.latest_offset(committed=True)
+        version = (partition.leader_epoch, start, 0 if entry is None else entry.index)
+        count = self._counts.get(partition.id)
+        if count is None or count.version != version:
+            count = self._counts[partition.id] = _Count(version, start)
+        for _ in range(MAX_COUNTING_READS):
+            if count.position >= end:
+                break
+            for _, header in iter_headers(await self._read(partition, Reader(), count.position, _READ_BYTES)):
+                first, count.position = max(count.position, header.base_offset), header.next_offset
+                waiting = settled.count_waiting(first, header.next_offset, header.max_timestamp)
+                count.letters += min(waiting, header.record_count)
+                if count.letters and count.oldest_at_ms is None:
+                    count.oldest_at_ms = header.max_timestamp
+        age_ms = 0 if count.oldest_at_ms is None else max(0, self._context.wall_ms() - count.oldest_at_ms)
+        uncounted = settled.count_waiting(count.position, end, settled.newest_ms)
+        return WaitingDeadLetters(partition.topic, count.letters + uncounted, age_ms)
+
+    async def _read(self, partition: ServedPartition, reader: Reader, offset: int, max_bytes: int) -> Buffer:
+        await asyncio.sleep(0)  # a read from memory would not yield
+        return (await read_visible(self._pacer, partition, reader, offset, max_bytes, partition.leader_epoch)).data
+
+
+def _starts_with_letter(data: Buffer) -> bool:
+    header = check_batch(data, 0, len(data))
+    with open_slices(memoryview(data)[: header.size], header) as slices:
+        return any(name in ORIGIN_HEADERS for name, _ in next(slices.records()).headers)

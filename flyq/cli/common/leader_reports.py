@@ -1,0 +1,46 @@
+"""Asks every broker about the groups and dead letters in the partitions that it leads."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple
+
+from flyq.model.dead_letters import merge_waiting
+from flyq.model.errors import FlyqError, RequestTimedOut
+from flyq.model.messages.history import DescribeHistoryRequest, DescribeHistoryResponse, GroupTrend, WaitingDeadLetters
+from flyq.protocol import apis
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+    from flyq.client.cluster.connection import Connection
+
+_TIMEOUT_SECONDS = 5.0
+
+
+class LeaderReports(NamedTuple):
+    """`queues` has an entry for each queue and broker. `errors` has the brokers that did not report."""
+
+    dead_letters: list[WaitingDeadLetters]
+    queues: list[GroupTrend]
+    errors: dict[int, FlyqError]
+
+
+async def leader_reports(client: Client, *, dead_letters: bool = False, queues: bool = False) -> LeaderReports:
+    request = DescribeHistoryRequest(samples=False, events=False, groups=queues, dead_letters=dead_letters)
+
+    async def ask(connection: Connection) -> DescribeHistoryResponse:
+        try:
+            async with asyncio.timeout(_TIMEOUT_SECONDS):
+                response, _ = await connection.start_call(apis.DESCRIBE_HISTORY, request)
+        except TimeoutError:
+            raise RequestTimedOut(f"no response within {_TIMEOUT_SECONDS:g} s") from None
+        assert isinstance(response, DescribeHistoryResponse)
+        return response
+
+    results = await client.admin.ask_brokers(ask)
+    responses = [result for result in results.values() if not isinstance(result, FlyqError)]
+    return LeaderReports(
+        merge_waiting(row for response in responses for row in response.dead_letters),
+        [group for response in responses for group in response.groups if group.jobs is not None],
+        {broker: result for broker, result in results.items() if isinstance(result, FlyqError)},
+    )

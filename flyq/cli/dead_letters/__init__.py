@@ -1,0 +1,1 @@
+"""The `flyq dead-letters` commands."""

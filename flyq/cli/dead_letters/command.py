@@ -1,0 +1,297 @@
+"""`flyq dead-letters`: list, show, replay and discard the records of a dead-letter topic."""
+
+from __future__ import annotations
+
+import functools
+import re
+import sys
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from flyq.cli.common.exit_codes import EXIT_CODES, FAILED, OK, PARTLY_FAILED
+from flyq.cli.common.group_names import group_bytes, id_text
+from flyq.cli.common.input import argument_bytes
+from flyq.cli.common.leader_reports import leader_reports
+from flyq.cli.common.options import change_options, confirm, format_option, headers_option, key_option, with_client
+from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, short_seconds
+from flyq.cli.common.terminal import escape_line, escape_text
+from flyq.cli.common.topic_names import find_partitions
+from flyq.cli.dead_letters.letter import Letter, LetterFilter, own_headers
+from flyq.cli.dead_letters.reading import content_of, read_one, scan, stored_state
+from flyq.cli.dead_letters.settling import Destination, Settler
+from flyq.cli.produce.record_lines import parse_header
+from flyq.host.clock import SystemClock
+from flyq.model.dead_letters import Settled
+from flyq.model.errors import FlyqError, UsageError
+from flyq.model.group_lag import age_seconds
+from flyq.model.times import parse_time_ms
+
+if TYPE_CHECKING:
+    from flyq.client.api import Client
+
+_PREVIEW_LETTERS = 20
+_COLUMNS = (
+    Column("ID", "id"),
+    Column("AGE", "age", number=True),
+    Column("SOURCE", "source"),
+    Column("GROUP", "group"),
+    Column("KEY", "key", lambda key: _shorten(key, 40)),
+    Column("ATTEMPTS", "attempts", number=True),
+    Column("ERROR", "error", lambda error: _shorten(error, 100)),
+)
+_TOPIC_COLUMNS = (
+    Column("TOPIC", "topic"),
+    Column("WAITING", "waiting", number=True),
+    Column("OLDEST", "oldest_seconds", short_seconds, number=True),
+)
+
+
+@click.group("dead-letters", epilog=EXIT_CODES)
+def dead_letters() -> None:
+    """Inspect, replay and discard failed records.
+
+    TOPIC is a dead-letter topic, and ID is a letter's PARTITION:OFFSET in it. A letter is waiting until it is replayed
+    or discarded.
+    """
+
+
+def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the filters, and pass them to the command as one `wanted` argument."""
+
+    @click.option("--source", metavar="TOPIC", help="Only records that came from this topic.")
+    @click.option("-g", "--group", metavar="GROUP", help="Only records that failed in this group.")
+    @click.option("--error", metavar="TEXT", help="Only records whose error contains TEXT.")
+    @key_option
+    @headers_option
+    @click.option("--since", metavar="TIME", help="Only records that failed at or after TIME, such as 2h.")
+    @click.option("--until", metavar="TIME", help="Only records that failed before TIME.")
+    @functools.wraps(function)
+    def command(
+        source: str | None,
+        group: str | None,
+        error: str | None,
+        key: str | None,
+        headers: Sequence[str],
+        since: str | None,
+        until: str | None,
+        ids: Sequence[str] = (),
+        **others: Any,
+    ) -> Any:
+        if error == "":
+            raise UsageError("--error is empty, which would match every letter")
+        now_ms = SystemClock().wall_ms()
+        wanted = LetterFilter(
+            frozenset(map(_position, ids)),
+            source,
+            None if group is None else group_bytes(group),
+            error,
+            None if key is None else argument_bytes(key),
+            tuple(map(parse_header, headers)),
+            None if since is None else parse_time_ms(since, now_ms),
+            None if until is None else parse_time_ms(until, now_ms),
+        )
+        return function(wanted=wanted, **others)
+
+    return command
+
+
+def _selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    for decorate in (
+        change_options,
+        click.option("-n", "--count", type=click.IntRange(1), metavar="N", help="At most N letters."),
+        _filter_options,
+        click.option("--all", "everything", is_flag=True, help="Every waiting letter."),
+        click.argument("ids", nargs=-1, metavar="[ID]..."),
+        click.argument("topic"),
+    ):
+        function = decorate(function)
+    return function
+
+
+def _position(text: str) -> tuple[int, int]:
+    match = re.fullmatch(r"([0-9]{1,9}):([0-9]{1,18})", text)
+    if match is None:
+        raise UsageError(f"an ID is PARTITION:OFFSET, such as 0:17, not {text!r}")
+    return int(match[1]), int(match[2])
+
+
+class _Selection:
+    """Selects up to `limit` matching letters, and keeps the first `shown` of them."""
+
+    def __init__(self, wanted: LetterFilter, limit: int | None, shown: int) -> None:
+        self.letters: list[Letter] = []
+        self.count = self.waiting = 0
+        self.missing_ids = set(wanted.ids)
+        self.has_origins = False
+        self._wanted, self._limit, self._shown = wanted, limit, shown
+
+    def __call__(self, letter: Letter) -> bool:
+        self.waiting += 1
+        self.has_origins |= letter.source_topic is not None
+        self.missing_ids.discard((letter.record.partition, letter.record.offset))
+        if self.count == self._limit or not self._wanted.matches(letter):
+            return False
+        self.count += 1
+        if self.count <= self._shown:
+            self.letters.append(letter)
+        return True
+
+
+@dead_letters.command("list", epilog=EXIT_CODES)
+@click.argument("topic", required=False)
+@_filter_options
+@click.option("-n", "--count", type=click.IntRange(1), default=100, show_default=True, help="Letters to show.")
+@format_option
+@with_client
+async def list_(client: Client, topic: str | None, wanted: LetterFilter, count: int, form: str) -> int:
+    """List the waiting letters of TOPIC.
+
+    Without TOPIC, lists the dead-letter topics.
+    """
+    if topic is None:
+        if wanted != LetterFilter():
+            raise UsageError("filters need a TOPIC")
+        return await _list_topics(client, form)
+    selection = _Selection(wanted, None, count)
+    await scan(client, topic, selection)
+    if form == JSON:
+        letters = [letter.document() for letter in selection.letters]
+        emit_json({"letters": letters, "matching": selection.count, "waiting": selection.waiting})
+    else:
+        _print_letters(selection)
+    return OK
+
+
+async def _list_topics(client: Client, form: str) -> int:
+    topics, _, errors = await leader_reports(client, dead_letters=True)
+    rows = [{"topic": t.topic, "waiting": t.waiting, "oldest_seconds": t.oldest_ms / 1000} for t in topics]
+    emit(form, {"topics": rows}, rows, _TOPIC_COLUMNS)
+    for broker, error in errors.items():
+        note(f"flyq: warning: the partitions of broker {broker} are not counted: {error.message}")
+    return PARTLY_FAILED if errors else OK
+
+
+def _print_letters(selection: _Selection) -> None:
+    emit_table([_row(letter) for letter in selection.letters], _COLUMNS)
+    if selection.count > len(selection.letters):
+        note(f"... and {selection.count - len(selection.letters):,} more")
+
+
+def _row(letter: Letter) -> dict[str, Any]:
+    source = letter.source_topic
+    if source is not None and letter.source_offset is not None:
+        source += f"-{letter.source_partition} offset {letter.source_offset}"
+    return {
+        "id": letter.id,
+        "age": short_seconds(age_seconds(letter.record.timestamp, SystemClock().wall_ms())),
+        "source": source,
+        "group": None if letter.group is None else id_text(letter.group),
+        "key": None if letter.record.key is None else id_text(letter.record.key),
+        "attempts": letter.attempts,
+        "error": letter.error,
+    }
+
+
+def _shorten(text: str, length: int) -> str:
+    return " ".join(text[:length].splitlines()) + ("..." if len(text) > length else "")
+
+
+@dead_letters.command(epilog=EXIT_CODES)
+@click.argument("topic")
+@click.argument("letter_id", metavar="ID")
+@format_option
+@with_client
+async def show(client: Client, topic: str, letter_id: str, form: str) -> None:
+    """Show a letter with its value and traceback."""
+    partition, offset = _position(letter_id)
+    [tp] = await find_partitions(client, [topic], [partition], regex=False)
+    if (record := await read_one(client, tp, offset)) is None:
+        raise FlyqError(f"{topic} has no record {letter_id}; see flyq dead-letters list {topic}")
+    letter = Letter.of(record)
+    waiting = bool((await stored_state(client, [tp]))[tp].count_waiting(offset, offset + 1, record.timestamp))
+    if form == JSON:
+        emit_json(letter.document() | {"waiting": waiting})
+        return
+    content = await content_of(client, letter) or record
+    row = _row(letter) | {"key": None, "state": "waiting" if waiting else "replayed or discarded"}
+    fields: list[tuple[str, bytes | None]] = [(k, str(v).encode()) for k, v in row.items() if v is not None]
+    fields += [("header", name.encode() + b"=" + (value or b"")) for name, value in own_headers(content)]
+    for name, data in (*fields, ("key", content.key), ("value", content.value)):
+        print(f"{name:<9}", "-" if data is None else escape_line(data).decode())
+    if letter.traceback is not None:
+        print("\n" + escape_text(letter.traceback.encode()).decode())
+
+
+@dead_letters.command(epilog=EXIT_CODES)
+@click.option("--to", metavar="TOPIC", help="Write to this topic.  [default: each letter's source]")
+@_selection_options
+@with_client
+async def replay(client: Client, topic: str, to: str | None, **options: Any) -> int:
+    """Write letters back to their source topics.
+
+    A record keeps its key, value, headers and partition. Every group of the source topic receives it again. An
+    interrupted replay loses and repeats nothing; run it again to continue.
+    """
+    if to == topic:
+        raise UsageError("--to must not be the dead-letter topic itself")
+    if to is not None:
+        await client.admin.describe_topics([to])
+    partition_counts = {found.name: len(found.partitions) for found in await client.admin.list_topics()}
+    return await _settle(client, topic, Destination(to, partition_counts), **options)
+
+
+@dead_letters.command(epilog=EXIT_CODES)
+@_selection_options
+@with_client
+async def discard(client: Client, topic: str, **options: Any) -> int:
+    """Mark letters as no longer waiting.
+
+    Their records stay in TOPIC until retention removes them.
+    """
+    return await _settle(client, topic, None, **options)
+
+
+async def _settle(
+    client: Client,
+    topic: str,
+    destination: Destination | None,
+    *,
+    wanted: LetterFilter,
+    everything: bool,
+    count: int | None,
+    dry_run: bool,
+    yes: bool,
+    form: str,
+) -> int:
+    verb = "discard" if destination is None else "replay"
+    if wanted == LetterFilter() and count is None and not everything:
+        raise UsageError(f"select the letters to {verb} with IDs, filters or --all")
+    selection = _Selection(wanted, count, _PREVIEW_LETTERS)
+    plans = await scan(client, topic, selection)
+    is_dead_letter_topic = selection.has_origins or any(plan.stored != Settled() for plan in plans)
+    if selection.waiting and not is_dead_letter_topic and (destination is None or destination.topic is None):
+        raise UsageError(f"no record of {topic} has dead-letter headers; flyq dead-letters list shows the topics")
+    for partition, offset in sorted(selection.missing_ids):
+        note(f"flyq: warning: {partition}:{offset} is not a waiting letter")
+    for plan in plans:
+        plan.settle(plan.selected, dry_run=True)
+    if selection.count and form != JSON and (dry_run or (not yes and sys.stdin.isatty())):
+        _print_letters(selection)
+    settler = Settler(client, topic, destination)
+    if dry_run:
+        await settler.rehearse(plans)
+    elif selection.count:
+        confirm(f"{verb.title()} {selection.count:,} of the {selection.waiting:,} waiting letters?", yes=yes)
+        try:
+            await settler.run(plans)
+        except BaseException:
+            note(f"stopped after {settler.settled:,} confirmed letters; it is safe to run the command again")
+            raise
+    failed = settler.left + len(selection.missing_ids)
+    if form == JSON:
+        emit_json({f"{verb}ed": settler.settled, "failed": failed, "dry_run": dry_run})
+    else:
+        print(f"would {verb}" if dry_run else f"{verb}ed", f"{settler.settled:,} of {selection.waiting:,} letters")
+    return OK if not failed else PARTLY_FAILED if settler.settled else FAILED

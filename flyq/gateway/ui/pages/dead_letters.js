@@ -1,0 +1,21 @@
+// Dead-letter topics and their waiting letters.
+import { h, pageUrl } from "../dom.js";
+import { count, duration } from "../format.js";
+import { state } from "../status.js";
+import { Table } from "../table.js";
+
+export default function deadLetters(page) {
+  page.head("Dead letters", { sub: "Failed records wait here until flyq dead-letters replays or discards them." });
+  const table = new Table({
+    label: "Dead-letter topics", key: (row) => row.topic, sort: { index: 1, descending: true }, empty: "No topic has dead letters.",
+    columns: [
+      { title: "Topic", of: (row) => row.topic, draw: (topic) => h("a", { href: pageUrl(["messages", topic]), title: "Messages" }, topic), by: (row) => row.topic },
+      { title: "Waiting", numeric: true, of: (row) => row.waiting, draw: (waiting) => state(waiting ? "warn" : "ok", count(waiting)), by: (row) => row.waiting },
+      { title: "Oldest", numeric: true, of: (row) => (row.waiting ? duration(row.oldest_seconds * 1000) : "–"), by: (row) => row.oldest_seconds },
+      { title: "Command", hideIfNarrow: true, of: (row) => row.topic, draw: (topic) => h("code", {}, `flyq dead-letters list ${topic.startsWith("-") ? "-- " : ""}${topic}`) },
+    ],
+  });
+  page.cleanups.push(() => table.close());
+  page.node.append(table.node);
+  page.follow({ "/v1/dead-letters": (response) => table.set(response.topics) }, 2);
+}

@@ -1,0 +1,83 @@
+"""Which dead letters are waiting, and which are *settled*: replayed or discarded.
+
+In each partition, the group `DEAD_LETTER_GROUP` commits the offset of the first waiting letter. The commit's metadata
+holds a bitmap of the settled offsets after it.
+"""
+
+from __future__ import annotations
+
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from flyq.model.errors import InvalidRequest
+from flyq.model.limits import MAX_OFFSET_METADATA
+from flyq.model.messages.history import WaitingDeadLetters
+from flyq.model.units import short_seconds
+
+DEAD_LETTER_GROUP = b"flyq-dead-letters"
+FLYQ_PREFIX, KAFKA_PREFIX = "flyq-", "__dlq.errors."
+ORIGIN_HEADERS = (f"{FLYQ_PREFIX}topic", f"{KAFKA_PREFIX}topic")
+"""A record with one of these headers is a dead letter. The second is that of KIP-1191."""
+
+_FORMAT = b"settled1"
+
+
+class Settled(NamedTuple):
+    """All offsets below `offset`, and `offset + n` if bit n of the little-endian `bitmap` is set.
+
+    `newest_ms` is the latest timestamp that the partition had. After a data loss, new letters reuse offsets, so the
+    bitmap does not apply to later records.
+    """
+
+    offset: int = 0
+    bitmap: bytes = b""
+    newest_ms: int = 0
+
+    def count_waiting(self, start: int, end: int, timestamp_ms: int) -> int:
+        """Count the offsets from `start` to `end` (exclusive) that are not settled, for records with this timestamp."""
+        first, stop = max(0, start - self.offset), max(0, end - self.offset)
+        bits = int.from_bytes(self.bitmap[first // 8 : stop // 8 + 1], "little") >> first % 8
+        length = max(0, stop - first)
+        return length if timestamp_ms > self.newest_ms else length - bits.bit_count() + (bits >> length).bit_count()
+
+    def metadata(self) -> bytes:
+        """Return the metadata to commit with `offset`. It may exceed `MAX_OFFSET_METADATA`."""
+        if not self.bitmap:
+            return b""
+        return b"%b %d %d %b" % (_FORMAT, self.offset, self.newest_ms, b64encode(zlib.compress(self.bitmap)))
+
+
+def decode_settled(offset: int, metadata: bytes) -> Settled:
+    """Decode a committed offset of `DEAD_LETTER_GROUP`. Raises `InvalidRequest`."""
+    if not metadata:
+        return Settled(offset)
+    try:
+        form, base, newest_ms, bitmap = metadata[:MAX_OFFSET_METADATA].split(b" ")
+        if form != _FORMAT:
+            raise ValueError(form)
+        if int(base) != offset:  # the offset was reset or rewound
+            return Settled(offset)
+        return Settled(offset, zlib.decompress(b64decode(bitmap)), int(newest_ms))
+    except (ValueError, zlib.error):
+        raise InvalidRequest(
+            f"an offset of the group {DEAD_LETTER_GROUP.decode()} has unknown metadata; upgrade FlyQ, or reset it"
+        ) from None
+
+
+def merge_waiting(parts: Iterable[WaitingDeadLetters]) -> list[WaitingDeadLetters]:
+    """Sum the reports of several partitions or brokers by topic."""
+    totals: dict[str, WaitingDeadLetters] = {}
+    for part in parts:
+        total = totals.setdefault(part.topic, WaitingDeadLetters(part.topic))
+        total.waiting += part.waiting
+        total.oldest_ms = max(total.oldest_ms, part.oldest_ms)
+    return [totals[topic] for topic in sorted(totals)]
+
+
+def describe_waiting(letters: WaitingDeadLetters) -> str:
+    age = short_seconds(letters.oldest_ms / 1000)
+    if letters.waiting == 1:
+        return f"1 dead letter has been waiting for {age}"
+    return f"{letters.waiting:,} dead letters are waiting, the oldest for {age}"

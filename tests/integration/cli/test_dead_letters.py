@@ -1,0 +1,200 @@
+"""`flyq dead-letters`, and the reports of waiting letters."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import select
+import subprocess
+import sys
+import time
+import urllib.request
+
+import pytest
+
+from flyq import Retry, connect, sync
+from flyq.cli.dead_letters import settling
+from flyq.cli.dead_letters.reading import scan
+from flyq.cli.dead_letters.settling import Destination, Settler
+from flyq.client.producer.transaction import Transaction
+from flyq.model.errors import FencedProducer
+from tests.support.commands import START_SECONDS, environment
+
+
+@pytest.fixture
+def dlq(flyq, topic):
+    assert flyq("admin", "topics", "create", f"{topic}.failed", "-p", 2).code == 0
+    return f"{topic}.failed"
+
+
+@pytest.fixture
+def letters(address, topic, dlq):
+    """Twelve letters with the values 0 to 11, each followed by a transaction marker. Every third has a KeyError."""
+    with sync.connect(address) as client, client.producer(transactional_id=dlq) as producer:
+        for n in range(12):
+            error = b"OSError" if n % 3 else b"KeyError"
+            headers = {"own": b"1", "flyq-topic": topic.encode(), "flyq-partition": b"2", "flyq-error": error}
+            with producer.transaction():
+                producer.send(dlq, b"%d" % n, key=b"k%d" % n, headers=headers, partition=n // 8)
+
+
+def waiting(flyq, dlq, *filters):
+    listed = json.loads(flyq("dead-letters", "list", dlq, *filters, "--format", "json").out)
+    return [int(letter["value"]) for letter in listed["letters"]]
+
+
+def written(flyq, topic, form="%v\\n"):
+    return flyq("consume", topic, "-o", "start", "-e", "-f", form).out.decode().splitlines()
+
+
+def get(address, path):
+    with urllib.request.urlopen(f"http://{address}{path}", timeout=START_SECONDS) as response:
+        return response.read().decode()
+
+
+def wait_for_count(address, dlq, count):
+    deadline = time.monotonic() + START_SECONDS
+    while True:
+        found = {row["topic"]: row["waiting"] for row in json.loads(get(address, "/v1/dead-letters"))["topics"]}
+        if found.get(dlq) == count:
+            return found
+        assert time.monotonic() < deadline, found
+
+
+def test_filters_leave_the_other_letters_waiting(flyq, address, topic, dlq, letters):
+    wait_for_count(address, dlq, 12)
+    assert b"would replay 4 of 12" in flyq("dead-letters", "replay", dlq, "--error", "Key", "--dry-run").out
+    assert written(flyq, topic) == []
+    assert flyq("dead-letters", "replay", dlq, "--error", "Key", "-y") == (0, b"replayed 4 of 12 letters\n", "")
+    assert written(flyq, topic, "%p %k %v %h\\n") == [f"2 k{n} {n} own=1" for n in (0, 3, 6, 9)]
+    assert flyq("dead-letters", "discard", dlq, "0:8", "-y").code == 0
+    assert flyq("dead-letters", "discard", dlq, "--key", "k11", "-y").code == 0
+    assert waiting(flyq, dlq) == waiting(flyq, dlq, "--since=1h", "--header=own=1") == [1, 2, 5, 7, 8, 10]
+    for other in ("--until=1h", "--source=x", "--group=x", "--header=own=2"):
+        assert waiting(flyq, dlq, other) == []
+
+    assert topic not in wait_for_count(address, dlq, 6)
+    metrics = get(address, "/metrics")
+    assert f'flyq_dead_letters_waiting{{partition="0",topic="{dlq}"}} 4.0' in metrics
+    assert 'flyq_consumer_group_lag{group="flyq-dead-letters"' not in metrics
+    assert b"6 dead letters are waiting" in flyq("doctor", "--format", "json").out
+    assert "6 dead letters are waiting" in get(address, "/v1/cluster/health?lag=1")
+    assert dlq.encode() in flyq("dead-letters", "list").out
+
+    for selection in ("--count=1", "--all", "--all"):
+        assert flyq("dead-letters", "replay", dlq, selection, "-y").code == 0
+    assert sorted(map(int, written(flyq, topic))) == [0, 1, 2, 3, 5, 6, 7, 8, 9, 10]
+    wait_for_count(address, dlq, 0)
+    flyq("admin", "groups", "reset-offsets", "flyq-dead-letters", dlq, "--to-earliest", "-y")
+    assert len(waiting(flyq, dlq)) == 12
+
+
+def test_show_has_the_handlers_traceback(flyq, address, topic, dlq):
+    async def charge(record):
+        raise ValueError("no \x1b[31mcurrency")
+
+    async def fail():
+        async with connect(address) as client, client.consumer(dlq, auto_offset_reset="earliest") as reader:
+            async with client.consumer(topic, group_id="billing", auto_offset_reset="earliest") as consumer:
+                run = asyncio.create_task(consumer.run(charge, retry=Retry(1), dead_letter_topic=dlq))
+                letter = await reader.getone()
+            await run
+            return letter.partition
+
+    flyq("produce", topic, "order", "-p", 1)
+    shown = flyq("dead-letters", "show", dlq, f"{asyncio.run(fail())}:0").out.decode()
+    for part in (f"{topic}-1 offset 0", "billing", "waiting", "value     order", "in charge\n"):
+        assert part in shown
+    assert "\x1b" not in shown + flyq("dead-letters", "list", dlq).out.decode()
+
+
+def test_mistakes_change_nothing(flyq, topic, dlq, letters):
+    flyq("produce", topic, "x")
+    for arguments, message in {
+        f"discard {dlq} -y": "IDs, filters or --all",
+        f"discard {dlq} --error= -y": "would match every letter",
+        f"discard {dlq} --all": "Pass --yes",
+        f"discard {dlq} 7 -y": "PARTITION:OFFSET",
+        f"discard {dlq} 0:1 -y": "0:1 is not a waiting letter",
+        f"discard {topic} --all -y": "has dead-letter headers",
+        f"replay {dlq} --all --to mistyped -y": "mistyped",
+        f"replay {dlq} --all --to {dlq} -y": "itself",
+        f"show {dlq} 0:1": "has no record 0:1",
+        f"show {dlq} 0:99": "has no record 0:99",
+    }.items():
+        result = flyq("dead-letters", *arguments.split())
+        assert result.code and message in result.err, arguments
+    assert len(waiting(flyq, dlq)) == 12
+
+
+def test_letters_of_kafka_share_groups(flyq, address, topic, dlq):
+    with sync.connect(address) as client, client.producer() as producer:
+        producer.send(topic, b"original", key=b"k", headers={"own": b"1"}, partition=0)
+        for value, offset in ((None, 0), (None, 50), (b"copy", 0)):
+            facts = {
+                "topic": topic,
+                "partition": 0,
+                "offset": offset,
+                "group": "g",
+                "delivery.count": 5,
+                "message": "m",
+            }
+            headers = {f"__dlq.errors.{name}": str(fact).encode() for name, fact in facts.items()}
+            producer.send(dlq, value, headers=headers, partition=0)
+    result = flyq("dead-letters", "replay", dlq, "-g", "g", "-y")
+    assert result.code == 3
+    assert "0:1 stays waiting: it has no copy" in result.err
+    assert written(flyq, topic, "%k|%v|%h\\n") == ["k|original|own=1", "k|original|own=1", "|copy|"]
+    [left] = json.loads(flyq("dead-letters", "list", dlq, "--format", "json").out)["letters"]
+    assert (left["source_offset"], left["attempts"], left["error"]) == (50, 5, "m")
+
+
+def test_an_interrupted_replay_continues(flyq, topic, dlq, letters, monkeypatch):
+    flush, calls = Transaction._flush, []
+
+    async def fail_after_writing(self):
+        await flush(self)
+        calls.append(self)
+        if len(calls) == 3:
+            raise OSError("interrupted")
+
+    monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 2)
+    monkeypatch.setattr(Transaction, "_flush", fail_after_writing)
+    assert "stopped after 2 confirmed letters" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
+    assert flyq("dead-letters", "replay", dlq, "--all", "-y").code == 0
+    assert list(map(int, written(flyq, topic))) == list(range(12))
+
+
+@pytest.mark.parametrize("overtaken_at", [b"1", b"5"])
+def test_two_replays_at_once_repeat_nothing(flyq, address, topic, dlq, letters, monkeypatch, overtaken_at):
+    """Letter 0 stays waiting, so the two commit the same offset with different bitmaps."""
+    monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 2)
+
+    async def both():
+        async with connect(address) as client:
+            plans = [await scan(client, dlq, lambda letter: letter.record.value != b"0") for _ in range(2)]
+            first, second = (Settler(client, dlq, Destination(None, {topic: 3})) for _ in range(2))
+
+            async def route(letter, destination):
+                if letter.record.value == overtaken_at:
+                    await second.run(plans[1])
+                return await second._route(letter, destination)
+
+            first._route = route
+            with pytest.raises(FencedProducer, match="another replay or discard"):
+                await first.run(plans[0])
+
+    asyncio.run(both())
+    assert list(map(int, written(flyq, topic))) == list(range(1, 12))
+    assert waiting(flyq, dlq) == [0]
+
+
+def test_a_pipe_into_a_mistyped_topic_commits_nothing(flyq, spawn, address, topic, dlq, letters):
+    for destination, code in (("mistyped", 4), (topic, 0)):
+        consumer = spawn("consume", dlq, "-g", dlq, "-o", "start", "-e", "-b", address)
+        assert select.select([consumer.stdout], [], [], START_SECONDS)[0]
+        produce = [sys.executable, "-m", "flyq", "produce", destination, "-b", address]
+        with consumer.stdout:
+            assert subprocess.run(produce, stdin=consumer.stdout, env=environment(), check=False).returncode == code
+        consumer.wait(START_SECONDS)
+    assert sorted(map(int, written(flyq, topic))) == list(range(12))

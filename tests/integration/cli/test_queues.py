@@ -1,0 +1,111 @@
+"""Queues in `flyq admin groups`, `top`, `doctor`, the exporter, REST and the metrics."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+import urllib.request
+from contextlib import asynccontextmanager
+from functools import partial
+
+from flyq import Retry, TopicPartition, connect
+from flyq.cli.exporter.metrics import snapshots
+from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
+from flyq.model.messages.history import JobCounts
+from flyq.telemetry.exposition import render
+from tests.support.commands import START_SECONDS
+
+
+@asynccontextmanager
+async def queue(address, topic, values, expected, concurrency):
+    """Run old jobs that succeed, `fail` or `hang`, until the queue has the expected counts."""
+
+    async def handle(record):
+        if record.value == b"fail":
+            raise OSError
+        if record.value == b"hang":
+            await asyncio.Event().wait()
+
+    async with connect(address) as client:
+        async with client.producer() as producer:
+            for value in values:
+                await producer.send(topic, value, partition=0, timestamp=int(time.time() - 3600) * 1000)
+        async with client.worker(topic, group_id=topic) as worker:
+            options = {"retry": Retry(backoff="1h"), "dead_letter_topic": None, "shutdown_timeout_ms": 0}
+            run = asyncio.create_task(worker.run(handle, concurrency=concurrency, **options))
+            async with asyncio.timeout(START_SECONDS):
+                while (
+                    getattr((await client.admin.group_lag(topic)).get(TopicPartition(topic, 0)), "jobs", 0) != expected
+                ):
+                    assert not run.done()
+                    await asyncio.sleep(0.05)
+            yield client
+        await run
+
+
+async def page(address, path, containing=""):
+    """Wait for the text, because the broker caches lag briefly."""
+
+    def get():
+        with urllib.request.urlopen(f"http://{address}{path}", timeout=START_SECONDS) as response:
+            return response.read().decode()
+
+    async with asyncio.timeout(START_SECONDS):
+        while containing not in (text := await asyncio.to_thread(get)):
+            pass
+    return text
+
+
+async def test_every_report_has_the_same_counts(flyq, address, topic):
+    run = partial(asyncio.to_thread, flyq)
+    jobs = {"waiting": 0, "running": 1, "retrying": 2, "dead": 0, "at_limit": False}
+    async with queue(address, topic, [b"hang", b"fail", b"fail", *[b"ok"] * 7], JobCounts(**jobs), 8) as client:
+        series = f'flyq_queue_jobs{{group="{topic}",partition="0",state="retrying",topic="{topic}"}} 2.0'
+        metrics = await page(address, "/metrics", series)
+        assert f'flyq_queue_outcomes_total{{group="{topic}",outcome="accepted"}} 7.0' in metrics
+        assert f'flyq_queue_wait_seconds{{group="{topic}",partition="0",topic="{topic}"}} 0.0' in metrics
+        exported = await ClusterPoller(compile_name_filter(topic, "", topic, "")).poll(client)
+        assert series in render(snapshots(exported, 0))[0].decode()
+        documents = [
+            (await run("admin", "groups", "describe", topic, "--format=json")).out,
+            (await run("top", topic, "--interval=200ms", "--format=json")).out,
+            await page(address, "/v1/groups?lag=1"),
+            await page(address, f"/v1/topics/{topic}/groups"),
+        ]
+        rows = [next(row for row in json.loads(text)["groups"] if row["group"] == topic) for text in documents]
+        for row in (*rows, json.loads(await page(address, f"/v1/groups/{topic}"))):
+            assert (row["jobs"], row.get("lag", row.get("lag_records"))) == (jobs, 3)
+            assert row["lag_seconds"] >= 3600
+            assert not row.get("late")
+        for command in (("admin", "groups", "describe", topic), ("top", topic, "--interval=200ms")):
+            assert b"WAITING  RUNNING  RETRYING" in (await run(*command)).out
+        assert b"queue" in (await run("admin", "groups", "list", topic)).out
+        findings = json.loads((await run("doctor", "--format=json")).out)["findings"]
+        assert not [found for found in findings if found["code"] == "consumer-lag" and topic in str(found)]
+
+    groups = partial(run, "admin", "groups")
+    assert "an import repeats them" in (await groups("export-offsets", topic)).err
+    assert (
+        "1 records to skip, 7 to read again" in (await groups("reset-offsets", topic, "--shift-by=1", "--dry-run")).err
+    )
+    assert "3 records to skip, 0 to read again" in (await groups("reset-offsets", topic, "--to-latest", "-y")).err
+    await groups("reset-offsets", topic, "--to-offset=4", "-y")
+    assert json.loads(await page(address, f"/v1/groups/{topic}"))["jobs"] == dict.fromkeys(jobs, 0) | {"waiting": 6}
+    deleted = await groups("delete", topic, "-y")
+    assert deleted.code == 0
+    assert "repeat its finished jobs" in deleted.err
+
+
+async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic, caplog):
+    caplog.set_level("ERROR", "flyq.client")
+    run = partial(asyncio.to_thread, flyq)
+    async with queue(address, topic, [b"fail"] * 4005, JobCounts(5, 0, 4000, at_limit=True), 64):
+        assert "consumer-lag" in await page(address, "/v1/cluster/health?lag=1", "queue-limit")
+        await page(address, "/metrics", f'flyq_queue_at_limit{{group="{topic}",partition="0",topic="{topic}"}} 1.0')
+        findings = json.loads((await run("doctor", "--format=json")).out)["findings"]
+        assert {found["code"] for found in findings if topic in found["what"]} == {"queue-limit", "consumer-lag"}
+        for command in (("cluster", "health"), ("groups", "describe", topic)):
+            result = await run("admin", *command)
+            assert result.code == 0
+            assert "delivers no new ones" in result.err
