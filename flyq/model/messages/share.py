@@ -115,7 +115,7 @@ class SessionLocks(Struct, eq=False):
 
     Attributes:
         closed: The session has ended, and so do its locks. The listener sets this, or the leader does (Q10).
-        clean: Set with `closed` if the client closed the session, so that its records use no attempt.
+        clean: Set with `closed` if the broker ended the session, so that its records use no attempt.
         origins: For each partition that has delivered records, which log and which reset they came from (Q10).
     """
 
