@@ -103,7 +103,8 @@ class PeerAddresses:
     async def _ask(self, peer: int) -> _Response:
         with contextlib.suppress(FlyqError, msgspec.ValidationError):
             body, _ = await self._calls.call(peer, Method.DESCRIBE_PEERS, cbor.encode([]), timeout=_DISCOVERY_SECONDS)
-            return msgspec.convert(cbor.decode(body), _Response)
+            response: _Response = msgspec.convert(cbor.decode(body), _Response)
+            return response
         return 0, []
 
     def _unapplied_voters(self) -> Iterator[RegisterBroker]:

@@ -26,6 +26,7 @@ from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PARTITIONS_PER_REQUEST
 from flyq.model.messages import cluster as c
 from flyq.model.messages import core as m
+from flyq.model.reasons import QUORUM, runbook
 from flyq.protocol import apis
 
 _LOGS_PER_REQUEST = min(1_000, MAX_PARTITIONS_PER_REQUEST)
@@ -155,6 +156,8 @@ class ClusterAdmin:
             await asyncio.sleep(_RETRY_SECONDS)
             request.timeout_ms = int((deadline - loop.time()) * 1000)
             if request.timeout_ms <= 0:
+                if self._cluster.cache.controller is None:
+                    reason = f"no controller is elected; see {runbook(QUORUM)}"
                 raise RequestTimedOut(f"the voter change did not finish in time, and can be repeated: {reason}")
 
     async def alter_broker(self, request: c.AlterBrokerRequest) -> bool:

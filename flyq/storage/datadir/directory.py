@@ -24,11 +24,9 @@ DIRECTORY_META = "flyq.meta"
 SET_ASIDE_DIRECTORY = "set-aside"
 FORMAT_VERSION = 1
 """The format of the whole data directory. A broker refuses a format that is too new before it changes any data."""
-GROWN_FORMAT_VERSION = 2
-"""The format after `flyq admin cluster grow` has added Raft voters. Older FlyQ versions would ignore the `voters` file
-that lists them, so this version number makes them refuse to open the directory (RF21)."""
 VOTER_ENTRY_FORMAT_VERSION = 3
-"""The format once Raft stores a voter entry, which releases up to 0.3.0 would drop as a torn write (V11)."""
+"""The format once Raft stores a voter entry, which releases up to 0.3.0 would drop as a torn write (V11).
+Format 2 was written by their `flyq admin cluster grow`."""
 
 _KIND = b"FQDF"
 _NOT_WRITABLE = frozenset((errno.EROFS, errno.EACCES, errno.EPERM))

@@ -19,7 +19,13 @@ TABLE = (
 )
 
 
-MAY_BE_EMPTY = ("log verify", "admin cluster health", "admin partitions recover", "admin indexes verify")
+MAY_BE_EMPTY = (
+    "log verify",
+    "admin cluster health",
+    "admin partitions recover",
+    "admin indexes verify",
+    "admin raft voters set",
+)
 
 
 def promised(command: str) -> dict[str, list[str] | None]:
@@ -75,6 +81,7 @@ def check(command: str, document: dict[str, Any]) -> None:
         "admin configs alter {topic} -c retention.ms=1h", "admin cluster describe", "admin cluster health",
         "admin partitions elect-leaders {topic} -y", "admin brokers describe", "admin raft status",
         "admin partitions recover {topic} --broker 1 --reason x -y", "admin raft transfer 1 -y",
+        "admin raft voters set 1 -y",
         "admin groups list", "admin groups describe {topic}", "admin groups delete {topic} -y",
         "admin groups reset-offsets {topic} --to-earliest -y", "admin groups export-offsets {topic}",
         "admin acls create User:ann -o read --topic {topic}", "admin acls list",

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from flyq.model.errors import InvalidRequest, NotAvailable, UnknownBroker
+from flyq.model.errors import InvalidRequest, NotAvailable, RequestTimedOut, UnknownBroker
 from flyq.model.ids import TopicPartition
 from tests.integration.cluster.test_scaling import round_trip
 from tests.support.cluster import TIMEOUT, Node, ProcessCluster
@@ -32,6 +32,10 @@ async def kill(cluster: ProcessCluster, broker_id: int) -> None:
         return all(status == 200 and broker_id not in json.loads(body)["brokers"] for status, body in responses)
 
     await cluster.until(fenced, f"broker {broker_id} is fenced")
+
+
+async def has_no_controller(node: Node) -> bool:
+    return "no controller is elected" in await node.reasons()
 
 
 async def test_one_to_three_to_five_and_back_without_a_failed_write(tmp_path: Path) -> None:
@@ -118,7 +122,13 @@ async def test_recovery_from_a_lost_majority(tmp_path: Path) -> None:
         await cluster.in_sync()
         command, four = "flyq admin raft recover new/1/flyq.toml", cluster.nodes[4]
         assert "in use" in await shell(cluster, f"! {command} --yes")
-        await asyncio.gather(*(node.kill() for node in cluster.nodes.values()))
+        await asyncio.gather(two.kill(), three.kill())
+        await cluster.until(lambda: has_no_controller(one), "broker 1 has no controller")
+        await four.kill()
+        async with cluster.connect("", "", one) as client:
+            with pytest.raises(RequestTimedOut, match="no controller is elected"):
+                await client.admin.set_voters([1], timeout_ms=300)
+        await one.kill()
 
         logs = {path: path.read_bytes() for path in one.data.glob("*/*.log")}
         preview = await shell(cluster, command, code=2)
@@ -143,3 +153,23 @@ async def test_recovery_from_a_lost_majority(tmp_path: Path) -> None:
         await cluster.in_sync()
         await one.kill()
         await round_trip(client, b"restored")
+
+
+async def test_a_survivor_that_was_behind_serves_its_records_and_reports_the_loss(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new") as cluster:
+        one, two, three = cluster.nodes.values()
+        async with cluster.connect("", "") as client:
+            await client.admin.create_topics({"orders": {"num_partitions": 4}})
+            await round_trip(client, b"before")
+            await cluster.in_sync()
+            await one.stop()
+            await round_trip(client, b"lost")
+        await asyncio.gather(two.kill(), three.kill())
+        assert "was not in sync" in await shell(cluster, "flyq admin raft recover new/1/data --yes")
+        await one.start()
+        client = await cluster.client()
+        assert all(state.data_loss_possible for state in await client.admin.describe_partitions(["orders"]))
+        await round_trip(client, b"after")
+        async with asyncio.timeout(TIMEOUT), client.consumer("orders", auto_offset_reset="earliest") as consumer:
+            assert sorted([(await consumer.getone()).value for _ in range(80)]) == [b"after"] * 40 + [b"before"] * 40
+        assert "broker 2 removed" in await shell(cluster, "flyq admin brokers decommission 2 --yes")
