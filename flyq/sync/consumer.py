@@ -83,6 +83,7 @@ class Consumer(Generic[K, V]):
         Raises:
             UnknownTopic: A topic does not exist.
             RequestTimedOut: A start position could not be resolved in time.
+            TimeoutError: An enclosing `flyq.sync.timeout` expired.
         """
         self._background.check()
         if self._started:

@@ -198,11 +198,9 @@ class Accumulator:
             full.ready_at = now
         ready_at = now + self._linger if self.adaptive is None else self.adaptive.ready_at(now, len(self._active))
         batch = Batch(queue.topic.name, queue.partition, ready_at, now + self._delivery_timeout, self._loop)
-        # While a request is in flight, no wakeup is needed, because the response wakes the `Sender`.
-        if not queue.in_flight:
-            wake_at = max(now if full is not None else batch.ready_at, queue.retry_at)
-            if wake_at < self.wake_at:
-                self.wake_at = wake_at
+        # While a request is in flight, its response wakes the `Sender`. The batch must expire even if none arrives.
+        send_at = _NEVER if queue.in_flight else max(now if full is not None else batch.ready_at, queue.retry_at)
+        self.wake_at = min(self.wake_at, send_at, batch.deadline)
         if batch.deadline < self._expire_at or not self._active:
             self._expire_at = batch.deadline
         self.buffered += batch.size

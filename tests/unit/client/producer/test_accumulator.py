@@ -492,3 +492,18 @@ def test_each_record_keeps_its_key_and_timestamp(calls: list[tuple[bytes | None,
         for start, stop in combinations(range(batch.count + 1), 2):
             assert batch.results(start, stop - start) == reported[start:stop]
     assert found == sent
+
+
+@pytest.mark.parametrize("waits_for", ["response", "connection"])
+def test_a_batch_for_a_frozen_broker_asks_for_a_wakeup_at_its_deadline(waits_for: str) -> None:
+    accumulator = machine()
+    queues = topic(accumulator)
+    first = accumulator.append(queues, None, b"v", None, 0, 0, 0.0)
+    if waits_for == "response":
+        assert accumulator.take(queues.queues[0], 10_000, first.ready_at) == [first]
+    else:
+        queues.queues[0].retry_at = float("inf")
+    assert accumulator.expire(first.deadline) == [first]
+    accumulator.wake_at = accumulator.next_wakeup()
+    second = accumulator.append(queues, None, b"v", None, 0, 0, first.deadline)
+    assert accumulator.wake_at == second.deadline
