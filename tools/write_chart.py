@@ -159,6 +159,7 @@ def values_schema() -> str:
     port = integer(1, 65_535)
     schema = section(
         EXTRAS | {
+            "initialVoters": choice(0, 1, 3, 5),
             "rackNodeLabel": pattern("[-A-Za-z0-9_./]*"),
             "dnsCacheSeconds": integer(0, 3600),
             "networkPolicy": record(enabled=BOOLEAN, clients=PEERS, externalClients=PEERS),

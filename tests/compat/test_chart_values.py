@@ -189,7 +189,7 @@ def test_the_current_image_reads_the_settings_of_the_released_chart(release: Ver
     [container] = render(CHANGED, chart=chart(release))["StatefulSet/queue"]["spec"]["template"]["spec"]["containers"]
     env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
     pod = read_pod(env | {"POD_NAME": "queue-4"})
-    assert pod.release.host_of(4) == "queue-4.queue-headless.data.svc.example.test" and pod.is_voter
+    assert pod.release.host_of(4) == "queue-4.queue-headless.data.svc.example.test" and pod.is_founder
     assert user_settings(pod) == {"log.retention_ms": 1000, "limits.max_transaction_timeout_ms": 3_600_000}
 
 

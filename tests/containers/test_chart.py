@@ -14,6 +14,7 @@ from typing import Any
 import click
 import pytest
 
+from flyq.app.kubernetes.api import VOTERS_ANNOTATION
 from flyq.app.kubernetes.pod import Ports, read_pod
 from flyq.app.kubernetes.run_files import user_settings
 from flyq.cli.admin.command import admin
@@ -84,7 +85,7 @@ def test_the_pod_reads_what_the_chart_renders() -> None:
     (container,) = spec["containers"]
     env = {variable["name"]: variable.get("value", "") for variable in container["env"]}
     pod = read_pod(env | {"POD_NAME": "flyq-3"})
-    assert pod.release.host_of(3) == "flyq-3.flyq-headless.data.svc.cluster.local" and not pod.is_voter
+    assert pod.release.host_of(3) == "flyq-3.flyq-headless.data.svc.cluster.local" and not pod.is_founder
     assert user_settings(pod) == {"log.retention_ms": 604_800_000, "kafka.num_partitions": 6}
     assert {port["containerPort"] for port in container["ports"]} == {
         getattr(Ports(), name) for name in Ports.__struct_fields__
@@ -121,10 +122,13 @@ def test_the_jobs_run_valid_commands() -> None:
     assert sorted(applied["users"]) == ["flyq-metrics", "shop"] and len(applied["acls"]) == 1
 
 
-def test_scaling_restarts_no_pod_and_another_voter_count_changes_an_immutable_field() -> None:
+def test_scaling_restarts_no_pod_and_only_the_founders_are_in_an_immutable_field() -> None:
     one, three, four = (render({"replicas": replicas}) for replicas in (1, 3, 4))
     assert pod_of(three) == pod_of(four)
     assert one["StatefulSet/flyq"]["spec"]["selector"] != three["StatefulSet/flyq"]["spec"]["selector"]
+    grown = render({"replicas": 5, "voters": 5, "initialVoters": 1})["StatefulSet/flyq"]
+    assert grown["spec"] == one["StatefulSet/flyq"]["spec"] | {"replicas": 5}
+    assert grown["metadata"]["annotations"] == {VOTERS_ANNOTATION: "5"}
     assert "PodDisruptionBudget/flyq" in three and "PodDisruptionBudget/flyq" not in one
 
 

@@ -5,6 +5,7 @@ docs/operations/kubernetes.md lists which parts of the cluster are real.
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
 import re
@@ -60,6 +61,13 @@ class Release:
         output = self.namespace.helm(command, "flyq", CHART, "-f", "values.json", f"--timeout={WAIT_SECONDS}s")
         self.settle()
         return output
+
+    def refusal(self, *arguments: str) -> str:
+        """Return the output of an upgrade that must fail."""
+        upgrade = ("upgrade", "flyq", CHART, "--reuse-values", f"--namespace={self.namespace.name}")
+        refused = self.namespace.attempt("helm", *upgrade, *arguments)
+        assert refused.returncode == 1, refused.stdout
+        return refused.stdout
 
     def uninstall(self) -> None:
         self.namespace.helm("uninstall", "flyq")
@@ -149,9 +157,7 @@ def scale_up_and_down(release: Release, load: Workload) -> None:
     load.progresses()
     release.helm("upgrade", replicas=3)
     assert release.replica_counts() == before
-    shrink = ("upgrade", "flyq", CHART, "--reuse-values", "--set=replicas=1", f"--namespace={release.namespace.name}")
-    refused = release.namespace.attempt("helm", *shrink)
-    assert (refused.returncode, "this cluster has 3 voter(s)" in refused.stdout) == (1, True), refused.stdout
+    assert "this cluster has 3 voter(s)" in release.refusal("--set=replicas=1")
 
 
 def reinstall(release: Release, load: Workload) -> None:
@@ -184,7 +190,7 @@ def test_three_brokers_lose_nothing_through_the_life_of_a_release(cluster: Kuber
 def create_tls_secret(namespace: Namespace, name: str) -> bytes:
     """Create a Secret as values.yaml describes it, and return the certificate of its CA."""
     authority, domain = create_authority("company", now()), f"{namespace.name}.svc.cluster.local"
-    hosts = [f"{name}.{domain}" for name in ("*.flyq-headless", "flyq", "flyq-external-0")]
+    hosts = [f"{name}.{domain}" for name in ("*.flyq-headless", "flyq", *(f"flyq-external-{n}" for n in range(3)))]
     pair = issue_node(authority, Identity("company", 1), now(), hosts)
     files = {"ca.crt": authority.certificate, "tls.crt": pair.certificate, "tls.key": pair.key}
     literals = [f"--from-literal={key}={value.decode()}" for key, value in files.items()]
@@ -220,7 +226,32 @@ def back_up(cluster: Kubernetes, namespace: Namespace) -> dict[str, int]:
     return {topic["name"]: topic["size_bytes"] for topic in report["topics"]}
 
 
+def grow_to_three(release: Release) -> None:
+    namespace, first = release.namespace, release.brokers()[1]
+    namespace.kubectl("annotate", "statefulset/flyq", "flyq/wanted-voters-")  # as the chart of 0.3.0 left it
+    assert "first upgrade the chart and the image" in release.refusal("--set=replicas=3")
+    namespace.helm("upgrade", "flyq", CHART, "--reuse-values", "--no-hooks")
+    notes = namespace.helm("upgrade", "flyq", CHART, "--reuse-values", "--set=replicas=3", "--no-hooks")
+    release.settle()
+    namespace.execute("flyq-0", *re.search("flyq admin cluster rebalance .*", notes)[0].split())
+    assert release.replica_counts() == {1: 3, 2: 3, 3: 3} and release.brokers()[1] is first
+    namespace.until(
+        lambda: all(broker["voter"] for broker in release.admin("brokers", "list")["brokers"]), "all brokers vote"
+    )
+
+
+def replace_the_ca(release: Release) -> None:
+    def published() -> str:
+        return base64.b64decode(release.namespace.get("secret/flyq-authority")["data"]["ca.crt"]).decode()
+
+    old = published()
+    for step in ("trust", "switch", "finish"):
+        release.namespace.execute("flyq-1", "flyq", "kubernetes", "replace-ca", step, "--yes")
+    assert old not in published() == release.namespace.execute("flyq-0", "cat", "/run/flyq/authority.pem")
+
+
 def grow_volumes(release: Release) -> None:
+    """Without the StatefulSet, the chart finds the number of founders in the Secret."""
     namespace, pods = release.namespace, release.brokers()
     namespace.kubectl("patch", "pvc", "data-flyq-0", "-p", '{"spec":{"resources":{"requests":{"storage":"50Gi"}}}}')
     namespace.kubectl("delete", "statefulset", "flyq", "--cascade=orphan")
@@ -229,11 +260,11 @@ def grow_volumes(release: Release) -> None:
     assert release.brokers() == pods
 
 
-def test_one_broker_with_an_existing_certificate_and_the_jobs(cluster: Kubernetes) -> None:
+def test_one_broker_with_an_existing_certificate_and_the_jobs_grows_to_three(cluster: Kubernetes) -> None:
     namespace = namespace_for_jobs(cluster, "one")
     release, authority = Release(namespace), create_tls_secret(namespace, "company")
     content = SHOP | {"topics": {"orders": {"partitions": 2, "configs": {"retention.ms": 604800000}}}}
-    host = f"flyq-external-0.{namespace.name}.svc.cluster.local"
+    host = f"flyq-external-{{ordinal}}.{namespace.name}.svc.cluster.local"
     notes = release.helm(
         "install",
         replicas=1,
@@ -250,7 +281,8 @@ def test_one_broker_with_an_existing_certificate_and_the_jobs(cluster: Kubernete
     address, kafka = re.search(r"flyq-external-0: (\S+), for Kafka clients (\S+)", notes).groups()
     external = access._replace(address=address, kafka=access.kafka | {"bootstrap.servers": kafka})
     with Workload(namespace, external, "orders") as load:
-        grow_volumes(release)
+        for step in (grow_to_three, replace_the_ca, grow_volumes):
+            step(release)
         load.progresses()
         load.verify()
     assert back_up(cluster, namespace)["orders"] > 0

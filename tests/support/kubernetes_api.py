@@ -11,7 +11,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from flyq.app.kubernetes.api import Rollout, Secret
+from flyq.app.kubernetes.api import VOTERS_ANNOTATION, Rollout, Secret
 from flyq.security.tls.certificates import create_authority, issue_node
 from flyq.security.tls.identity import Identity
 
@@ -75,9 +75,12 @@ class MemoryApi:
                 written = await self.add_to_secret(name, body["metadata"]["resourceVersion"], data)
             return web.json_response({}, status=200 if written else 409)
         if kind == "statefulsets" and self.rollout is not None:
-            replicas, revision = self.rollout
+            replicas, revision, voters = self.rollout
             status = {"updateRevision": revision, "observedGeneration": 1}
-            metadata = {"generation": self.generation}
+            metadata = {
+                "generation": self.generation,
+                "annotations": {VOTERS_ANNOTATION: str(voters)} if voters else {},
+            }
             return web.json_response({"metadata": metadata, "spec": {"replicas": replicas}, "status": status})
         if kind == "persistentvolumeclaims":
             return web.json_response({"metadata": {"uid": await self.read_claim_uid(name)}})

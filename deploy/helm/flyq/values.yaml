@@ -1,10 +1,12 @@
 # See docs/operations/kubernetes.md. In host names, {ordinal} stands for a pod's number, from 0.
 
 # The number of brokers: 1, or 3 to 32. Raising it adds brokers; lowering it moves their replicas first.
-# A cluster of one broker cannot grow.
 replicas: 3
-# The brokers that keep the metadata quorum: 1, 3 or 5, fixed at installation. 0 means 1 for one broker, otherwise 3.
+# The brokers that keep the metadata quorum: 1, 3 or 5. 0 means 1 for one broker, otherwise 3.
 voters: 0
+# The number of voters with which the cluster was created. Helm looks it up; with `helm template` or Argo CD, set it
+# before the number changes.
+initialVoters: 0
 
 image:
   # No image is published: build deploy/Dockerfile and push it to your registry.

@@ -23,6 +23,7 @@ T = TypeVar("T")
 
 _TIMEOUT = aiohttp.ClientTimeout(total=10)
 _NOT_FOUND, _CONFLICT = 404, 409
+VOTERS_ANNOTATION = "flyq/wanted-voters"
 PENDING_REVISION = "pending"
 """Stands for a revision that the StatefulSet's status does not show yet. No pod has it."""
 
@@ -35,10 +36,11 @@ class Secret(NamedTuple):
 
 
 class Rollout(NamedTuple):
-    """The number of pods that the StatefulSet wants, and the revision that it wants them to have."""
+    """The pods, revision and voters that the StatefulSet wants. `voters` is 0 for the founding number."""
 
     replicas: int
     revision: str
+    voters: int = 0
 
 
 class Api(Protocol):
@@ -65,6 +67,7 @@ class _Metadata(msgspec.Struct, rename="camel"):
     uid: str = ""
     generation: int = 0
     labels: dict[str, str] = {}
+    annotations: dict[str, str] = {}
 
 
 class _Object(msgspec.Struct):
@@ -132,7 +135,11 @@ class HttpApi:
             return None
         # The controller deletes an update's first pod before it writes the new revision to the status.
         is_current = found.status.observed_generation >= found.metadata.generation
-        return Rollout(found.spec.replicas, found.status.update_revision if is_current else PENDING_REVISION)
+        voters = found.metadata.annotations.get(VOTERS_ANNOTATION, "0")
+        if voters not in ("0", "1", "3", "5"):
+            raise NotAvailable(f"the StatefulSet's annotation {VOTERS_ANNOTATION} must be 1, 3 or 5")
+        revision = found.status.update_revision if is_current else PENDING_REVISION
+        return Rollout(found.spec.replicas, revision, int(voters))
 
     async def read_node_labels(self, name: str) -> Mapping[str, str]:
         found = await self._get(f"/api/v1/nodes/{name}", _Object)

@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 
 import msgspec
 
 from flyq.app.kubernetes.api import Api
 from flyq.app.kubernetes.pod import Pod
-from flyq.app.kubernetes.restored import VoterReport, accept_loss_path, choose_quorum
+from flyq.app.kubernetes.restored import VoterReport, choose_quorum
+from flyq.app.kubernetes.volume import set_metadata_aside
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.model.errors import NotAvailable, StorageFull
 from flyq.raft.store import offline
 from flyq.storage.datadir.directory import translate_os_errors
 from flyq.storage.datadir.incarnation import mark_restored
-from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE
 
 _log = logging.getLogger("flyq.broker")
 
 AskVoter = Callable[[int], Awaitable[VoterReport | None]]
+FindVoters = Callable[[], Awaitable[Collection[int]]]
+"""Returns the ordinals of the current voters."""
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -47,12 +49,12 @@ class ClaimCheck:
         self.recovering = False
         """Whether the cluster continues from restored volumes, and this pod still has to recover its partitions."""
 
-    async def run(self) -> None:
+    async def run(self, find_voters: FindVoters) -> None:
         """Return if the broker may start. Raises `NotReady` or `NotAvailable` if the caller must try again."""
         # The chart of 0.3.0 neither passes the pod's UID nor permits reading the claim.
         if self._pod.uid and not self._passed:
             with translate_os_errors("checking whether the volume was restored", self._pod.data_dir):
-                await self._check()
+                await self._check(find_voters)
         self._passed = True
 
     async def report(self) -> VoterReport | None:
@@ -68,7 +70,7 @@ class ClaimCheck:
             record = self._record or _Record(await self._api.read_claim_uid(self._pod.claim))
             await asyncio.to_thread(self._write, record.claim, record.quorum)
 
-    async def _check(self) -> None:
+    async def _check(self, find_voters: FindVoters) -> None:
         pod = self._pod
         record = self._record = await asyncio.to_thread(self._read)
         # A claim cannot be replaced while its pod exists, so a restarted container does not need the API.
@@ -81,23 +83,22 @@ class ClaimCheck:
                     f"with `{pod.exec_command} rm {self._path}`"
                 ) from None
             if claim != record.claim:
-                await self._continue_restored(claim)
+                await self._continue_restored(claim, await find_voters())
         try:
             await self.record()
         except (NotAvailable, StorageFull) as error:
             _log.warning("starting without recording the volume's claim: %s", error.message)
 
-    async def _continue_restored(self, claim: str) -> None:
-        pod, accepted = self._pod, False
+    async def _continue_restored(self, claim: str, voters: Collection[int]) -> None:
+        pod = self._pod
         quorum: tuple[str, ...] = ()
-        if pod.is_voter:
+        if pod.ordinal in voters:
             own = self._waiting = self._waiting or await asyncio.to_thread(self._describe_copy, claim)
-            ordinals = [ordinal for ordinal in range(pod.release.voters) if ordinal != pod.ordinal]
+            ordinals = [ordinal for ordinal in voters if ordinal != pod.ordinal]
             others = dict(zip(ordinals, await asyncio.gather(*map(self._ask_voter, ordinals)), strict=True))
-            accepted = await asyncio.to_thread(self._fs.exists, accept_loss_path(pod))
-            quorum = choose_quorum(pod, own, others, accepted)
-        await asyncio.to_thread(self._convert, claim, quorum)
-        self.recovering = bool(quorum) or accepted
+            quorum = choose_quorum(pod, own, others) if others else (claim,)
+        await asyncio.to_thread(self._convert, claim, quorum, pod.ordinal in voters)
+        self.recovering = bool(quorum)
         outcome = "the cluster continues from the newest copies" if quorum else "it catches up from the other brokers"
         _log.warning("this volume was restored or has a new claim; %s", outcome)
 
@@ -105,17 +106,14 @@ class ClaimCheck:
         was_member = offline.is_full_member(self._fs, self._raft)
         return VoterReport(claim=claim, log_end=offline.log_end(self._fs, self._raft) if was_member else None)
 
-    def _convert(self, claim: str, quorum: tuple[str, ...]) -> None:
+    def _convert(self, claim: str, quorum: tuple[str, ...], is_voter: bool) -> None:
         fs, pod = self._fs, self._pod
         was_running = mark_restored(fs, pod.data_dir)
-        if pod.is_voter and not quorum:
-            offline.require_rejoin(fs, self._raft)
-        elif not pod.is_voter and was_running:
+        if not is_voter and was_running:
             # An observer's snapshot may be newer than those of all voters, whose metadata counts.
-            if fs.exists(self._raft):
-                fs.rename(self._raft, f"{pod.release.volume}/raft-{pod.uid}")
-                fs.sync_dir(pod.release.volume)
-            write_durably(fs, f"{pod.data_dir}/{ACCEPT_OLDER_FILE}", b"")
+            set_metadata_aside(fs, pod)
+        elif not quorum:
+            offline.require_rejoin(fs, self._raft)
         self._write(claim, quorum)
 
     def _read(self) -> _Record | None:

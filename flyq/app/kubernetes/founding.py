@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from flyq.app.kubernetes import state
 from flyq.app.kubernetes.api import Api, Secret
-from flyq.app.kubernetes.pod import Pod, Release
+from flyq.app.kubernetes.pod import Pod, Release, ordinal_of
 from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.kubernetes.volume import disk_id, write_volume
 from flyq.app.new_cluster import FIRST_USER
@@ -33,7 +33,9 @@ async def find_or_found(api: Api, pod: Pod, ask_volume: AskVolume, now: datetime
     """Return the cluster that an empty volume is to join, founding it if none has ever existed."""
     release = pod.release
     if await api.read_secret(release.secret("cluster")) is None:
-        others = [ordinal for ordinal in range(release.voters) if ordinal != pod.ordinal]
+        # A cluster that has grown may survive only on the volumes of pods that are not founders.
+        count = max(release.voters, await _wanted_voters(api))
+        others = [ordinal for ordinal in range(count) if ordinal != pod.ordinal]
         state.check_may_found(pod, dict(zip(others, await asyncio.gather(*map(ask_volume, others)), strict=True)))
         if await api.read_secret(release.secret("admin")) is None:
             credentials = {"username": FIRST_USER.encode(), "password": secrets.token_hex(24).encode()}
@@ -55,16 +57,32 @@ async def prepare_voter(api: Api, fs: FileSystem, pod: Pod, cluster: Cluster) ->
         secret = await _read(api, name)
         if state.decode_cluster(pod.release, secret.data) != cluster:
             raise NotReady(f"Secret {name} was replaced")
-        if key in secret.data:
+        if key in secret.data or cluster.current_voters:
             break
         await api.add_to_secret(name, secret.version, {key: own_id})
-    volume = state.voter_volume(pod, cluster, own_id, secret.data[key])
+    # Once the voters have changed, no disk may get the Raft state of a new cluster.
+    volume = state.voter_volume(pod, cluster, own_id, b"" if cluster.current_voters else secret.data[key])
     await asyncio.to_thread(write_volume, fs, pod, volume)
     return volume
 
 
 async def read_cluster(api: Api, release: Release) -> Cluster:
     return state.decode_cluster(release, (await _read(api, release.secret("cluster"))).data)
+
+
+async def voter_ordinals(api: Api, pod: Pod, volume: Volume) -> set[int]:
+    """Return the ordinals of the voters for a restored volume, whose own record of them may be outdated."""
+    secret = await api.read_secret(pod.release.secret("cluster"))
+    if secret is None:
+        return {*map(ordinal_of, volume.cluster.voter_ids), *range(await _wanted_voters(api))}
+    found = state.decode_cluster(pod.release, secret.data)
+    state.check_same_cluster(pod, volume, found)
+    return set(map(ordinal_of, state.newest(volume.cluster, found).voter_ids))
+
+
+async def _wanted_voters(api: Api) -> int:
+    rollout = await api.read_rollout()
+    return 0 if rollout is None else rollout.voters
 
 
 async def update_cluster(api: Api, release: Release, before: Cluster, after: Cluster) -> None:
@@ -88,7 +106,7 @@ async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> Cluster:
     secret = await api.read_secret(name)
     if secret is None:
         # An observer's volume may be left over from an earlier cluster whose voters' volumes were deleted.
-        if pod.is_voter:
+        if volume.broker_id in volume.cluster.voter_ids:
             await api.create_secret(name, state.encode_cluster(volume.cluster, restored=True))
             _log.warning("Secret %s was missing, and was written again from this broker's volume", name)
         secret = await _read(api, name)

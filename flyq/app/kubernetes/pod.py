@@ -44,6 +44,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
 
     Attributes:
         name: The StatefulSet's name, which is also the prefix of the Secrets' names.
+        voters: The number of founding voters. The StatefulSet's annotation has the number that is wanted now.
         host: A pod's DNS name.
         names: Further host names for the certificates.
         tls_directory: The mounted Secret with the certificate for clients; empty to use the cluster's own CA.
@@ -84,7 +85,7 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="c
         return Member(broker_id, self.host_of(ordinal_of(broker_id)), self.ports.peer, self.ports.raft)
 
     @property
-    def voter_ids(self) -> tuple[int, ...]:
+    def founder_ids(self) -> tuple[int, ...]:
         return tuple(range(1, self.voters + 1))
 
 
@@ -112,12 +113,12 @@ class Pod(msgspec.Struct, frozen=True):
         return f"kubectl exec -n {self.release.namespace} {self.name} --"
 
     @property
-    def is_voter(self) -> bool:
+    def is_founder(self) -> bool:
         return self.ordinal < self.release.voters
 
     @property
     def broker_ids(self) -> range:
-        """The ids that this pod's successive brokers take. A voter is never removed, so it keeps the first."""
+        """The ids that this pod's successive brokers take."""
         return range(self.ordinal + 1, MAX_NODE_ID + 1, _ID_STEP)
 
     @property
@@ -151,11 +152,6 @@ def read_pod(env: Mapping[str, str]) -> Pod:
         raise ConfigError(
             f"POD_NAME must be {release.name}-0 to {release.name}-{MAX_BROKERS - 1}, not {name[:100]!r}; a cluster "
             f"can have at most {MAX_BROKERS} brokers"
-        )
-    if release.voters == 1 and ordinal != "0":
-        raise ConfigError(
-            "a cluster that was installed with one broker cannot grow; scale it back to 1, or install another release "
-            "with replicas=3 and restore a backup into it"
         )
     fields = (env.get(variable, "") for variable in ("POD_IP", "POD_REVISION", "POD_NODE", "POD_ZONE", "POD_UID"))
     return Pod(release, int(ordinal), *fields)

@@ -15,7 +15,6 @@ from flyq.app.kubernetes.pod import Pod
 from flyq.app.kubernetes.state import MANUAL
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.model.errors import NotReady
-from flyq.raft.store.member_store import ACCEPT_LOSS_FILE
 
 
 class VoterReport(msgspec.Struct, frozen=True):
@@ -41,20 +40,18 @@ class ReplicaReport(msgspec.Struct, frozen=True):
     log_ends: dict[str, tuple[int, int]]
 
 
-def choose_quorum(
-    pod: Pod, own: VoterReport, others: Mapping[int, VoterReport | None], loss_accepted: bool
-) -> tuple[str, ...]:
+def choose_quorum(pod: Pod, own: VoterReport, others: Mapping[int, VoterReport | None]) -> tuple[str, ...]:
     """Return the claims with which a restored voter remains a full member, or () if it must rejoin.
 
     `others` has each other voter's report by ordinal, or None if it did not respond. Raises `NotReady` to wait.
     """
-    release, majority = pod.release, pod.release.voters // 2 + 1
+    release, majority = pod.release, (len(others) + 1) // 2 + 1
     reports = {ordinal: report for ordinal, report in others.items() if report is not None}
     for report in reports.values():
         if own.claim in report.quorum:
             return report.quorum
     members = sum(report.full_member for report in reports.values())
-    if members >= majority or (members and loss_accepted):
+    if members >= majority:
         return ()
     if not members and len(reports) == len(others):
         copies = sorted(((r.log_end, r.claim) for r in (own, *reports.values()) if r.log_end), reverse=True)
@@ -63,15 +60,12 @@ def choose_quorum(
     awaited = [f"{release.name}-{n}" for n, report in sorted(others.items()) if not (report and report.full_member)]
     message = f"this volume was restored and may lack acknowledged writes; waiting for {', '.join(awaited)}"
     if members:
+        survivor = Pod(release, min(ordinal for ordinal, report in reports.items() if report.full_member))
         message += (
             ". If their original volumes are gone for good, accept the loss of what only those had with "
-            f"`{pod.exec_command} touch {accept_loss_path(pod)}`"
+            f"`{survivor.exec_command} flyq kubernetes recover`"
         )
     raise NotReady(f"{message}; see {MANUAL}#volume-snapshots")
-
-
-def accept_loss_path(pod: Pod) -> str:
-    return f"{pod.data_dir}/raft/{ACCEPT_LOSS_FILE}"
 
 
 def unelectable(image: MetadataImage) -> Iterator[PartitionState]:

@@ -1,4 +1,4 @@
-"""When a pod is ready, when it may stop, and which brokers a scale-down removes. No I/O."""
+"""When a pod is ready, when it may stop, which brokers vote and which a scale-down removes. No I/O."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class DnsCache:
     """Tracks the brokers that clients may be unable to reach, because a replaced pod has a new address."""
 
     def __init__(self, release: Release, started_at: float) -> None:
-        self._seconds = release.dns_cache_seconds if release.voters > 1 else 0
+        self._seconds = release.dns_cache_seconds
         self._started_at = started_at
         self._first_seen: dict[int, tuple[int, float]] = {}
 
@@ -52,52 +52,79 @@ class DnsCache:
         return [
             broker_id
             for broker_id, (incarnation, seen_at) in sorted(self._first_seen.items())
-            if incarnation > 1 and now < seen_at + self._seconds
+            if len(image.brokers) > 1 and incarnation > 1 and now < seen_at + self._seconds
         ]
 
 
 def surplus_brokers(image: MetadataImage, release: Release, rollout: Rollout | None) -> list[int]:
-    """Return the observers whose pods the StatefulSet no longer wants.
-
-    Fewer pods than voters means that the cluster is being stopped, not shrunk. Observers that were added from outside
-    the StatefulSet have other host names, and are left alone.
-    """
-    if rollout is None or rollout.replicas < release.voters:
+    """Return the brokers whose pods the StatefulSet no longer wants."""
+    if rollout is None or _is_stopping(release, rollout):
         return []
+    return [broker_id for broker_id in _own_brokers(image, release) if ordinal_of(broker_id) >= rollout.replicas]
+
+
+def target_voters(
+    image: MetadataImage, release: Release, rollout: Rollout | None, voters: tuple[int, ...]
+) -> tuple[int, ...]:
+    """Return the brokers of the first pods, or the current `voters` until all that would be promoted are running."""
+    if rollout is None or _is_stopping(release, rollout):
+        return voters
+    count, unfit = rollout.voters or release.voters, {*image.fenced, *image.roster.draining} - {*voters}
+    first = tuple(broker_id for broker_id in _own_brokers(image, release) if ordinal_of(broker_id) < count)
+    return first if len(first) == count and unfit.isdisjoint(first) else voters
+
+
+def wrongly_draining(image: MetadataImage, release: Release, rollout: Rollout | None) -> list[int]:
+    """Return the live brokers that should vote but are draining, as when a recovery had given them up."""
+    count = 0 if rollout is None else rollout.voters or release.voters
+    live = image.roster.draining.difference(image.fenced)
+    return [broker for broker in _own_brokers(image, release) if broker in live and ordinal_of(broker) < count]
+
+
+def _is_stopping(release: Release, rollout: Rollout) -> bool:
+    """Fewer pods than wanted voters means that the cluster is being stopped, not shrunk."""
+    return rollout.replicas < (rollout.voters or release.voters)
+
+
+def _own_brokers(image: MetadataImage, release: Release) -> list[int]:
+    """Brokers that were added from outside the StatefulSet have other host names."""
     return [
         broker_id
-        for broker_id in sorted(image.roster.added & image.brokers.keys())
-        if ordinal_of(broker_id) >= rollout.replicas
-        and (peer := image.brokers[broker_id].endpoints.get("peer")) is not None
-        and peer.host == release.host_of(ordinal_of(broker_id))
+        for broker_id, broker in sorted(image.brokers.items())
+        if (peer := broker.endpoints.get("peer")) is not None and peer.host == release.host_of(ordinal_of(broker_id))
     ]
 
 
 def reason_to_stay(
-    image: MetadataImage, pod: Pod, broker_id: int, rollout: Rollout | None, stale: Collection[int] = ()
+    image: MetadataImage,
+    voters: Collection[int],
+    pod: Pod,
+    broker_id: int,
+    rollout: Rollout | None,
+    stale: Collection[int] = (),
 ) -> str:
     """Return why a broker that was told to stop should keep serving, or "" if it may stop.
 
     `stale` has the brokers whose old addresses may still be cached. Pods that are deleted together do not block each
     other: a waiting broker keeps serving, and the StatefulSet replaces each pod that has stopped.
     """
-    if rollout is None or rollout.replicas < pod.release.voters:
+    if rollout is None or _is_stopping(pod.release, rollout):
         return ""
     if broker_id in surplus_brokers(image, pod.release, rollout):
         count = sum(1 for _ in _partitions(image, broker_id))
         return f"the cluster was scaled down, and this broker has not been removed yet; it has {count} replica(s)"
     updating = pod.revision and rollout.revision not in ("", pod.revision)
-    if reason := _update_blocker(image, pod, broker_id) if updating else _eviction_blocker(image, pod, broker_id):
+    if reason := (_update_blocker if updating else _eviction_blocker)(image, voters, broker_id):
         return reason
     if others := [other for other in stale if other != broker_id]:
         return f"clients may still have the old address of broker {others[0]}"
     return ""
 
 
-def _eviction_blocker(image: MetadataImage, pod: Pod, broker_id: int) -> str:
+def _eviction_blocker(image: MetadataImage, voters: Collection[int], broker_id: int) -> str:
     """Return what a stop would interrupt. The disruption budget learns of a failure only after several probes."""
-    down = [voter for voter in pod.release.voter_ids if voter != broker_id and voter in image.fenced]
-    if pod.is_voter and down and len(down) >= pod.release.voters // 2:
+    down = [voter for voter in voters if voter != broker_id and voter in image.fenced]
+    if broker_id in voters and down and len(down) >= (len(voters) - 1) // 2:
         return f"the metadata quorum needs this broker while broker {down[0]} is down"
     count = sum(
         broker_id in p.isr and p.under_replicated and len(p.isr) <= image.min_insync(p)
@@ -107,9 +134,9 @@ def _eviction_blocker(image: MetadataImage, pod: Pod, broker_id: int) -> str:
     return f"{count} partition(s) need this broker until another replica is in sync" if count else ""
 
 
-def _update_blocker(image: MetadataImage, pod: Pod, broker_id: int) -> str:
+def _update_blocker(image: MetadataImage, voters: Collection[int], broker_id: int) -> str:
     # A StatefulSet with parallel pod management starts an update even if a pod with a lower ordinal is not ready.
-    if down := [voter for voter in pod.release.voter_ids if voter != broker_id and voter in image.fenced]:
+    if down := [voter for voter in voters if voter != broker_id and voter in image.fenced]:
         return f"the update waits for broker {down[0]}, which is down"
     if count := sum(bool({*p.original} - {*p.isr, broker_id}) for p in _partitions(image, broker_id)):
         return f"the update waits for {count} partition(s) whose other replicas are not in sync"

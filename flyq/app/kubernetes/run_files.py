@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from flyq.app.config import BrokerConfig, ClientSection, load_config, parse_value
-from flyq.app.kubernetes.pod import Pod, with_ordinal
+from flyq.app.kubernetes.pod import Pod, ordinal_of, with_ordinal
 from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.new_broker import ConfigFile, write_files
 from flyq.app.new_cluster import FIRST_USER, encode_toml
@@ -37,6 +37,7 @@ def user_settings(pod: Pod) -> dict[str, object]:
 def broker_settings(pod: Pod, volume: Volume) -> dict[str, object]:
     """Return the broker's settings by `section.key`. Raises `ConfigError`."""
     release, ports = pod.release, pod.release.ports
+    seeds = sorted({*volume.cluster.voter_ids} - {*release.founder_ids, volume.broker_id})
     values = user_settings(pod) | {
         "broker.id": volume.broker_id,
         "broker.cluster_id": volume.cluster.cluster_id,
@@ -49,8 +50,9 @@ def broker_settings(pod: Pod, volume: Volume) -> dict[str, object]:
         **_key_pair("listen", release.tls_directory),
         "kafka.enabled": release.kafka,
         "kafka.port": ports.kafka,
-        "cluster.brokers": [str(release.member(voter)) for voter in release.voter_ids],
-        "cluster.observer": "" if pod.is_voter else str(release.member(volume.broker_id)),
+        "cluster.brokers": [str(release.member(voter)) for voter in release.founder_ids],
+        "cluster.observer": "" if volume.broker_id in release.founder_ids else str(release.member(volume.broker_id)),
+        "cluster.seeds": [str(release.member(voter)) for voter in seeds],
         "peer.host": pod.bind,
         "peer.port": ports.peer,
         "peer.raft_port": ports.raft,
@@ -101,7 +103,8 @@ def write_tls_files(fs: FileSystem, pod: Pod, volume: Volume) -> None:
 def write_client_files(fs: FileSystem, pod: Pod, cluster: Cluster, password: str) -> ClientSection:
     """Write and return the superuser's client settings, which `flyq` commands in the pod use. Raises `FlyqError`."""
     release, directory = pod.release, pod.release.run_directory
-    servers = ",".join(f"{release.host_of(ordinal)}:{release.ports.client}" for ordinal in range(release.voters))
+    ordinals = sorted({0, *map(ordinal_of, cluster.voter_ids)})
+    servers = ",".join(f"{release.host_of(ordinal)}:{release.ports.client}" for ordinal in ordinals)
     authority = trusted_authority(fs, release.tls_directory) if release.tls_directory else f"{directory}/authority.pem"
     client = ClientSection(servers, tls=True, authority=authority, user=FIRST_USER, password=password)
     files = {

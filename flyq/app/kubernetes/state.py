@@ -1,6 +1,6 @@
 """What identifies a cluster on Kubernetes, and the checks that ensure that it is created only once. No I/O.
 
-The cluster Secret holds the `Cluster`, and for each voter the id of its first disk. Only that disk gets the Raft state
+The cluster Secret holds the `Cluster`, and the id of each founder's first disk. Only that disk gets the Raft state
 of a new cluster (RF22). With any later disk, the voter rejoins as one that has lost its data (RF18). Every volume also
 has a copy of the `Cluster`, so that its broker starts without the Kubernetes API and a deleted Secret can be recreated.
 """
@@ -33,6 +33,8 @@ class Cluster(msgspec.Struct, frozen=True):
         voters: The number of founding voters.
         authority_certificate: With `authority_key` and `authority_pending`, the fields of an `Authority`.
         first_user: The superuser's initial SCRAM verifier.
+        current_voters: The voters as the controller last recorded them, or () if they never changed. During a change,
+            this has both the old and the new ones.
         revision: Counts the changes. The highest wins, so an outdated volume or Secret cannot bring back an old CA.
     """
 
@@ -42,7 +44,16 @@ class Cluster(msgspec.Struct, frozen=True):
     authority_key: str
     first_user: str
     authority_pending: str = ""
+    current_voters: tuple[int, ...] = ()
     revision: int = 0
+
+    @property
+    def voter_ids(self) -> tuple[int, ...]:
+        return self.current_voters or tuple(range(1, self.voters + 1))
+
+    def voter_of(self, pod: Pod) -> int | None:
+        """Return the id of the pod's broker, if that is a voter."""
+        return next((voter for voter in self.voter_ids if voter in pod.broker_ids), None)
 
     @property
     def authority(self) -> KeyPair:
@@ -139,7 +150,7 @@ def check_may_found(pod: Pod, volumes: Mapping[int, str | None]) -> None:
     """
     release = pod.release
     missing = f"Secret {release.secret('cluster')} does not exist"
-    if not pod.is_voter:
+    if not pod.is_founder:
         raise NotReady(f"{missing}; waiting for the voters to write it")
     for ordinal, cluster_id in sorted(volumes.items()):
         if cluster_id:
@@ -155,12 +166,12 @@ def check_may_found(pod: Pod, volumes: Mapping[int, str | None]) -> None:
 
 
 def check_voters(release: Release, cluster: Cluster) -> None:
-    """Raise `ConfigError` if the chart's values would change the number of voters."""
+    """Raise `ConfigError` if the chart's values would change the number of founders."""
     if cluster.voters != release.voters:
         raise ConfigError(
-            f"cluster {cluster.cluster_id} has {cluster.voters} voter(s), but the chart's values give "
-            f"{release.voters}, and that number cannot change; uninstall the release and install it with "
-            f"replicas={cluster.voters} and voters={cluster.voters}, or {start_over(release)}"
+            f"cluster {cluster.cluster_id} was created with {cluster.voters} voter(s), not {release.voters}; uninstall "
+            f"the release and install it with initialVoters={cluster.voters} and at least "
+            f"replicas={len(cluster.voter_ids)}, or {start_over(release)}"
         )
 
 
@@ -182,14 +193,15 @@ def check_same_cluster(pod: Pod, volume: Volume, cluster: Cluster) -> None:
 
 
 def voter_volume(pod: Pod, cluster: Cluster, disk_id: bytes, first_disk_id: bytes) -> Volume:
-    """Decide whether an empty volume replaces a lost one. If so, raises `ConfigError` in a one-broker cluster."""
-    replacement = disk_id != first_disk_id
-    if replacement and cluster.voters == 1:
+    """Decide whether an empty volume replaces a lost one. If so, raises `ConfigError` for the only voter."""
+    replacement, broker_id = disk_id != first_disk_id, cluster.voter_of(pod)
+    assert broker_id is not None
+    if replacement and len(cluster.voter_ids) == 1:
         raise ConfigError(
             f"the volume of {pod.name} is empty, but cluster {cluster.cluster_id} has run before and has no other "
-            f"broker; attach the original volume, or {start_over(pod.release)}"
+            f"voter; attach the original volume, or {start_over(pod.release)}"
         )
-    return Volume(cluster.for_volume(pod.release), pod.broker_ids[0], replacement)
+    return Volume(cluster.for_volume(pod.release), broker_id, replacement)
 
 
 def start_over(release: Release) -> str:

@@ -4,7 +4,8 @@ VOLUME/new/disk-id            a random id, written before the disk is recorded i
 VOLUME/data                   `new`, renamed once it is complete; a broker only ever runs here
 VOLUME/data/kubernetes.json   the `Volume` (0600)
 VOLUME/data/claim.json        the UID of the volume's claim; see `flyq.app.kubernetes.claim`
-VOLUME/raft-UID               the metadata that an observer's restored volume had
+VOLUME/data/raft.old.N        metadata that the cluster has continued without
+VOLUME/recover.json           a request of `flyq kubernetes recover`; see `flyq.app.kubernetes.forced`
 VOLUME/rack                   the rack last read from a node, for a start without the Kubernetes API
 VOLUME/removed-ID             the data directory of a broker that a scale-down removed
 """
@@ -20,8 +21,10 @@ from flyq.app.kubernetes.state import Volume, check_volume
 from flyq.host.filesystem import FileSystem, write_durably
 from flyq.host.os_filesystem import write_private
 from flyq.model.errors import CorruptState
+from flyq.raft.store import offline
 from flyq.raft.store.member_store import MemberStore
 from flyq.storage.datadir.directory import translate_os_errors
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE
 from flyq.storage.datadir.voters import VoterSet, write_voters
 
 _VOLUME_FILE = "kubernetes.json"
@@ -65,9 +68,9 @@ def write_volume(fs: FileSystem, pod: Pod, volume: Volume) -> None:
         fs.make_dirs(staging_dir)
         fs.remove_tree(f"{staging_dir}/raft")
         fs.unlink(f"{staging_dir}/{_VOLUME_FILE}")
-        if pod.is_voter and not volume.replacement:
+        if pod.is_founder and not (volume.replacement or volume.cluster.current_voters):
             MemberStore(fs, f"{staging_dir}/raft", volume.cluster.cluster_id, volume.broker_id).initialise()
-        write_voters(fs, staging_dir, VoterSet(pod.release.voter_ids))
+        write_voters(fs, staging_dir, VoterSet(pod.release.founder_ids))
         write_private(f"{staging_dir}/{_VOLUME_FILE}", msgspec.json.encode(volume))
         fs.sync_dir(staging_dir)
         fs.rename(staging_dir, pod.data_dir)
@@ -90,6 +93,14 @@ def set_aside(fs: FileSystem, pod: Pod, volume: Volume) -> str:
         fs.rename(pod.data_dir, target)
         fs.sync_dir(pod.release.volume)
     return target
+
+
+def set_metadata_aside(fs: FileSystem, pod: Pod) -> None:
+    """Make the broker fetch the cluster's metadata, even if that is older than its own."""
+    with translate_os_errors(f"renaming {pod.data_dir}/raft", pod.data_dir):
+        write_durably(fs, f"{pod.data_dir}/{ACCEPT_OLDER_FILE}", b"")
+        if fs.exists(f"{pod.data_dir}/raft"):
+            offline.set_aside(fs, f"{pod.data_dir}/raft")
 
 
 def read_rack(fs: FileSystem, pod: Pod) -> str | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -17,13 +18,15 @@ from flyq.cli.common.runtime import Target, utc_now
 from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import FlyqError, NotAvailable, UsageError
 from flyq.model.limits import MAX_NODE_ID
-from flyq.model.messages.broker import CertificateInfo
+from flyq.model.messages.broker import CertificateInfo, DescribeBrokerRequest, DescribeBrokerResponse
+from flyq.protocol import apis
 from flyq.security.tls.certificates import subjects
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.replacement import Authority, Step, reason_behind, take_step
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.client.cluster.connection import Connection
 
 _QUESTIONS = {
     "switch": "Clients that trust only the old CA will be unable to connect. Do all clients trust the new one?",
@@ -55,12 +58,20 @@ class Survey(NamedTuple):
         return {broker: reason for broker, reason in sorted(reasons.items()) if reason}
 
 
-async def survey_brokers(client: Client) -> Survey:
-    cluster, responses = await client.admin.describe_cluster(), await client.admin.describe_brokers()
-    found = {broker: item.certificates for broker, item in responses.items() if not isinstance(item, FlyqError)}
-    return Survey(
-        cluster.cluster_id, found, sorted({*responses, *(item.broker_id for item in cluster.brokers)} - found.keys())
-    )
+async def survey_brokers(client: Client, skip: Collection[int]) -> Survey:
+    """Ask every broker, without waiting for one in `skip` that is known to be down."""
+
+    async def describe(connection: Connection) -> list[CertificateInfo]:
+        async with asyncio.timeout(client.settings.request_timeout_ms / 1000):
+            response, _ = await connection.start_call(apis.DESCRIBE_BROKER, DescribeBrokerRequest())
+        assert isinstance(response, DescribeBrokerResponse)
+        return response.certificates
+
+    cluster = await client.admin.describe_cluster()
+    asked = [item.broker_id for item in cluster.brokers if not (item.fenced and item.broker_id in skip)]
+    responses = await client.admin.ask_brokers(describe, asked)
+    found = {broker: item for broker, item in responses.items() if not isinstance(item, FlyqError)}
+    return Survey(cluster.cluster_id, found, sorted({item.broker_id for item in cluster.brokers} - found.keys()))
 
 
 def plan_step(authority: Authority, step: Step, survey: Survey, skip: Collection[int], *, yes: bool) -> Authority:
@@ -125,7 +136,7 @@ def replace_ca(
     if SETTINGS_VARIABLE in os.environ:
         raise UsageError(f"in a pod of the Helm chart, run `flyq kubernetes replace-ca {step}`")
     fs, directory = OsFileSystem(), os.path.normpath(directory)
-    before, survey = read_authority_files(fs, directory), target.run(survey_brokers)
+    before, survey = read_authority_files(fs, directory), target.run(survey_brokers, skip)
     issuers = {info.issuer for found in survey.certificates.values() for info in found if info.use != "authority"}
     # An empty issuer is that of an older broker, which `plan_step` names.
     if not issuers & {"", subjects(before.trusted)[0], *subjects(before.pending)}:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
+from msgspec.structs import replace
+
 from flyq.app.broker import Broker
 from flyq.app.config import ClientSection
-from flyq.app.kubernetes import founding, probes, racks, rollout, run_files, state
+from flyq.app.kubernetes import forced, founding, probes, racks, rollout, run_files, state
 from flyq.app.kubernetes.api import Api
 from flyq.app.kubernetes.certificate import with_certificate
 from flyq.app.kubernetes.claim import ClaimCheck
@@ -18,6 +21,7 @@ from flyq.app.kubernetes.pod import Pod
 from flyq.app.kubernetes.restored import ReplicaReport, VoterReport
 from flyq.app.kubernetes.state import Cluster, Volume
 from flyq.app.kubernetes.volume import read_volume, set_aside, update_volume, write_volume
+from flyq.app.recovery import recover_cluster
 from flyq.broker.monitoring import health
 from flyq.cli.common.runtime import Target, utc_now
 from flyq.cli.kubernetes import membership, recovery
@@ -68,6 +72,7 @@ class BrokerPod:
         self._client_inputs = "", 0
         self._waiting = "the volume is being prepared"
         self._rack = ""
+        self._restarting = False
         self._clock = SystemClock()
         self._dns = rollout.DnsCache(pod.release, self._clock.monotonic())
         self._unsaved_token = ""
@@ -85,6 +90,7 @@ class BrokerPod:
                 asyncio.create_task(self._repeat("status", _POLL_SECONDS, self._report_status)),
                 asyncio.create_task(self._repeat("Secrets", _SECRETS_SECONDS, partial(self._check_secrets, broker))),
                 asyncio.create_task(self._repeat("volume", _SCALE_SECONDS, partial(self._finish_claim_check, broker))),
+                asyncio.create_task(self._stop_for_recovery()),
             ]
             stay = self._release.grace_seconds - _SHUTDOWN_SECONDS - config.broker.shutdown_timeout_ms / 1000
             try:
@@ -97,7 +103,7 @@ class BrokerPod:
                 _log.error("if volumes were restored from snapshots, see %s#volume-snapshots", state.MANUAL)
                 raise
             except FlyqError as error:
-                if self._pod.is_voter or not error.details.get("decommissioned"):
+                if not error.details.get("decommissioned"):
                     raise
                 _log.info("broker %d has been removed from the cluster", volume.broker_id)
             finally:
@@ -118,11 +124,17 @@ class BrokerPod:
     async def _prepare(self) -> Volume:
         while True:
             try:
-                if self._volume is not None and not self._pod.is_voter:
-                    await self._check_observer(self._volume)
-                self._volume = self._volume or await self._prepare_empty_volume()
-                await self._adopt(self._volume, await self._current_cluster(self._volume))
-                await self._claim.run()
+                await self._recover_if_requested()
+                if self._volume is not None:
+                    cluster = await self._current_cluster(self._volume)
+                    # The check needs a quorum, which may need this broker if it is a voter.
+                    if self._volume.broker_id not in cluster.voter_ids and not self._claim.recovering:
+                        await self._check_observer(self._volume, cluster)
+                if self._volume is None:
+                    self._volume = await self._prepare_empty_volume()
+                    cluster = await self._current_cluster(self._volume)
+                await self._adopt(self._volume, cluster)
+                await self._claim.run(partial(founding.voter_ordinals, self._api, self._pod, self._volume))
                 self._rack = await racks.find_rack(self._api, self._fs, self._pod)
                 return self._volume
             except FlyqError as error:
@@ -132,10 +144,24 @@ class BrokerPod:
                 self._report("start", logging.INFO, error.message)
             await asyncio.sleep(_POLL_SECONDS)
 
+    async def _recover_if_requested(self) -> None:
+        fs, pod = self._fs, self._pod
+
+        async def only_this_pod() -> list[int]:
+            return [pod.ordinal]
+
+        await asyncio.to_thread(forced.rejoin_if_superseded, fs, pod)
+        if request := await asyncio.to_thread(forced.read_request, fs, pod):
+            await asyncio.to_thread(recover_cluster, fs, pod.data_dir, request.lost)
+            await self._claim.run(only_this_pod)
+            await asyncio.to_thread(forced.remove_request, fs, pod)
+            self._claim.recovering = True
+            _log.warning("the cluster continues from this broker's metadata, as `flyq kubernetes recover` requested")
+
     async def _prepare_empty_volume(self) -> Volume:
         pod = self._pod
         cluster = await founding.find_or_found(self._api, pod, partial(probes.ask_volume, pod.release), utc_now())
-        if pod.is_voter:
+        if cluster.voter_of(pod) is not None:
             return await founding.prepare_voter(self._api, self._fs, pod, cluster)
         await self._load_password(cluster)
         broker_id = await self._admit(pod.broker_ids)
@@ -152,7 +178,7 @@ class BrokerPod:
             return volume.cluster
         return state.newest(volume.cluster, found) if found.cluster_id == volume.cluster.cluster_id else volume.cluster
 
-    async def _check_observer(self, volume: Volume) -> None:
+    async def _check_observer(self, volume: Volume, cluster: Cluster) -> None:
         """Set the data directory aside if a scale-down has removed its broker, which therefore cannot rejoin."""
         try:
             secret = await self._api.read_secret(self._release.secret("cluster"))
@@ -163,7 +189,7 @@ class BrokerPod:
             raise NotReady(f"Secret {self._release.secret('cluster')} does not exist; waiting for the voters")
         state.check_same_cluster(self._pod, volume, state.decode_cluster(self._release, secret.data))
         try:
-            await self._load_password(await self._current_cluster(volume))
+            await self._load_password(cluster)
             if await self._admit([volume.broker_id]) is not None:
                 return
         except (ConfigError, NotAuthorized, BrokerUnreachable) as error:
@@ -217,8 +243,8 @@ class BrokerPod:
             return
         if self._volume is not None and self._volume.replacement and "metadata is missing" in reason:
             reason = (
-                "this broker has lost its volume, and recovers by itself once all other voters run with theirs. If "
-                f"several have lost theirs, see {state.MANUAL}#lost-volumes. Only if every volume is gone, "
+                "this broker has lost its volume, and recovers by itself once a majority of the voters run. If "
+                f"most have lost theirs, see {state.MANUAL}#lost-volumes. Only if every volume is gone, "
                 f"{state.start_over(self._release)}"
             )
         self._report("ready", logging.INFO, f"not ready: {reason}")
@@ -238,15 +264,41 @@ class BrokerPod:
             await recovery.recover_partitions(broker.core, self._release, self._admin)
             self._claim.recovering = False
 
+    async def _stop_for_recovery(self) -> None:
+        while not await asyncio.to_thread(forced.read_request, self._fs, self._pod):  # noqa: ASYNC110
+            await asyncio.sleep(_SCALE_SECONDS)
+        _log.warning("restarting for `flyq kubernetes recover`")
+        self._restarting = True
+        signal.raise_signal(signal.SIGTERM)
+
+    async def _scale(self, broker: Broker) -> None:
+        """Move the votes to the first pods, and then remove the surplus brokers, even if their pods are gone."""
+        assert self._volume is not None
+        wanted = await self._api.read_rollout()
+        cluster = await founding.read_cluster(self._api, self._release)
+        state.check_same_cluster(self._pod, self._volume, cluster)
+        image, voters = broker.core.image, broker.core.voters
+        target = rollout.target_voters(image, self._release, wanted, voters)
+        # A pod must find itself among the recorded voters before it becomes one, and not after it was removed.
+        if (recorded := tuple(sorted({*voters, *target}))) != cluster.voter_ids:
+            if cluster.revision < self._volume.cluster.revision:
+                return  # `_check_secrets` rewrites the Secret first
+            await founding.update_cluster(self._api, self._release, cluster, replace(cluster, current_voters=recorded))
+        for broker_id in rollout.wrongly_draining(image, self._release, wanted):
+            await self._admit([broker_id])
+        if target != voters:
+            async with self._admin() as admin:
+                await admin.set_voters(target)
+            _log.info("the voters are now %s", list(target))
+        elif surplus := rollout.surplus_brokers(image, self._release, wanted):
+            async with self._admin() as admin:
+                await membership.shrink(admin, surplus)
+
     async def _upkeep(self, broker: Broker, volume: Volume) -> None:
-        """On the controller, continue any scale-down, even if the surplus pod is gone, and create the metrics token."""
+        """On the controller, continue any scaling and create the metrics token."""
         if broker.core.leader != volume.broker_id or self._client is None:
             return
-        if broker.core.image.roster.added:
-            wanted = await self._api.read_rollout()
-            if surplus := rollout.surplus_brokers(broker.core.image, self._release, wanted):
-                async with self._admin() as admin:
-                    await membership.shrink(admin, surplus)
+        await self._scale(broker)
         if self._release.metrics_token and await self._api.read_secret(self._release.secret("metrics")) is None:
             if not self._unsaved_token:
                 async with self._admin() as admin:
@@ -258,14 +310,16 @@ class BrokerPod:
         """Return when the broker may stop, or after `seconds`."""
         now = asyncio.get_running_loop().time
         deadline, give_up_at = now() + seconds, now() + _FIRST_PATIENCE_SECONDS
-        while now() < min(deadline, give_up_at):
+        while now() < min(deadline, give_up_at) and not self._restarting:
             try:
                 wanted = await self._api.read_rollout()
             except NotAvailable as error:
                 self._report("stop", logging.WARNING, error.message)
             else:
                 stale = self._dns.stale_brokers(broker.core.image, self._clock.monotonic())
-                reason = rollout.reason_to_stay(broker.core.image, self._pod, broker_id, wanted, stale)
+                reason = rollout.reason_to_stay(
+                    broker.core.image, broker.core.voters, self._pod, broker_id, wanted, stale
+                )
                 if not reason:
                     return
                 self._report("stop", logging.INFO, f"not stopping yet: {reason}")

@@ -44,7 +44,7 @@ def replace_ca(
     """
     release = read_pod(os.environ).release
     api = HttpApi(release, os.environ, OsFileSystem())
-    cluster, survey = run_async(founding.read_cluster(api, release)), target.run(survey_brokers)
+    cluster, survey = run_async(founding.read_cluster(api, release)), target.run(survey_brokers, skip)
     after = cluster.ca if step == "status" else plan_step(cluster.ca, step, survey, skip, yes=yes or dry_run)
     if step == "status" or dry_run:
         print_status(cluster.ca, survey, form)
@@ -57,7 +57,7 @@ def replace_ca(
 async def _wait_until_applied(client: Client, authority: Authority, skip: Collection[int]) -> Survey:
     now = asyncio.get_running_loop().time
     deadline = now() + _WAIT_SECONDS
-    while behind := (survey := await survey_brokers(client)).behind(authority, skip):
+    while behind := (survey := await survey_brokers(client, skip)).behind(authority, skip):
         if now() >= deadline:
             raise RequestTimedOut(f"the step is recorded, but {describe_behind(behind)}; see the pod's log")
         await asyncio.sleep(0.5)

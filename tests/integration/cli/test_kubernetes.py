@@ -27,6 +27,7 @@ from flyq.host.ports import reserved_ports
 from flyq.security.tls.certificates import create_authority, issue_node
 from flyq.security.tls.identity import Identity
 from flyq.security.tls.port_tls import client_tls
+from tests.compat.versions import Version, extract_release
 from tests.support.commands import environment
 from tests.support.kubernetes_api import MemoryApi
 
@@ -48,7 +49,7 @@ class Pods:
         self.processes: dict[int, asyncio.subprocess.Process] = {}
         self.variables: dict[int, dict[str, str]] = {}
 
-    async def start(self, *ordinals: int, revision: str = "r1") -> None:
+    async def start(self, *ordinals: int, revision: str = "r1", version: Version | None = None) -> None:
         for ordinal in ordinals:
             directory = self.root / str(ordinal)
             shutil.rmtree(directory / "run", ignore_errors=True)
@@ -63,10 +64,12 @@ class Pods:
             variables = {"FLYQ_KUBERNETES": json.dumps(settings | self.settings), "POD_NAME": f"q-{ordinal}"}
             variables["POD_UID"] = f"{revision}-{await self.api.read_claim_uid(f'data-q-{ordinal}')}"
             self.variables[ordinal] = self.env | variables | {"FLYQ_CONFIG": str(directory / "run/client.toml")}
+            program = version.command("flyq") if version else [sys.executable, "-m", "flyq"]
+            make_env = version.environment if version else environment
             with (directory / "log").open("wb") as log:
                 self.processes[ordinal] = await asyncio.create_subprocess_exec(
-                    sys.executable, "-m", "flyq", "kubernetes", "serve", stderr=log,
-                    env=environment(**self.env, **variables, POD_REVISION=revision, POD_ZONE=f"z{ordinal}"),
+                    *program, "kubernetes", "serve", stderr=log,
+                    env=make_env(**self.env, **variables, POD_REVISION=revision, POD_ZONE=f"z{ordinal}"),
                 )  # fmt: skip
 
     async def stop(self, *ordinals: int, number: int = signal.SIGKILL) -> list[int]:
@@ -150,6 +153,18 @@ class Pods:
     async def has_brokers(self, *ids: int) -> bool:
         async with self.connect() as client:
             return tuple(broker.broker_id for broker in (await client.admin.describe_cluster()).brokers) == ids
+
+    async def voters_become(self, *ids: int) -> None:
+        async def changed() -> bool:
+            if json.loads(self.api.secrets["q-cluster"].data["cluster.json"]).get("current_voters") != [*ids]:
+                return False
+            async with self.connect() as client:
+                return (
+                    tuple(item.broker_id for item in (await client.admin.describe_cluster()).brokers if item.voter)
+                    == ids
+                )
+
+        await until(changed)
 
     async def job(self, *arguments: str) -> tuple[int | None, str]:
         """Run `flyq kubernetes job` against the first two pods, trusting the CA that `connect` saved."""
@@ -328,9 +343,12 @@ async def test_one_snapshot_restores_the_cluster_once_the_loss_is_accepted(pods:
     pods.restore(2, snapshot)
     await pods.start(0, 1, 2)
     await pods.logged(0, "this broker has lost its volume")
-    (pods.root / "0/volume/data/raft/rejoin.accept-loss").touch()
-    await pods.stop(0, number=signal.SIGTERM)
-    await pods.start(0)
+    await pods.logged(2, "the cluster continues from the newest copies")
+    assert "q-0 has no metadata" in (await pods.execute(0, "recover", "--yes"))[1]
+    code, output = await pods.execute(2, "recover", "--yes")
+    assert code == 0 and "may be lost" in output, output
+    assert await pods.exit_code(2) == 0
+    await pods.start(2)
     await pods.ready(0, 1, 2)
     assert await pods.read() == RECORDS
 
@@ -465,8 +483,6 @@ async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catche
     founded, old = pods.api.secrets["q-cluster"].data, pods.api.secrets["q-authority"].data["ca.crt"]
     pods.api.put("q-cluster", {**founded, "ca.key": b""})
     await pods.stop(2)
-    code, output = await pods.execute(0, "replace-ca", "trust")
-    assert code and "broker 3 does not respond" in output
     for step in ("trust", "switch", "finish"):
         code, output = await pods.execute(0, "replace-ca", step, "--yes", "--skip-broker=3")
         assert code == 0, output
@@ -478,3 +494,66 @@ async def test_the_ca_is_replaced_without_its_key_and_a_pod_that_was_down_catche
     for ordinal in range(3):
         assert old not in (pods.root / f"{ordinal}/run/authority.pem").read_bytes() == new
         assert not any(key in (pods.root / f"{ordinal}/volume/data/kubernetes.json").read_bytes() for key in keys)
+
+
+async def test_one_broker_of_an_earlier_release_grows_to_five_voters_and_shrinks(pods: Pods) -> None:
+    pods.settings, pods.api.rollout = {"voters": 1}, Rollout(1, "r1")
+    await pods.start(0, version=extract_release(pods.root, "0.3.0"))
+    await pods.ready(0)
+    await pods.write(1)
+    await pods.stop(0, number=signal.SIGTERM)
+    pods.api.rollout = Rollout(3, "r1", 3)
+    await pods.start(0, 1, 2)
+    await pods.voters_become(1, 2, 3)
+    code, output = await pods.job("cluster", "rebalance", "--min-replication-factor=3", "--wait", "--yes")
+    assert code == 0, output
+
+    # The promoted pods start without the founder, which has lost its volume.
+    await pods.stop(0, 1, 2)
+    pods.wipe(0)
+    pods.api.rollout = Rollout(5, "r1", 5)
+    await pods.start(0, 1, 2, 3, 4)
+    await pods.ready(0)
+    await pods.voters_become(1, 2, 3, 4, 5)
+
+    pods.api.rollout = Rollout(3, "r1", 3)
+    assert await pods.stop(3, 4, number=signal.SIGTERM) == [0, 0]
+    await pods.voters_become(1, 2, 3)
+    await until(lambda: pods.has_brokers(1, 2, 3))
+    assert await pods.read() == RECORDS
+
+
+async def test_removed_founders_return_with_new_ids(pods: Pods) -> None:
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(1)
+    pods.api.rollout = Rollout(1, "r1", 1)
+    assert await pods.stop(1, 2, number=signal.SIGTERM) == [0, 0]
+    await until(lambda: pods.has_brokers(1))
+    pods.wipe(2)
+    pods.api.rollout = Rollout(3, "r1", 3)
+    await pods.start(1, 2)
+    await pods.voters_become(1, 102, 103)
+    assert await pods.read() == RECORDS
+
+
+async def test_a_survivor_continues_alone_and_a_pod_with_the_old_metadata_rejoins(pods: Pods) -> None:
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.write(3)
+    await until(pods.in_sync)
+    assert "needs no recovery" in (await pods.execute(0, "recover", "--yes"))[1]
+    await pods.stop(1, 2)
+    code, output = await pods.execute(0, "recover", "--yes")
+    assert code == 0 and "do not respond" in output, output
+    assert await pods.exit_code(0) == 0
+    await pods.start(0)
+    await pods.voters_become(1)
+    await pods.append()
+
+    pods.wipe(1)
+    await pods.start(1, 2)
+    assert await pods.exit_code(2) != 0 and "superseded" in pods.log(2)
+    await pods.start(2)
+    await pods.voters_become(1, 2, 3)
+    assert await pods.read(8) == sorted(RECORDS * 2)

@@ -18,6 +18,28 @@ string in YAML. A name that has to be changed for that gets a hash, so that rele
 {{- int .Values.voters | default (ternary 1 3 (eq (int .Values.replicas) 1)) -}}
 {{- end }}
 
+{{/*
+What `lookup` finds of an existing cluster, as JSON: its founding and its current number of voters, and whether its
+StatefulSet is from release 0.3.0. The Secret outlives an uninstall.
+*/}}
+{{- define "flyq.installed" -}}
+{{- $found := dict -}}
+{{- $name := include "flyq.name" . -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $founders := dig "spec" "selector" "matchLabels" "flyq/voters" "" . -}}
+{{- $wanted := dig "metadata" "annotations" "flyq/wanted-voters" "" . -}}
+{{- $found = dict "founders" $founders "voters" ($wanted | default $founders) "running" true "old" (not $wanted) -}}
+{{- else }}{{ with lookup "v1" "Secret" .Release.Namespace (printf "%s-cluster" $name) -}}
+{{- $cluster := dig "data" "cluster.json" "" . | b64dec | fromJson -}}
+{{- $found = dict "founders" $cluster.voters "voters" ($cluster.current_voters | default list | len | default $cluster.voters) -}}
+{{- end }}{{ end -}}
+{{- toJson $found -}}
+{{- end }}
+
+{{- define "flyq.founders" -}}
+{{- int .Values.initialVoters | default (include "flyq.installed" . | fromJson).founders | default (include "flyq.voters" .) -}}
+{{- end }}
+
 {{- define "flyq.serviceHost" -}}
 {{ include "flyq.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -48,14 +70,14 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 app.kubernetes.io/component: broker
 {{- end }}
 
-{{/* The settings that flyq/app/kubernetes/pod.py reads. They omit `replicas`, so that scaling restarts no pod. */}}
+{{/* The settings that flyq/app/kubernetes/pod.py reads. Scaling does not change them, so it restarts no pod. */}}
 {{- define "flyq.settings" -}}
 {{- $name := include "flyq.name" . -}}
 {{- $namespace := .Release.Namespace -}}
 {{- $settings := dict
   "name" $name
   "namespace" $namespace
-  "voters" (include "flyq.voters" . | int)
+  "voters" (include "flyq.founders" . | int)
   "host" (printf "%s-{ordinal}.%s" $name (include "flyq.podDomain" .))
   "names" (list (include "flyq.serviceHost" .) (printf "%s.%s.svc" $name $namespace) (printf "%s.%s" $name $namespace) $name)
   "kafka" .Values.kafka.enabled

@@ -2,14 +2,25 @@
 {{- $replicas := int .Values.replicas -}}
 {{- $voters := include "flyq.voters" . | int -}}
 {{- if or (lt $replicas $voters) (and (eq $voters 1) (gt $replicas 1)) -}}
-{{- fail (printf "replicas=%d does not fit %d voter(s): a cluster has one broker, or at least as many as its 3 or 5 voters" $replicas $voters) -}}
+{{- $advice := ternary "replicas=1 or replicas=3" (printf "voters=%d" (ternary 1 3 (eq $replicas 1))) (eq $replicas 2) -}}
+{{- fail (printf "replicas=%d does not fit %d voter(s): a cluster has one broker, or at least as many as its 3 or 5 voters; set %s" $replicas $voters $advice) -}}
 {{- end -}}
 
-{{- /* This only improves the message. Without `lookup`, the API server refuses the StatefulSet's changed selector. */ -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "flyq.name" .) -}}
-{{- $installed := dig "spec" "selector" "matchLabels" "flyq/voters" (toString $voters) . -}}
-{{- if ne $installed (toString $voters) -}}
-{{- fail (printf "this cluster has %s voter(s), and cannot change to %d; install another release and restore a backup into it" $installed $voters) -}}
+{{- $installed := include "flyq.installed" . | fromJson -}}
+{{- with $founders := int $installed.founders -}}
+{{- $current := int $installed.voters -}}
+{{- if ne $founders (include "flyq.founders" $ | int) -}}
+{{- fail (printf "this cluster was created with %d voter(s): set initialVoters=%d, and use voters to change their number" $founders $founders) -}}
+{{- end -}}
+{{- if and (not $installed.running) (lt $replicas $current) -}}
+{{- fail (printf "the cluster of Secret %s-cluster has %d voter(s): install it with replicas=%d,voters=%d, and scale it down afterwards" (include "flyq.name" $) $current (add $current (mod (add1 $current) 2)) (add $current (mod (add1 $current) 2))) -}}
+{{- end -}}
+{{- if and (lt $voters $current) (not $.Values.voters) -}}
+{{- fail (printf "this cluster has %d voter(s). To keep them, set voters=%d and at least as many replicas. To reduce them, make sure that no topic has more than %d replica(s), and set voters=%d" $current $current $replicas $voters) -}}
+{{- end -}}
+{{- /* A StatefulSet updates its pods only after scaling, and pods of 0.3.0 can neither join one broker nor give up a vote. */ -}}
+{{- if and $installed.old (or (lt $voters $current) (and (eq $current 1) (gt $voters 1))) -}}
+{{- fail (printf "FlyQ 0.3.0 cannot change its voters: first upgrade the chart and the image with --wait and unchanged replicas and voters, then again with replicas=%d,voters=%d" $replicas $voters) -}}
 {{- end -}}
 {{- end -}}
 

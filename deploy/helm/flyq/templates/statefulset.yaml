@@ -6,6 +6,8 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "flyq.labels" . | nindent 4 }}
+  annotations:
+    flyq/wanted-voters: {{ include "flyq.voters" . | quote }}
 spec:
   replicas: {{ int .Values.replicas }}
   serviceName: {{ $name }}-headless
@@ -17,12 +19,13 @@ spec:
   selector:
     matchLabels:
       {{- include "flyq.brokerLabels" . | nindent 6 }}
-      # A selector is immutable, so the API server refuses another number of voters.
-      flyq/voters: {{ include "flyq.voters" . | quote }}
+      # A selector is immutable, so this stays the number with which the cluster was created. If the API server
+      # refuses a change here, set initialVoters to that number.
+      flyq/voters: {{ include "flyq.founders" . | quote }}
   template:
     metadata:
       {{- $labels := include "flyq.brokerLabels" . | fromYaml }}
-      labels: {{- merge $labels (dict "flyq/voters" (include "flyq.voters" .)) .Values.podLabels | toYaml | nindent 8 }}
+      labels: {{- merge $labels (dict "flyq/voters" (include "flyq.founders" .)) .Values.podLabels | toYaml | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}

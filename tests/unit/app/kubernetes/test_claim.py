@@ -26,6 +26,10 @@ def release(tmp_path: Path) -> Release:
     return Release("q", "n", 3, "host", volume=str(tmp_path), account_directory=str(tmp_path / "account"))
 
 
+async def three() -> range:
+    return range(3)
+
+
 def check(api: Api, release: Release, uid: str) -> ClaimCheck:
     """Return the check of the first pod, while the second is a full member and the third is down."""
 
@@ -40,32 +44,36 @@ async def test_only_a_new_pod_on_a_recorded_volume_needs_the_api(release: Releas
     async with server.serve(tmp_path / "account") as env:
         api = HttpApi(release, env, FS)
         server.status = 403
-        await (first := check(api, release, "first")).run()
+        await (first := check(api, release, "first")).run(three)
         server.status = 200
         await first.record()
         server.status = 403
-        await check(api, release, "first").run()
-        await check(api, release, "").run()  # the chart of 0.3.0
+        await check(api, release, "first").run(three)
+        await check(api, release, "").run(three)  # the chart of 0.3.0
         second = check(api, release, "second")
         with pytest.raises(NotAvailable, match=r"kubectl exec -n n q-0 -- rm .*claim.json"):
-            await second.run()
+            await second.run(three)
         assert await second.report() is None
         server.status = 200
-        await second.run()
+        await second.run(three)
         assert await second.report() == VoterReport(full_member=True)
 
 
 async def test_a_restored_voter_waits_until_the_loss_is_accepted_and_then_rejoins(release: Release) -> None:
     api = MemoryApi()
-    await check(api, release, "first").run()
+    await check(api, release, "first").run(three)
     api.claim_uids["data-q-0"] = "new"
     for _ in range(2):
         restored = check(api, release, "second")
         with pytest.raises(NotReady, match="waiting for q-2") as waiting:
-            await restored.run()
-    Path(waiting.value.message.split("`")[1].partition(" touch ")[2]).touch()  # noqa: ASYNC240
-    await restored.run()
-    assert restored.recovering and await restored.report() == VoterReport(full_member=False)
+            await restored.run(three)
+    assert "`kubectl exec -n n q-1 -- flyq kubernetes recover`" in waiting.value.message
+
+    async def survivor() -> list[int]:
+        return [1]
+
+    await restored.run(survivor)
+    assert await restored.report() == VoterReport(full_member=False)
 
 
 @pytest.mark.parametrize("voters", [1, 3, 5])
@@ -79,7 +87,7 @@ def test_a_bare_majority_with_the_newest_log_remains_despite_lost_and_outdated_r
             if history[n][-1].log_end:
                 others = {other: rng.choice(history[other]) for other in range(voters) if other != n}
                 with contextlib.suppress(NotReady):
-                    quorum = choose_quorum(Pod(release, n), history[n][-1], others, False)
+                    quorum = choose_quorum(Pod(release, n), history[n][-1], others)
                     history[n].append(VoterReport(bool(quorum), quorum=quorum))
         assert not any(reports[-1].log_end for reports in history)
         members = [end for end, reports in zip(ends, history, strict=True) if reports[-1].full_member]

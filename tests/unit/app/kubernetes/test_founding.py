@@ -10,10 +10,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from flyq.app.kubernetes import state
-from flyq.app.kubernetes.api import Secret
-from flyq.app.kubernetes.founding import find_or_found, prepare_voter, restore_secrets, update_cluster
+from flyq.app.kubernetes.api import Rollout, Secret
+from flyq.app.kubernetes.founding import find_or_found, prepare_voter, restore_secrets, update_cluster, voter_ordinals
 from flyq.app.kubernetes.pod import Pod, Release
 from flyq.app.kubernetes.state import Volume
 from flyq.app.kubernetes.volume import read_volume
@@ -196,12 +197,12 @@ async def test_a_password_that_was_provided_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("installed", "wanted"), [(1, 3), (3, 1)])
-async def test_the_number_of_voters_cannot_change(tmp_path: Path, installed: int, wanted: int) -> None:
+async def test_the_number_of_founders_cannot_change(tmp_path: Path, installed: int, wanted: int) -> None:
     site = Site(tmp_path, voters=installed)
     await site.start_all()
     site.voters = wanted
     for _ in ("kept volume", "empty volume"):
-        with pytest.raises(ConfigError, match=f"install it with replicas={installed}"):
+        with pytest.raises(ConfigError, match=f"install it with initialVoters={installed}"):
             await site.start(0)
         shutil.rmtree(tmp_path / "0", ignore_errors=True)
 
@@ -239,3 +240,21 @@ async def test_neither_an_outdated_secret_nor_an_outdated_volume_brings_back_the
     for volume in (Volume(cluster, 1), old):
         assert await restore_secrets(site.api, pod, volume) == cluster
         assert old.cluster.ca.trusted not in site.api.secrets["q-authority"].data["ca.crt"]
+
+
+async def test_the_founder_of_a_cluster_that_has_grown_never_continues_alone(tmp_path: Path) -> None:
+    site = Site(tmp_path, voters=1)
+    snapshot, pod = await site.start(0), site.pod(0)
+    await update_cluster(site.api, pod.release, snapshot.cluster, replace(snapshot.cluster, current_voters=(1, 3, 102)))
+    assert await voter_ordinals(site.api, pod, snapshot) == {0, 1, 2}
+    other = await site.start(1)
+    assert other.broker_id == 102 and not site.may_vote(1)
+
+    site.wipe(0)
+    site.api.secrets.clear()
+    site.api.rollout = Rollout(3, "r1", 3)
+    assert await voter_ordinals(site.api, pod, snapshot) == {0, 1, 2}
+    with pytest.raises(NotReady, match="the volume of q-1 belongs to cluster"):
+        await site.start(0)
+    await restore_secrets(site.api, site.pod(1), other)
+    assert (await site.start(0)).replacement and not site.may_vote(0)

@@ -46,7 +46,6 @@ def test_the_chart_has_the_version_of_the_package() -> None:
     [
         ("q-32", {}, "at most 32 brokers"),
         ("other-1", {}, "POD_NAME must be q-0"),
-        ("q-1", {"voters": 1}, "cannot grow"),
         ("q-1", {"fromANewerChart": 1}, "the chart and the image of the same release"),
         ("q-1", {"config": {"broker": {"id": 7}}}, "config.broker.id cannot be set"),
         ("q-1", {"config": {"log": {"retention_ms": "soon"}}}, "the chart's config: log.retention_ms"),

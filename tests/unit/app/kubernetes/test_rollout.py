@@ -13,8 +13,10 @@ from flyq.app.kubernetes.rollout import (
     reason_to_stay,
     replicas_behind,
     surplus_brokers,
+    target_voters,
+    wrongly_draining,
 )
-from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, RegisterBroker
+from flyq.metadata.commands.commands import AddBroker, BrokerEndpoint, DrainBroker, RegisterBroker
 from tests.support.metadata_cluster import MetadataCluster
 
 RELEASE = Release("q", "n", 3, "q-{ordinal}.test")
@@ -31,7 +33,7 @@ def with_observers(hosts: dict[int, str]) -> MetadataCluster:
 
 
 def stays(cluster: MetadataCluster, broker_id: int, rollout: Rollout | None) -> str:
-    return reason_to_stay(cluster.image, Pod(RELEASE, broker_id - 1, revision="old"), broker_id, rollout)
+    return reason_to_stay(cluster.image, (1, 2, 3), Pod(RELEASE, broker_id - 1, revision="old"), broker_id, rollout)
 
 
 def test_a_restarted_broker_is_behind_until_it_is_in_sync_whatever_the_others_do() -> None:
@@ -85,9 +87,9 @@ def test_an_eviction_does_not_wait_if_writes_can_continue() -> None:
     cluster.create(min_insync_replicas="1")
     cluster.fence(1)
     pod = Pod(Release("q", "n", 5, "host"), 2, revision="old")
-    assert not reason_to_stay(cluster.image, pod, 3, Rollout(5, "old"))
+    assert not reason_to_stay(cluster.image, range(1, 6), pod, 3, Rollout(5, "old"))
     cluster.fence(5)
-    assert "quorum" in reason_to_stay(cluster.image, pod, 3, Rollout(5, "old"))
+    assert "quorum" in reason_to_stay(cluster.image, range(1, 6), pod, 3, Rollout(5, "old"))
 
 
 def test_every_broker_can_be_behind_at_once() -> None:
@@ -117,8 +119,8 @@ def test_no_broker_stops_while_the_old_address_of_another_may_be_cached() -> Non
     assert [cache.stale_brokers(cluster.image, now) for now in (110, 129, 130)] == [[1], [1], []]
     cluster.register(2)
     assert [cache.stale_brokers(cluster.image, now) for now in (200, 229, 230)] == [[2], [2], []]
-    assert "old address of broker 2" in reason_to_stay(cluster.image, Pod(RELEASE, 0), 1, UPDATE, [2])
-    assert not reason_to_stay(cluster.image, Pod(RELEASE, 1), 2, UPDATE, [2])
+    assert "old address of broker 2" in reason_to_stay(cluster.image, (1, 2, 3), Pod(RELEASE, 0), 1, UPDATE, [2])
+    assert not reason_to_stay(cluster.image, (1, 2, 3), Pod(RELEASE, 1), 2, UPDATE, [2])
 
 
 @pytest.mark.parametrize("rollout", [Rollout(0, "new"), None])
@@ -134,3 +136,20 @@ def test_a_scale_down_removes_only_the_observers_of_unwanted_pods(replicas: int,
     assert surplus_brokers(cluster.image, RELEASE, Rollout(replicas, "old")) == surplus
     assert bool(stays(cluster, 4, Rollout(replicas, "old"))) == (4 in surplus)
     assert surplus_brokers(cluster.image, RELEASE, None) == []
+
+
+def test_the_first_pods_get_the_votes_once_all_of_them_run() -> None:
+    cluster = with_observers({101: "q-0.test", 102: "q-1.test", 203: "q-2.test", 4: "q-3.test", 5: "elsewhere"})
+    for broker_id in (101, 102, 203):
+        cluster.unfence(broker_id)
+
+    def target(replicas: int, wanted: int, *voters: int) -> tuple[int, ...]:
+        return target_voters(cluster.image, RELEASE, Rollout(replicas, "r", wanted), voters)
+
+    assert target(4, 3, 101) == (101, 102, 203)
+    assert target(5, 5, 101) == target(2, 3, 101) == target(1, 1, 101, 102, 203) == (101,)
+    cluster.fence(102)
+    assert target(3, 3, 101) == (101,) and target(3, 3, 4, 101, 102, 203) == (101, 102, 203)
+    for broker_id in (4, 102, 203):
+        cluster.do(DrainBroker(broker_id, True))
+    assert wrongly_draining(cluster.image, RELEASE, Rollout(4, "r", 3)) == [203]
