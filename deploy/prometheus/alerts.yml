@@ -328,5 +328,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} dead letters are waiting in {{ $labels.topic }}"
-          description: "Replay or discard them with flyq dead-letters before retention removes them."
+          description: "Replay or discard them before retention removes them; see flyq dead-letters list."
           runbook: docs/runbook.md#dead-letters

@@ -169,6 +169,9 @@ class FakeGroups(Watch):
                 return await self._commit(broker.broker_id, message), ()
             if api is apis.OFFSET_FETCH:
                 return self._fetch(message), ()
+            if api is apis.DESCRIBE_GROUPS:  # only the type, which `group_lag` needs
+                types = [o.GroupInfo(group=name, share=self.group(name).share) for name in message.groups]
+                return o.DescribeGroupsResponse(types), ()
             return await default_handler(api, message, payload)
 
         default_handler, broker.handle = broker.handle, handle  # type: ignore[method-assign]

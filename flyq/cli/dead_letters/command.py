@@ -18,6 +18,7 @@ from flyq.cli.common.options import change_options, confirm, format_option, head
 from flyq.cli.common.output import JSON, Column, emit, emit_json, emit_table, note, short_seconds
 from flyq.cli.common.terminal import escape_line, escape_text
 from flyq.cli.common.topic_names import find_partitions
+from flyq.cli.consume.group import until_sigterm
 from flyq.cli.dead_letters.letter import Letter, LetterFilter, own_headers
 from flyq.cli.dead_letters.reading import content_of, read_one, scan, stored_state
 from flyq.cli.dead_letters.settling import Destination, Settler
@@ -102,7 +103,9 @@ def _selection_options(function: Callable[..., Any]) -> Callable[..., Any]:
         change_options,
         click.option("-n", "--count", type=click.IntRange(1), metavar="N", help="At most N letters."),
         _filter_options,
-        click.option("--all", "everything", is_flag=True, help="Every waiting letter."),
+        click.option(
+            "--all", "everything", is_flag=True, help="Every waiting letter. Needed with --yes and no filter."
+        ),
         click.argument("ids", nargs=-1, metavar="[ID]..."),
         click.argument("topic"),
     ):
@@ -266,7 +269,8 @@ async def _settle(
     form: str,
 ) -> int:
     verb = "discard" if destination is None else "replay"
-    if wanted == LetterFilter() and count is None and not everything:
+    # In a script, an empty list of IDs must not select every letter.
+    if yes and wanted == LetterFilter() and count is None and not everything:
         raise UsageError(f"select the letters to {verb} with IDs, filters or --all")
     selection = _Selection(wanted, count, _PREVIEW_LETTERS)
     plans = await scan(client, topic, selection)
@@ -285,9 +289,11 @@ async def _settle(
     elif selection.count:
         confirm(f"{verb.title()} {selection.count:,} of the {selection.waiting:,} waiting letters?", yes=yes)
         try:
-            await settler.run(plans)
+            async with until_sigterm():  # aborts the open transaction, which would delay readers
+                await settler.run(plans)
         except BaseException:
-            note(f"stopped after {settler.settled:,} confirmed letters; it is safe to run the command again")
+            at = settler.in_flight and f", at {settler.in_flight}"
+            note(f"stopped after {settler.settled:,} confirmed letters{at}; it is safe to run the command again")
             raise
     failed = settler.left + len(selection.missing_ids)
     if form == JSON:

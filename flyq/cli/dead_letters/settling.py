@@ -46,6 +46,8 @@ class Settler:
     def __init__(self, client: Client, topic: str, destination: Destination | None) -> None:
         self.settled = 0
         self.left = 0
+        self.in_flight = ""
+        """The IDs in the open transaction, for finding a record that the destination rejects."""
         self._client = client
         self._topic = topic
         self._destination = destination
@@ -78,6 +80,7 @@ class Settler:
                 committer.pause()
                 for plan in await self._up_to_date(plans):
                     async for offsets, sends in self._steps(reader, plan):
+                        self.in_flight = f"{plan.tp.partition}:{offsets[0]} to {plan.tp.partition}:{offsets[-1]}"
                         async with producer.transaction() as transaction:
                             transaction.add_offsets(committer, {plan.tp: plan.settle(offsets)})
                             for topic, partition, record in sends:
@@ -89,6 +92,7 @@ class Settler:
                                     partition=partition,
                                 )
                         self.settled += len(offsets)
+                        self.in_flight = ""
 
     async def _up_to_date(self, plans: Sequence[PartitionPlan]) -> Sequence[PartitionPlan]:
         """Leave out the letters that another command has settled since the scan."""

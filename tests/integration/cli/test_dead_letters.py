@@ -87,6 +87,7 @@ def test_filters_leave_the_other_letters_waiting(flyq, address, topic, dlq, lett
     wait_for_count(address, dlq, 0)
     flyq("admin", "groups", "reset-offsets", "flyq-dead-letters", dlq, "--to-earliest", "-y")
     assert len(waiting(flyq, dlq)) == 12
+    assert "wait again" in flyq("admin", "groups", "delete", "flyq-dead-letters", "--dry-run").err
 
 
 def test_show_has_the_handlers_traceback(flyq, address, topic, dlq):
@@ -160,7 +161,7 @@ def test_an_interrupted_replay_continues(flyq, topic, dlq, letters, monkeypatch)
 
     monkeypatch.setattr(settling, "TRANSACTION_RECORDS", 2)
     monkeypatch.setattr(Transaction, "_flush", fail_after_writing)
-    assert "stopped after 2 confirmed letters" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
+    assert "stopped after 2 confirmed letters, at 0:4 to 0:6" in flyq("dead-letters", "replay", dlq, "--all", "-y").err
     assert flyq("dead-letters", "replay", dlq, "--all", "-y").code == 0
     assert list(map(int, written(flyq, topic))) == list(range(12))
 

@@ -53,6 +53,7 @@ from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
+from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import UnknownGroup, UsageError
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT
 from flyq.model.ids import TopicPartition
@@ -254,6 +255,8 @@ async def delete(
         raise UnknownGroup(_NO_MATCH)
     for queue in sorted({listing.group for listing in listings if listing.share}.intersection(wanted)):
         note(f"flyq: warning: {id_text(queue)} is a queue; once it is deleted, new workers repeat its finished jobs")
+    if DEAD_LETTER_GROUP in wanted:
+        note(f"flyq: warning: without {id_text(DEAD_LETTER_GROUP)}, replayed and discarded letters wait again")
     if wanted and not dry_run:
         confirm(f"Delete {_groups_text(wanted)} with all committed offsets?", yes=yes)
     errors = await client.admin.delete_groups(

@@ -5,7 +5,7 @@ import { state } from "../status.js";
 import { Table } from "../table.js";
 
 export default function deadLetters(page) {
-  page.head("Dead letters", { sub: "Failed records wait here until flyq dead-letters replays or discards them." });
+  page.head("Dead letters", { sub: "Failed records wait here until they are replayed or discarded." });
   const table = new Table({
     label: "Dead-letter topics", key: (row) => row.topic, sort: { index: 1, descending: true }, empty: "No topic has dead letters.",
     columns: [
