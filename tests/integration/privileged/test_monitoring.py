@@ -32,7 +32,7 @@ pytestmark = pytest.mark.privileged
 ALERTS = (CONFIGURATION / "alerts.yml").read_text().replace("name-topics-here", "orders")
 ONLY_IN_TROUBLE = ("flyq_health_problems", "flyq_partition_problem")
 """Series that are there while something is wrong: the first once there is no majority, the second without a broker."""
-AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers")
+AT_WORK = ("RequestErrors", "PartitionErrors", "GroupWithoutMembers", "DeadLetters")
 """Alerts whose condition `work` and `prepare` make true; then those that a killed broker adds, and the next one."""
 WITHOUT_A_BROKER = (
     "TargetDown", "BrokersMissing", "PartitionsUnderReplicated", "PartitionsLeaderless", "PartitionsUnderMinIsr",
@@ -109,16 +109,20 @@ def configured(cluster: ProcessCluster, exporter_port: int, directory: Path) -> 
 
 
 async def prepare(client: Client) -> None:
-    """Topics of all kinds, and an empty group."""
+    """Topics of all kinds, an empty group, a dead letter and a queue."""
     configs = {"index.secondary": "key", "cleanup.policy": "compact"}
     await client.admin.create_topics(
         {
             "orders": {"num_partitions": 3, "configs": configs},
+            "orders.dlq": {},
             "alone": {"num_partitions": 3, "replication_factor": 1},
             "strict": {"configs": {"min.insync.replicas": 3}},
         }
     )
     await client.admin.reset_group_offsets("audit", {TopicPartition("orders", 0): 0})
+    async with client.producer() as producer, client.worker("orders.dlq", group_id="triage") as worker:
+        await producer.send_and_wait("orders.dlq", b"v", headers={"flyq-topic": b"orders"})
+        await anext(aiter(worker))
 
 
 async def work(client: Client) -> None:
