@@ -39,6 +39,8 @@ RETRY_SECONDS = 1.0
 PAUSE_PER_CHANGE_SECONDS = 0.001
 MAX_PAUSE_SECONDS = 0.2
 """After a write, the writer pauses in proportion to the number of changes. Frequent commits thus share a write."""
+PAUSE_PER_CHECKPOINT_SECONDS = 0.02
+"""A single share consumer stores hundreds of checkpoints a second, and waits for each."""
 MERGE_FROM_CHANGES = 6
 """From this many changes of one partition in a write, they share batches. With fewer, each change has its own batch."""
 MAX_QUEUED = 10_000
@@ -202,7 +204,7 @@ class OffsetsLogs:
             if self._stale:
                 await self._rebuild(groups.topic_id, min(self._stale))
                 continue
-            pause = min(len(self._queue) * PAUSE_PER_CHANGE_SECONDS, MAX_PAUSE_SECONDS)
+            pause = min(sum(map(_pause_after, self._queue)), MAX_PAUSE_SECONDS)
             changes: dict[int, list[GroupsChanged]] = defaultdict(list)
             for record in self._queue:
                 changes[record.partition].append(record)
@@ -271,6 +273,11 @@ class OffsetsLogs:
             await asyncio.gather(task, return_exceptions=True)
         for partition in self.partitions.values():
             partition.close()
+
+
+def _pause_after(change: GroupsChanged) -> float:
+    entry = change.written[0].entry if change.written else None
+    return PAUSE_PER_CHANGE_SECONDS if entry is None or entry.share is None else PAUSE_PER_CHECKPOINT_SECONDS
 
 
 def _append_batch(log: Log, batch: bytearray, wall_ms: int) -> None:
