@@ -74,6 +74,8 @@ def celery_worker(job: Job, progress: Progress) -> None:
     app = Celery(broker=f"redis://{job.address}")
     app.conf.update(task_default_queue=job.topic, task_ignore_result=True, task_acks_late=solo)
     app.conf.worker_redirect_stdouts = False
+    if not solo:
+        app.conf.worker_prefetch_multiplier = 16
 
     @app.task(name="handle")
     def handle(value: str) -> None:

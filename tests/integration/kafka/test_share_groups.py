@@ -14,8 +14,8 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 
 import flyq
 from flyq.kafka.errors import Code
-from flyq.kafka.tables.share_fetch import ACCEPT, REJECT
-from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery
+from flyq.kafka.tables.share_fetch import ACCEPT, REJECT, RELEASE
+from flyq.kafka.tables.share_groups import DescribeShareGroupOffsetsRequest, GroupQuery, ShareGroupDescribeRequest
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import KafkaCluster, RawClient, kafka_broker, raw_client
 from tests.support.kafka_batches import kafka_records
@@ -109,6 +109,21 @@ async def test_a_removed_member_gets_no_records_and_a_reset_voids_its_acknowledg
     await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 0})
     assert (await member.acknowledge((0, 0, ACCEPT))).error_code == Code.SHARE_SESSION_NOT_FOUND
     assert acquired(await (await joined(member.client)).take()) == {0: 1, 1: 1}
+
+
+async def test_a_native_worker_takes_what_a_kafka_member_releases(queue: Queue) -> None:
+    client, member = queue
+    await member.client.call(produce_request(batch(b"held", b"released")))
+    await member.take()
+    await member.acknowledge((1, 1, RELEASE))
+    async with client.worker("t", group_id="g") as worker:
+        job = await anext(aiter(worker))
+        [group] = (await member.client.call(ShareGroupDescribeRequest(["g"]))).groups
+        assert [described.subscribed_topic_names for described in group.members] == [["t"], ["t"]]
+        await job.accept()
+    assert await member.offsets() == (0, 1)
+    await member.acknowledge((0, 0, ACCEPT))
+    assert await member.offsets() == (2, 0)
 
 
 def work(address: str, stop: threading.Event, events: list[tuple[str, int]]) -> None:
