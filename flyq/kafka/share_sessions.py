@@ -61,7 +61,7 @@ class ShareSessions:
         previous = self._sessions.get(key)
         if previous is not None:
             self._remove(previous)
-        if len(others := self._by_connection.get(connection, ())) >= MAX_CONNECTION_SESSIONS:
+        if len(others := self._by_connection.get(connection, [])) >= MAX_CONNECTION_SESSIONS:
             self.close(others[0])
         if len(self._sessions) >= MAX_SESSIONS:
             raise SessionError(Code.SHARE_SESSION_LIMIT_REACHED, f"this broker has {MAX_SESSIONS} share sessions")

@@ -46,7 +46,7 @@ def read_with_aiokafka(address: str) -> bytes:
 
 @pytest.mark.parametrize("read", [read_with_confluent, read_with_kafka_python, read_with_aiokafka])
 async def test_a_consumer_that_joins_without_a_controller(read, tmp_path: Path, monkeypatch) -> None:
-    failures, latest_image = [NotAvailable(), NotAvailable()], kafka_offsets._latest_image
+    failures, latest_image = [NotAvailable(), NotAvailable()], kafka_offsets.latest_image
 
     async def failing_at_first(context):
         if failures:
@@ -58,6 +58,6 @@ async def test_a_consumer_that_joins_without_a_controller(read, tmp_path: Path, 
         async with client.producer() as producer:
             await producer.send_many("t", [b"committed", b"next"])
         await client.admin.reset_group_offsets("g", {flyq.TopicPartition("t", 0): 1})
-        monkeypatch.setattr(kafka_offsets, "_latest_image", failing_at_first)
+        monkeypatch.setattr(kafka_offsets, "latest_image", failing_at_first)
         assert await asyncio.to_thread(read, broker.kafka_address) == b"next"
     assert not failures

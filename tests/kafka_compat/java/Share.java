@@ -64,6 +64,8 @@ class Share extends Tools {
             report("lock timeout", consumer.acquisitionLockTimeoutMs());
             tool("state", SHARE, "--describe --state --group @g");
             report("members", matches("/127.*\\w", run(SHARE, "--describe --members --group @g").replaceAll(" +", " ")));
+            // FlyQ finishes a failed record shortly after the response.
+            while (!run(SHARE, "--describe --group @g").strip().endsWith(" 0")) Thread.sleep(50);
             tool("offsets", SHARE, "--describe --group @g");
         }
     }

@@ -166,6 +166,8 @@ async def acknowledgements(probe: Probe) -> None:
     show(probe, "renew in fetch", await m.fetch((5, 6, RENEW, ACCEPT), **RENEWAL))
     show(probe, "accept in a fetch for no records", await m.fetch((5, 5, ACCEPT), max_records=0))
     show(probe, "refused in fetch", await m.fetch((8, 8, ACCEPT), max_wait_ms=5000))
+    # FlyQ finishes a rejected record shortly after the response.
+    await probe.until(offsets_of(m.group), lambda found: found.groups[0].topics[0].partitions[0].lag <= 3)
     await probe.step("offsets with unfinished records", offsets_of(m.group), omit=EPOCHS)
     show(probe, "renew in a fetch for records", await m.fetch((2, 2, RENEW), is_renew_ack=True))
     m = await queue(probe, "unrenewed", EARLIEST | {"share.renew.acknowledge.enable": "false"})
