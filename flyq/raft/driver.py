@@ -153,6 +153,7 @@ class Driver:
         self.turn()
         if not self._stopped:
             self._guarded(self._release_deferred)
+            self._check_loop_stall()  # restarting the timer would hide a stall during this turn
         if not self._stopped:
             self._start_timer()
 
@@ -230,7 +231,7 @@ class Driver:
         if self._voters != self.engine.machine.voters:
             self._voters = self.engine.machine.voters
             _log.info("the Raft voters are %s", list(self._voters), extra={"fields": {"event": "raft_voters"}})
-            self._loop.call_soon(self.on_voters_changed)
+            self.on_voters_changed()
 
     def _send(self, outgoing: Sequence[tuple[int, messages.Message]]) -> None:
         previous, body = None, b""

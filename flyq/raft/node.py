@@ -81,8 +81,6 @@ class ClusterNode:
         raise_format: Callable[[], None] = lambda: None,
     ) -> None:
         self.node_id = config.node_id
-        self.on_voters_changed: Callable[[], None] = lambda: None
-        """Called on the event loop soon after `voters` changes."""
         self._raise_format = raise_format
         self._roster: RosterChanged | None = None
         self._fs, self._directory = fs, directory
@@ -204,15 +202,11 @@ class ClusterNode:
         self._driver = Driver(engine, *parts)
         # Count the existing journal towards the next snapshot, or a broker that restarts often would never take one.
         self._driver.appended_bytes = self._store.journal.size
-        self._driver.on_voters_changed = self._voters_changed
+        self._driver.on_voters_changed = self._update_disk_watch
         self._update_disk_watch()
         if self._roster is not None:
             self._driver.handle(self._roster)
         return self._driver
-
-    def _voters_changed(self) -> None:
-        self._update_disk_watch()
-        self.on_voters_changed()
 
     def _update_disk_watch(self) -> None:
         self.disk.election_ms = self._config.election_min_ms if len(self.voters) > 1 else None

@@ -396,7 +396,7 @@ class TlsTransport:
             raise RefusedError(
                 Refusal.VOTERS,
                 f"node {hello.node_id} has the voters {peer_voters}, but this node has the voters {local_voters}; "
-                "run `flyq admin cluster grow` for every broker",
+                "finish `flyq admin cluster grow` for every broker, with the release that began it",
             )
 
     async def _probe_forever(self, peer: int) -> None:

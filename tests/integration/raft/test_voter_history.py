@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from flyq.model.errors import CorruptState, InvalidRequest, NotAvailable
 from flyq.net.peer.tls import Address, TlsTransport
 from flyq.net.peer.transport import Refusal
+from flyq.raft.driver import SOLE_VOTER_TICK_SECONDS, TICK_SECONDS
 from flyq.raft.machine_types import RaftConfig
 from flyq.raft.node import ClusterNode
 from flyq.raft.store import offline
@@ -81,8 +81,7 @@ async def nodes(request, tmp_path, monkeypatch):
 
 
 async def test_a_change_raises_the_data_format_and_survives_a_snapshot(nodes):
-    leader, reported = nodes.running[0], asyncio.Event()
-    nodes.running[1].on_voters_changed = reported.set
+    leader = nodes.running[0]
     with pytest.raises(NotAvailable, match="broker 7 is unreachable"):
         await leader.change_voters((0, 7))
     for invalid in ((), (0,), (0, -1), (0, 1, 2)):
@@ -90,7 +89,7 @@ async def test_a_change_raises_the_data_format_and_survives_a_snapshot(nodes):
             await leader.change_voters(invalid)
     assert read_directory_meta(nodes.disks[0], "/data").format_version == 1
     await nodes.promote(leader, 1)
-    await eventually(reported.is_set)
+    assert leader.disk.election_ms is not None
     assert [read_directory_meta(fs, "/data").format_version for fs in nodes.disks.values()] == [3, 3]
     with pytest.raises(InvalidRequest, match="transfer leadership"):
         await leader.change_voters((1,))
@@ -132,3 +131,24 @@ async def test_the_old_quorum_stops_after_a_recovery_and_can_rejoin(nodes, remov
         await nodes.start(0)
         await nodes.promote(survivor, 0)
         assert (await survivor.propose(b"y")).result == 2
+
+
+async def test_a_sole_voter_ticks_slowly_only_without_peers(nodes):
+    driver = nodes.running[0].driver
+    await nodes.stop(1)
+    await eventually(lambda: driver._tick_seconds == SOLE_VOTER_TICK_SECONDS)
+    await nodes.start(1)
+    await driver.until(lambda: nodes.transports[0].connected(1))
+    assert driver._tick_seconds == TICK_SECONDS
+
+
+async def test_a_stall_during_the_timers_own_turn_is_noticed(nodes):
+    driver = nodes.running[0].driver
+
+    def stall_once():
+        del driver._release_deferred
+        nodes.clock.jump(0.5, ())
+
+    driver._release_deferred, before = stall_once, driver.stalls
+    await eventually(lambda: "_release_deferred" not in vars(driver))
+    assert driver.stalls > before

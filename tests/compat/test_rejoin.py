@@ -1,0 +1,26 @@
+"""Brokers lose their disks during a rolling upgrade. The two versions rejoin Raft in different ways (V11)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.compat.deployment import replace, start
+from tests.compat.versions import CURRENT, Version, on_releases
+from tests.support.cluster import ProcessCluster
+
+
+@on_releases("0.3.0")
+async def test_each_version_rejoins_under_a_leader_of_the_other(release: Version, tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "cluster", 3, shim=False) as cluster:
+        await (await cluster.client()).admin.create_topics({"kept": None})
+        one, two, three = cluster.nodes.values()
+        await replace(cluster, release, three)
+        for leader, lost, version in ((three, one, CURRENT), (one, two, release)):
+            await cluster.make_raft_leader(leader)
+            await lost.kill()
+            lost.wipe()
+            await start(version, lost)
+            await cluster.in_sync()
+        await three.kill()  # the two that rejoined are now the quorum
+        await cluster.make_raft_leader(two)
+        assert "kept" in {partition.topic for partition in await cluster.partitions()}
