@@ -162,7 +162,7 @@ def two_changes_at_once() -> None:
 
 
 def changes_in_two_terms() -> None:
-    """Leaders of two terms each add a node to four voters, which gives majorities that do not overlap."""
+    """Of four voters, one leader adds a node and the next removes one, which gives majorities that do not overlap."""
     c = Scripted(3, 3)
     c.toggle(3)
     c.allow = lambda a, b, m: (
@@ -171,7 +171,7 @@ def changes_in_two_terms() -> None:
     demand(c.change(c.nodes[0], 4), "refused")
     c.wait(lambda: c.nodes[1].machine.role is Role.LEADER, "an election")
     c.run_for(200)
-    c.change(c.nodes[1], 5)
+    c.change(c.nodes[1], 0)
     c.run_for(500)
     c.only({0, 3, 4})
     c.run_for(8000)
@@ -197,6 +197,21 @@ def only_the_removed_node_knows() -> None:
     demand(c.change(c.nodes[0], 3), "refused")
     c.run_for(300)
     c.wipe(0)
+    c.finish()
+
+
+def abandoned_promotion() -> None:
+    """Only node 0 stores the promotion of node 3. The next leader replicates only to node 3, and dies."""
+    c = Scripted(3, 1)
+    c.idle = True
+    c.run_for(300)
+    c.allow = lambda a, b, m: {a, b} == {1, 3} or (a, b, type(m)) in ((1, 2, VoteRequest), (2, 1, VoteReply))
+    demand(c.change(c.nodes[0], 3), "refused")
+    c.wait(lambda: c.nodes[1].machine.role is Role.LEADER, "an election")
+    c.run_for(300)
+    c.shut_down(1)
+    c.only({0, 2, 3})
+    c.wait(lambda: c.checker.voters == (0, 1, 2, 3), "a leader")
     c.finish()
 
 
