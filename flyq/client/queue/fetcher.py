@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from dataclasses import dataclass, field
-from math import ceil, inf
+from math import inf
 
 from flyq.client.cluster.cluster import Cluster
 from flyq.client.cluster.connection import Connection
@@ -58,6 +58,8 @@ class _Leader:
     started_at: float = 0.0
     delivered_at: float = -inf
     rotation: int = 0
+    has_backlog: bool = False
+    """Its last response was full. Its next fetch does not wait, because other leaders wait for their turn."""
 
 
 @dataclass(slots=True)
@@ -93,10 +95,10 @@ class JobFetcher:
             self._regroup(now)
         with self._shared.lock:
             demand, has_enough = self._shared.jobs.demand(now), self._shared.jobs.has_enough
+        if demand and not has_enough and self._shared.member is not None:
+            self._start_fetches(demand, now)
         for broker, leader in self._brokers.items():
             if leader.task is None:
-                if demand and not has_enough and leader.partitions and self._shared.member is not None:
-                    leader.started_at, leader.task = now, asyncio.create_task(self._fetch(broker, leader))
                 continue
             if leader.partitions and now - leader.started_at > self._shared.jobs.renewal_seconds + SUSPECT_SECONDS:
                 leader.started_at += SUSPECT_SECONDS
@@ -113,6 +115,15 @@ class JobFetcher:
         for leader in self._brokers.values():
             if leader.task is not None:
                 leader.task.cancel()
+
+    def _start_fetches(self, demand: int, now: float) -> None:
+        """Leaders with a backlog take turns, or the fastest would fill every free handler."""
+        asked = [each for each in self._brokers.values() if each.has_backlog and each.task is not None]
+        turns = demand - sum(now - each.started_at < START_SECONDS for each in asked)
+        for broker, leader in sorted(self._brokers.items(), key=lambda item: item[1].delivered_at):
+            if leader.task is None and leader.partitions and (turns > 0 or not leader.has_backlog):
+                turns -= leader.has_backlog
+                leader.started_at, leader.task = now, asyncio.create_task(self._fetch(broker, leader))
 
     def _is_outdated(self, fetch: _Open, leader: _Leader, demand: int, now: float) -> bool:
         jobs, request = self._shared.jobs, fetch.request
@@ -149,7 +160,9 @@ class JobFetcher:
                 response, payload = await connection.start_call(apis.SHARE_FETCH, request)
                 assert isinstance(response, ShareFetchResponse)
                 fetch.is_ending = True
-                if jobs := self._read(broker, request, response, payload):
+                jobs = self._read(broker, request, response, payload)
+                leader.has_backlog = len(jobs) >= request.max_records and len(self._brokers) > 1
+                if jobs:
                     leader.delivered_at = boot_time()
                     seconds = leader.delivered_at - fetch.sent_at
                     # The duration of a small response is mostly its wait for records.
@@ -160,6 +173,7 @@ class JobFetcher:
                         leader.size.received(len(payload), seconds)
                     await self._deliver(broker, jobs, fetch.sent_at)
         except FlyqError as error:
+            leader.has_backlog = False
             self._back_off(broker, [(each.topic_id, each.partition) for each in leader.partitions], error)
         finally:
             leader.task = leader.open = None
@@ -171,17 +185,20 @@ class JobFetcher:
             demand = jobs.demand(now)
         if not demand or not partitions or shared.member is None:
             return None
-        wait = jobs.renewal_seconds
+        wait = 0 if leader.has_backlog else jobs.renewal_seconds
         if len(partitions) > MAX_PARTITIONS_PER_REQUEST:
             start = leader.rotation = (leader.rotation + MAX_PARTITIONS_PER_REQUEST) % len(partitions)
             partitions, wait = (partitions[start:] + partitions[:start])[:MAX_PARTITIONS_PER_REQUEST], _ROTATION_SECONDS
         # Leaders with a backlog share the demand.
-        sources = sum(each is leader or now - each.delivered_at < START_SECONDS for each in self._brokers.values())
+        sources = sum(
+            each is leader or (each.has_backlog and bool(each.partitions)) or now - each.delivered_at < START_SECONDS
+            for each in self._brokers.values()
+        )
         return ShareFetchRequest(
             shared.group,
             shared.member,
             partitions,
-            max_records=min(ceil(demand / sources), MAX_JOBS_PER_REQUEST),
+            max_records=min(max(1, demand // sources), MAX_JOBS_PER_REQUEST),
             max_wait_ms=int(wait * 1000),
             max_bytes=min(leader.size.limit, _MAX_BYTES),
             attempts=min(jobs.max_deliveries, 2**31 - 1),

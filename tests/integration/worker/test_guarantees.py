@@ -204,6 +204,24 @@ async def test_lost_responses_repeat_no_job(
     assert sorted(seen) == list(range(1_000))
 
 
+async def test_a_saturated_worker_serves_every_leader(tmp_path: Path) -> None:
+    starts: Counter[int] = Counter()
+
+    async def handle(record: ConsumerRecord) -> None:
+        starts[record.partition] += 1
+        await asyncio.sleep(0.3)  # a second job would be returned meanwhile
+
+    async with ProcessCluster(tmp_path) as cluster, flyq.connect(cluster.bootstrap) as client:
+        await client.admin.create_topics({name: {"num_partitions": 3} for name in ("jobs", "dead")})
+        for partition in range(3):
+            await client.producer().send_many("jobs", [b"v"] * 500, partition=partition)
+        async with working(client, handle, concurrency=1):
+            await until(lambda: len(starts) == 3)
+            starts.clear()
+            await until(lambda: starts.total() >= 18)
+    assert min(starts[partition] for partition in range(3)) >= 3
+
+
 async def test_a_long_job_survives_a_rolling_restart_and_a_frozen_leader(tmp_path: Path) -> None:
     starts: Counter[int] = Counter()
     end = asyncio.Event()
