@@ -61,7 +61,7 @@ def run_relay(client: Client, store: Store, *, poll_ms: int = 100, stop: threadi
         NotAuthorized: The user may not use the relay's own topic, group or transactional id.
     """
     stop = stop or threading.Event()
-    temporary_errors = (FlyqError, *store.errors)
+    temporary_errors: tuple[type[Exception], ...] = (FlyqError, *store.errors)
     while not stop.is_set():
         try:
             _run_as_member(client, store, poll_ms, stop)
