@@ -1,4 +1,4 @@
-"""Every `flyq ...` command in messages, the runbook, alerts and the dashboard exists, with its options."""
+"""Every `flyq ...` command in messages, the manual, alerts and the dashboard exists, with its options."""
 
 import ast
 import re
@@ -11,6 +11,8 @@ from flyq.cli.root import COMMANDS, root
 
 ROOT = Path(__file__).parents[2]
 COMMAND = re.compile(rf"(?<![\w/.-])flyq ((?:{'|'.join(COMMANDS)})\b[^`;()\n|\"#]*)")
+FENCED = re.compile(r"```\w*\n(.*?)```", re.DOTALL)
+INVOCATION = re.compile(r"(?:^ *|[$|;&] |\$\(|-- |bin/|until )flyq ([a-z-][^;()\n|&#]*)", re.MULTILINE)
 TEXTS = ("docs/runbook.md", "docs/operations/*.md", "deploy/prometheus/alerts.yml", "flyq/gateway/ui/**/*.js*")
 
 
@@ -53,4 +55,34 @@ def test_advised_commands_exist():
 
 @pytest.mark.parametrize("text", ["admin topics recreate T", "admin topics alter T --replicas 3"])
 def test_wrong_advice_is_noticed(text):
+    assert problem(text)
+
+
+def named_commands(page):
+    """Yield the arguments of each `flyq` command in a page's code, including commands that do not exist."""
+    prose = FENCED.sub("", page)
+    spans = [span.replace("\n", " ") for span in re.findall(r"`([^`]+)`", prose)]
+    blocks = [body.replace("\\\n", " ") for body in FENCED.findall(page) if not body.startswith("Usage: ")]
+    for code in (*spans, *blocks, *re.findall(r"(?m)^    .*", prose)):
+        yield from INVOCATION.findall(code)
+
+
+def test_commands_in_the_manual_exist():
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md")]
+    found = [(page, text) for page in pages for text in named_commands(page.read_text())]
+    assert len(found) > 300
+    assert [(str(page.relative_to(ROOT)), text, why) for page, text in found if (why := problem(text))] == []
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        "The defaults of `flyq\nnew-cluster`.",
+        "    flyq admin topic list",
+        "```console\n$ flyq consume orders \\\n    --no-such-option\n```",
+        "```sh\nkubectl exec flyq-0 -- flyq repair\n```",
+    ],
+)
+def test_a_wrong_command_in_a_page_is_noticed(page):
+    [text] = named_commands(page)
     assert problem(text)
