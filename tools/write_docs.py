@@ -187,10 +187,10 @@ PARTS: dict[str, tuple[str, Callable[[], str]]] = {
     "plugins": ("docs/reference/python-api/plugins.md", lambda: plugins.__doc__ or ""),
     "settings": ("docs/reference/configuration.md", settings),
     "topic configuration": ("docs/reference/configuration.md", topic_configuration),
-    "Kafka APIs": ("docs/guides/kafka.md", kafka_apis),
+    "Kafka APIs": ("docs/reference/kafka.md", kafka_apis),
     "metrics": ("docs/reference/metrics.md", metrics),
     "worker metrics": ("docs/reference/workers.md", lambda: metrics({"Metrics": worker.METRICS})),
-    "exporter metrics": ("docs/operations/monitoring.md", lambda: metrics(exporter.SECTIONS)),
+    "exporter metrics": ("docs/reference/exporter.md", lambda: metrics(exporter.SECTIONS)),
 }
 
 

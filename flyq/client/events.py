@@ -38,7 +38,7 @@ EventKind: TypeAlias = Literal[
     "lock_lost",
     "closed",
 ]
-"""All event kinds; docs/guides/client.md describes when each is emitted."""
+"""All event kinds; docs/reference/client.md describes when each is emitted."""
 
 KINDS: tuple[EventKind, ...] = get_args(EventKind)
 

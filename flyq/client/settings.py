@@ -44,7 +44,7 @@ def reads_uncommitted(isolation_level: str) -> bool:
 
 
 class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Client settings; see docs/guides/client.md."""
+    """Client settings; see docs/reference/client.md."""
 
     client_id: str = ""
     request_timeout_ms: int = 30_000
@@ -65,7 +65,7 @@ class ClientSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Producer settings; see docs/guides/client.md."""
+    """Producer settings; see docs/reference/client.md."""
 
     acks: int | str = "all"
     enable_idempotence: bool | None = None
@@ -133,7 +133,7 @@ class ProducerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConsumerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Consumer settings; see docs/guides/client.md."""
+    """Consumer settings; see docs/reference/client.md."""
 
     auto_offset_reset: str = "latest"
     fetch_max_wait_ms: int = 500

@@ -67,7 +67,7 @@ def test_every_strategy_and_every_group_of_plug_ins_is_documented() -> None:
 
 
 def test_every_group_setting_is_documented() -> None:
-    text = "".join((ROOT / "docs" / page).read_text() for page in ("guides/groups.md", "reference/configuration.md"))
+    text = "".join((ROOT / "docs" / page).read_text() for page in ("reference/groups.md", "reference/configuration.md"))
     assert [key for key in GROUP_CONFIG_KEYS if f"| `{key}` |" not in text] == []
 
 

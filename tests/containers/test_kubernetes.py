@@ -1,6 +1,6 @@
 """The Helm chart, installed through a real control plane, with its pods running as containers.
 
-docs/operations/kubernetes.md lists which parts of the cluster are real.
+docs/reference/helm.md lists which parts of the cluster are real.
 """
 
 from __future__ import annotations

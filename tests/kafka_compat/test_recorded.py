@@ -22,7 +22,7 @@ async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path
 
 
 def test_the_guide_lists_every_accepted_difference() -> None:
-    guide = (ROOT / "docs/guides/kafka.md").read_text()
+    guide = (ROOT / "docs/reference/kafka.md").read_text()
     areas = {difference.area for scenario in SCENARIOS for difference in load_differences(scenario).values()}
     assert areas and not [area for area in areas if f"\n| {area} |" not in guide]
 

@@ -258,8 +258,8 @@ async def secured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
 def test_every_api_has_a_row_here_and_in_the_guide() -> None:
     covered = {API[type(row.request)].title for row in (*rows(), *LISTINGS, Row(FOR_EVERY_USER, ""))}
     assert covered | HANDSHAKE == {api.title for api in APIS.values()}
-    guide = (Path(__file__).parents[3] / "docs" / "guides" / "kafka.md").read_text()
-    table = guide.partition("### Permissions")[2].partition("\n#")[0]
+    guide = (Path(__file__).parents[3] / "docs" / "reference" / "permissions.md").read_text()
+    table = guide.partition("## Kafka APIs")[2].partition("\n#")[0]
     for row in rows() + LISTINGS:
         [line] = re.findall(rf"(?m)^\|[^|\n]*\b{API[type(row.request)].title}\b.*", table)
         assert all(

@@ -42,7 +42,7 @@ from flyq.protocol.apis import APIS, Api
 from flyq.security.authz.permissions import ACL_OPERATIONS
 from flyq.telemetry.metrics import Metrics
 
-SECURITY = (Path(__file__).parents[4] / "docs" / "operations" / "security.md").read_text()
+PERMISSIONS_PAGE = (Path(__file__).parents[4] / "docs" / "reference" / "permissions.md").read_text()
 OP, KIND = Operation, ResourceKind
 ANN = "User:ann"
 ORDERS, SECRETS, OFFSETS = 1, 2, 3
@@ -171,7 +171,7 @@ TO_ALL_USERS = {apis.METADATA, apis.DESCRIBE_TOPICS, apis.LIST_GROUPS, apis.DESC
 
 
 def needs_text(api: Api) -> str:
-    """What docs/operations/security.md says of it."""
+    """What docs/reference/permissions.md says of it."""
     if api in OPEN:
         return "nothing"
     if api in TO_ALL_USERS:
@@ -245,7 +245,7 @@ def test_every_api_declares_its_permissions() -> None:
 
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_required_permissions_are_documented(api: Api) -> None:
-    assert f"| {api.name} | {needs_text(api)} |\n" in SECURITY
+    assert f"| {api.name} | {needs_text(api)} |\n" in PERMISSIONS_PAGE
 
 
 def test_acls_cover_exactly_the_required_permissions() -> None:
