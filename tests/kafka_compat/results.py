@@ -14,7 +14,7 @@ Results = dict[str, str]
 
 
 class Difference(NamedTuple):
-    """`area` is a row of the guide's table of differences, and `result` is what FlyQ must return."""
+    """`area` is a row of the differences in docs/reference/kafka.md, and `result` is what FlyQ must return."""
 
     area: str
     result: str

@@ -21,10 +21,10 @@ async def test_responses_match_those_recorded_from_kafka(scenario: str, tmp_path
     assert not failures, "\n".join(failures)
 
 
-def test_the_guide_lists_every_accepted_difference() -> None:
-    guide = (ROOT / "docs/reference/kafka.md").read_text()
+def test_the_manual_lists_every_accepted_difference() -> None:
+    page = (ROOT / "docs/reference/kafka.md").read_text()
     areas = {difference.area for scenario in SCENARIOS for difference in load_differences(scenario).values()}
-    assert areas and not [area for area in areas if f"\n| {area} |" not in guide]
+    assert areas and not [area for area in areas if f"\n| {area} |" not in page]
 
 
 def test_only_the_listed_result_is_accepted() -> None:
