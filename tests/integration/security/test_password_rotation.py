@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flyq.cli.admin.users import password_overlap_ms
+from flyq.cli.admin.apply.file import parse_state
 from flyq.client.cluster.login import Login
 from flyq.model.errors import FlyqError, InvalidRequest, MetadataConflict, UnknownUser, UsageError
 from flyq.model.messages import core as m
@@ -103,8 +103,8 @@ async def test_mistakes_change_nothing(secure):
 
 @pytest.mark.parametrize("text", ["7", "86400", "0s", "-1d", "6M", "400d", "", "soon"])
 def test_an_unclear_overlap_is_refused(text):
-    with pytest.raises(FlyqError):
-        password_overlap_ms(text)
+    with pytest.raises(FlyqError, match=r"users\.ann: "):
+        parse_state(f"users:\n  ann:\n    password_overlap: {text}\n".encode(), "users.yaml")
 
 
 @pytest.mark.slow
