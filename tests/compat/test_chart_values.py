@@ -198,3 +198,27 @@ def test_an_upgrade_that_reuses_the_released_defaults_gets_the_new_ones(release:
     reusing = shutil.copytree(chart(CURRENT), tmp_path / "flyq")
     shutil.copy(f"{chart(release)}/values.yaml", reusing)
     assert render(CHANGED, chart=str(reusing)) == render(CHANGED)
+
+
+@pytest.mark.privileged
+@pytest.mark.parametrize(("installed", "wanted"), [(1, 3), (5, 3)])
+def test_the_voters_change_after_an_upgrade(release: Version, tmp_path: Path, installed: int, wanted: int) -> None:
+    upgrading = str(shutil.copytree(chart(CURRENT), tmp_path / "flyq"))
+    shutil.copy(f"{chart(release)}/values.yaml", upgrading)
+    helpers, lookup = (
+        Path(upgrading, "templates/_helpers.tpl"),
+        'lookup "apps/v1" "StatefulSet" .Release.Namespace $name',
+    )
+    helpers.write_text(helpers.read_text().replace(lookup, '.Files.Get "live.json" | fromJson'))
+
+    def install(count: int, source: str) -> dict[str, Any]:
+        live = render({"replicas": count, "voters": count}, chart=source)["StatefulSet/flyq"]
+        Path(upgrading, "live.json").write_text(json.dumps(live))
+        return live["spec"]
+
+    old = install(installed, chart(release))
+    assert "first upgrade the chart" in template({"replicas": wanted, "voters": wanted}, chart=upgrading).stderr
+    upgraded = install(installed, upgrading)
+    assert upgraded["selector"] == old["selector"]
+    assert install(wanted, upgrading) == upgraded | {"replicas": wanted}
+    assert "this cluster has 3 voter(s)" in template({"replicas": 1}, chart=upgrading).stderr

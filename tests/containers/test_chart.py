@@ -172,6 +172,7 @@ def test_unusual_release_names_give_valid_and_distinct_names() -> None:
         ({"apply": {"pruneUnmanaged": True}}, "needs apply.prune"),
         ({"networkPolicy": {"clients": [{"podSelector": {"app": "shop"}}]}}, "app"),
         ({"external": EVERYTHING["external"] | {"loadBalancerSourceRanges": ["10.0.0.0/8"]}}, "type=LoadBalancer"),
+        ({"replicas": 1, "initialVoters": 3}, "initialVoters needs voters"),
         ({"replicas": 2}, "replicas=2 does not fit 3 voter(s)"),
         ({"replicas": 3, "voters": 1}, "replicas=3 does not fit 1 voter(s)"),
         ({"external": {"enabled": True, "host": "one.example.test"}}, "its own name"),

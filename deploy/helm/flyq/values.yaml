@@ -5,7 +5,7 @@ replicas: 3
 # The brokers that keep the metadata quorum: 1, 3 or 5. 0 means 1 for one broker, otherwise 3.
 voters: 0
 # The number of voters with which the cluster was created. Helm looks it up; with `helm template` or Argo CD, set it
-# before the number changes.
+# and `voters` before the number changes. Remove it for a new cluster.
 initialVoters: 0
 
 image:

@@ -42,7 +42,7 @@ async def find_or_found(api: Api, pod: Pod, ask_volume: AskVolume, now: datetime
             await api.create_secret(release.secret("admin"), credentials)
         password = state.admin_password(release, (await _read(api, release.secret("admin"))).data)
         proposed = await asyncio.to_thread(state.new_cluster, release.voters, password, now)
-        await api.create_secret(release.secret("cluster"), state.encode_cluster(proposed))
+        await api.create_secret(release.secret("cluster"), state.encode_cluster(release, proposed))
     cluster = await read_cluster(api, release)
     state.check_voters(release, cluster)
     await _publish_authority(api, release, cluster)
@@ -91,7 +91,7 @@ async def update_cluster(api: Api, release: Release, before: Cluster, after: Clu
     if after != before:
         after, secret = replace(after, revision=before.revision + 1), await _read(api, name)
         if state.decode_cluster(release, secret.data) == before:
-            await api.add_to_secret(name, secret.version, state.encode_cluster(after))
+            await api.add_to_secret(name, secret.version, state.encode_cluster(release, after))
         if await read_cluster(api, release) != after:
             raise NotReady(f"Secret {name} was changed concurrently; try again")
     await _publish_authority(api, release, after)
@@ -107,15 +107,17 @@ async def restore_secrets(api: Api, pod: Pod, volume: Volume) -> Cluster:
     if secret is None:
         # An observer's volume may be left over from an earlier cluster whose voters' volumes were deleted.
         if volume.broker_id in volume.cluster.voter_ids:
-            await api.create_secret(name, state.encode_cluster(volume.cluster, restored=True))
+            await api.create_secret(name, state.encode_cluster(pod.release, volume.cluster, restored=True))
             _log.warning("Secret %s was missing, and was written again from this broker's volume", name)
         secret = await _read(api, name)
     found = state.decode_cluster(pod.release, secret.data)
     state.check_same_cluster(pod, volume, found)
     cluster = state.newest(volume.cluster, found)
     if cluster.revision > found.revision:
-        await api.add_to_secret(name, secret.version, state.encode_cluster(cluster))
+        await api.add_to_secret(name, secret.version, state.encode_cluster(pod.release, cluster))
         _log.warning("Secret %s was outdated, and was written again from this broker's volume", name)
+    elif state.has_second_key(pod.release, secret.data):
+        await api.add_to_secret(name, secret.version, state.encode_cluster(pod.release, found))
     await _publish_authority(api, pod.release, cluster)
     return cluster
 

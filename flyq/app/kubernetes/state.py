@@ -106,11 +106,12 @@ def disk_key(broker_id: int) -> str:
     return f"first-disk-{broker_id}"
 
 
-def encode_cluster(cluster: Cluster, *, restored: bool = False) -> dict[str, bytes]:
+def encode_cluster(release: Release, cluster: Cluster, *, restored: bool = False) -> dict[str, bytes]:
     """Return the cluster Secret's data. A `restored` Secret assumes that every voter has had a disk."""
     disks = {disk_key(voter): b"unknown" for voter in range(1, cluster.voters + 1) if restored}
-    # The key is a separate entry, so that an operator can remove it. Release 0.3.0 wrote it in the JSON document.
-    document = msgspec.json.encode(replace(cluster, authority_key=""))
+    # The key is a separate entry, so that an operator can remove it. After a rollback, release 0.3.0 needs it in
+    # the JSON document, from which it copies it to empty volumes.
+    document = msgspec.json.encode(cluster if release.ca_key_on_volumes else replace(cluster, authority_key=""))
     return {CLUSTER_KEY: document, AUTHORITY_KEY: cluster.authority_key.encode(), **disks}
 
 
@@ -127,6 +128,11 @@ def decode_cluster(release: Release, data: Mapping[str, bytes]) -> Cluster:
     if key and is_key_of(KeyPair(cluster.ca.trusted, key.encode())):
         return replace(cluster, authority_key=key)
     return cluster
+
+
+def has_second_key(release: Release, data: Mapping[str, bytes]) -> bool:
+    """Return whether the cluster Secret has a copy of the CA's key that `release` does not want."""
+    return not release.ca_key_on_volumes and bool(decode_cluster(release, {**data, AUTHORITY_KEY: b""}).authority_key)
 
 
 def admin_password(release: Release, data: Mapping[str, bytes] | None) -> str:

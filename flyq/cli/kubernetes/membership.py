@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable, Sequence
 
 from flyq.client.admin.admin import Admin
-from flyq.model.errors import InvalidRequest, MetadataConflict, UnknownBroker, UserExists
+from flyq.model.errors import InvalidReplicationFactor, InvalidRequest, MetadataConflict, UnknownBroker, UserExists
 from flyq.model.security import CLUSTER, Acl, Operation, ResourceKind
 
 _log = logging.getLogger("flyq.broker")
@@ -45,9 +45,16 @@ async def _resume(admin: Admin, broker_id: int) -> bool:
 
 async def shrink(admin: Admin, surplus: Sequence[int]) -> None:
     """Start moving the replicas off these observers, and remove those that have none left."""
-    for broker_id in surplus:
-        await admin.drain_broker(broker_id)
-    await admin.reassign_partitions(await admin.plan_reassignments(drain=surplus))
+    try:
+        for broker_id in surplus:
+            await admin.drain_broker(broker_id)
+        plan = await admin.plan_reassignments(drain=surplus)
+    except InvalidReplicationFactor as error:
+        raise InvalidReplicationFactor(
+            f"the scale-down cannot finish, and writes may fail once its pods stop: {error.message}. To cancel it, "
+            "raise `replicas` again"
+        ) from None
+    await admin.reassign_partitions(plan)
     for broker_id in surplus:
         with contextlib.suppress(MetadataConflict):  # it still has replicas
             await admin.remove_broker(broker_id)

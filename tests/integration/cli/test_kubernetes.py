@@ -523,6 +523,23 @@ async def test_one_broker_of_an_earlier_release_grows_to_five_voters_and_shrinks
     assert await pods.read() == RECORDS
 
 
+async def test_a_rollback_to_one_broker_removes_no_replica_and_can_be_undone(pods: Pods) -> None:
+    pods.settings, pods.api.rollout = {"voters": 1}, Rollout(3, "r1", 3)
+    await pods.start(0, 1, 2)
+    await pods.ready(0, 1, 2)
+    await pods.voters_become(1, 2, 3)
+    await pods.write(3)
+    pods.api.rollout = Rollout(1, "r1", 1)
+    await pods.voters_become(1)
+    await pods.logged(0, "raise `replicas` again")
+    await pods.stop(1, 2)
+    pods.api.rollout = Rollout(3, "r1", 3)
+    await pods.start(1, 2)
+    await pods.voters_become(1, 2, 3)
+    await until(pods.in_sync)
+    assert await pods.read() == RECORDS
+
+
 async def test_removed_founders_return_with_new_ids(pods: Pods) -> None:
     await pods.start(0, 1, 2)
     await pods.ready(0, 1, 2)

@@ -22,6 +22,11 @@
 {{- if and $installed.old (or (lt $voters $current) (and (eq $current 1) (gt $voters 1))) -}}
 {{- fail (printf "FlyQ 0.3.0 cannot change its voters: first upgrade the chart and the image with --wait and unchanged replicas and voters, then again with replicas=%d,voters=%d" $replicas $voters) -}}
 {{- end -}}
+{{- else -}}
+{{- /* Without `lookup`, only initialVoters lets the number change, and the current one is unknown. */ -}}
+{{- if and .Values.initialVoters (not .Values.voters) -}}
+{{- fail "initialVoters needs voters (1, 3 or 5), so that a default cannot reduce their number; a new cluster needs neither" -}}
+{{- end -}}
 {{- end -}}
 
 {{- with .Values.external }}{{ if .enabled -}}

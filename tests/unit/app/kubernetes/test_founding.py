@@ -258,3 +258,13 @@ async def test_the_founder_of_a_cluster_that_has_grown_never_continues_alone(tmp
         await site.start(0)
     await restore_secrets(site.api, site.pod(1), other)
     assert (await site.start(0)).replacement and not site.may_vote(0)
+
+
+async def test_the_ca_key_stays_where_an_earlier_release_reads_it_unless_it_must_be_removable(tmp_path: Path) -> None:
+    site = Site(tmp_path, voters=1)
+    volume, pod = await site.start(0), site.pod(0)
+    document = site.api.secrets["q-cluster"].data["cluster.json"]
+    assert b"PRIVATE KEY" in document
+    site.api.put("q-cluster", {"cluster.json": document})  # as release 0.3.0 wrote it
+    await restore_secrets(site.api, replace(pod, release=replace(pod.release, ca_key_on_volumes=False)), volume)
+    assert [key for key, value in site.api.secrets["q-cluster"].data.items() if b"PRIVATE KEY" in value] == ["ca.key"]
