@@ -17,7 +17,7 @@ from flyq.model.errors import ConfigError, UsageError
 from flyq.model.messages.broker import CertificateInfo
 from flyq.security.tls.certificates import issue_node, issuer_of, split_bundle, subjects
 from flyq.security.tls.identity import Identity
-from flyq.security.tls.replacement import Authority, follow
+from flyq.security.tls.replacement import Authority, follow, unfinished
 from flyq.storage.datadir.directory import translate_os_errors
 
 _PENDING = "replacement.key"
@@ -32,7 +32,8 @@ def read_authority_files(fs: FileSystem, directory: str) -> Authority:
         )
     if fs.exists(f"{directory}/{_PENDING}") and len(subjects(authority.pending)) != 2:
         raise ConfigError(f"{directory}/{_PENDING} is damaged; restore it")
-    return authority
+    # If the file was put away with the other keys, `finish` must still remove the old CA.
+    return authority._replace(pending=authority.pending or unfinished(authority.trusted))
 
 
 def write_step(
@@ -44,6 +45,11 @@ def write_step(
     now: datetime.datetime,
 ) -> None:
     """Write the CA's files, and in DIR/ID those for each broker. A broker without certificates gets no new one."""
+    if after.step == "switch" and before.has_foreign_key:
+        raise UsageError(
+            f"`switch` would overwrite {directory}/authority.key, the key of {before.old_and_new[0]}, which may have "
+            "other uses; move that file elsewhere first"
+        )
     known = set(subjects(before.trusted + before.pending + after.trusted))
     with translate_os_errors(f"writing {directory}", directory):
         if after.step == "trust":

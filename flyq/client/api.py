@@ -45,7 +45,7 @@ from flyq.model.errors import BrokerUnreachable, ClientClosed, ConfigError, Usag
 from flyq.model.ids import TopicPartition
 from flyq.model.limits import MAX_PAYLOAD, MIB
 from flyq.records.type_variables import K, V
-from flyq.security.tls.port_tls import client_tls
+from flyq.security.tls.port_tls import client_files, client_tls
 
 
 class Client:
@@ -66,7 +66,6 @@ class Client:
         self.events = Notifier(on_state)
         self._bootstrap = bootstrap
         self._ssl = ssl or None
-        self._authority_file = ssl if isinstance(ssl, str) else ""
         self._login = login or Login()
         self._connector = LoginBackoff(connector or self._open, SystemClock().monotonic)
         self._random = random
@@ -103,7 +102,7 @@ class Client:
             raise UsageError("a client can only be started once; create a new one")
         reuse_freed_memory()  # tunes malloc for large buffers
         if isinstance(self._ssl, str | bool):
-            self._ssl = await asyncio.to_thread(client_tls, self._authority_file)
+            self._ssl = await asyncio.to_thread(client_tls, self._ssl if isinstance(self._ssl, str) else "")
         self._cluster = Cluster(
             self._bootstrap, self.settings, self._connector, random=self._random, events=self.events
         )
@@ -445,11 +444,12 @@ class Client:
         try:
             return await self._open_once(address)
         except BrokerUnreachable as error:
-            if not (self._authority_file and error.details.get("certificate_rejected")):
+            files = None if isinstance(self._ssl, str | bool | None) else client_files(self._ssl)
+            if not (files and error.details.get("certificate_rejected")):
                 raise
             # The cluster's CA may have been replaced since the file was read.
             try:
-                self._ssl = await asyncio.to_thread(client_tls, self._authority_file)
+                self._ssl = await asyncio.to_thread(client_tls, *files)
             except ConfigError:
                 raise error from None
         return await self._open_once(address)

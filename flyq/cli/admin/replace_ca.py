@@ -33,10 +33,10 @@ _QUESTIONS = {
     "finish": "Client certificates from the old CA will be rejected. Stop trusting it?",
 }
 _NEXT = {
-    "trust": "copy {0}/authority.pem to every broker and client, then run `switch`",
+    "trust": "copy {0}/ID/*authority.pem to each broker and {0}/authority.pem to every client, then run `switch`",
     "switch": "copy {0}/ID/node.pem and node.key to each broker, reissue any client certificates, then run `finish`",
-    "finish": "copy {0}/authority.pem to every broker and client, and check with `status`. If a key has leaked, then "
-    "restart the brokers one at a time, which closes the connections that are already open",
+    "finish": "copy {0}/ID/*authority.pem to each broker and {0}/authority.pem to every client, and check with "
+    "`status`. If a key has leaked, then restart the brokers one at a time, which closes the open connections",
 }
 
 
@@ -82,6 +82,8 @@ def plan_step(authority: Authority, step: Step, survey: Survey, skip: Collection
             raise NotAvailable(f"nothing was changed, because {describe_behind(behind)}")
         if step in _QUESTIONS:
             confirm(_QUESTIONS[step], yes=yes)
+    elif step == "finish":
+        note("no replacement is in progress, so the CA stays the same; `trust` starts one")
     return after
 
 

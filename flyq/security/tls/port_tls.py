@@ -6,6 +6,7 @@ import hashlib
 import ssl
 import time
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from flyq.model.errors import ConfigError
 from flyq.security.authn.scram import ChannelBinding
@@ -22,6 +23,9 @@ _HASH_BY_SIGNATURE_OID = {
     bytes.fromhex("2a8648ce3d040303"): "sha384",  # ECDSA
     bytes.fromhex("2a8648ce3d040304"): "sha512",
 }
+
+# Not an attribute of a subclass, because gevent can replace `ssl.SSLContext` after this module is imported.
+_CLIENT_FILES: WeakKeyDictionary[ssl.SSLContext, tuple[str, str, str]] = WeakKeyDictionary()
 
 
 class PortFiles(NamedTuple):
@@ -83,7 +87,14 @@ def client_tls(authority: str = "", certificate: str = "", key: str = "") -> ssl
     trust_authority(context, authority or None)
     if certificate:
         _load_pair(context, certificate, key or certificate)
+    if authority:
+        _CLIENT_FILES[context] = authority, certificate, key
     return context
+
+
+def client_files(context: ssl.SSLContext) -> tuple[str, str, str] | None:
+    """Return the arguments of `client_tls`, if it created this context from a CA file."""
+    return _CLIENT_FILES.get(context)
 
 
 def _measure_handshake(context: ssl.SSLContext) -> float:

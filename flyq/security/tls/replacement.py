@@ -50,8 +50,21 @@ class Authority(NamedTuple):
             return "finish"
         return "switch" if subjects(self.trusted)[0] == self.old_and_new[1] else "trust"
 
+    @property
+    def has_foreign_key(self) -> bool:
+        """Whether `switch` would discard the key of a CA that was not created for this cluster."""
+        return self.step == "trust" and len({*map(_common_name, self.old_and_new)}) > 1 and self.key not in self.pending
+
     def without_keys(self) -> Authority:
         return Authority(self.trusted, b"", b"".join(split_bundle(self.pending)))
+
+
+def unfinished(trusted: bytes) -> bytes:
+    """Return `Authority.pending`, without a key, if the trusted CAs show that a replacement is in progress."""
+    blocks = {name: block for block in split_bundle(trusted) for name in subjects(block)}
+    issuer = _common_name(subjects(trusted)[0])
+    own = sorted(name for name in blocks if issuer.startswith("FlyQ ") and _common_name(name) == issuer)
+    return blocks[own[0]] + blocks[own[1]] if len(own) == 2 else b""
 
 
 def take_step(authority: Authority, step: Step, cluster_id: str, now: datetime.datetime) -> Authority:
@@ -70,8 +83,8 @@ def take_step(authority: Authority, step: Step, cluster_id: str, now: datetime.d
             raise UsageError("the new CA's key was lost; run `trust` again, which creates another CA")
         return Authority(split_bundle(pending)[1] + others, new_key or key, certificates)
     if not new_key:
-        # TLS libraries find an issuer by its subject, so the two CAs must have different ones.
-        new = create_authority(cluster_id, now, unit=f"{now:%Y-%m-%d} {secrets.token_hex(4)}")
+        # TLS libraries find an issuer by its subject, so the two CAs must have different ones. They sort by age.
+        new = create_authority(cluster_id, now, unit=f"{now:%Y-%m-%d %H:%M:%S} {secrets.token_hex(4)}")
         pending = split_bundle(trusted)[0] + new.certificate + new.key
     return Authority(others + split_bundle(pending)[1], key, pending)
 
@@ -82,6 +95,8 @@ def follow(bundle: bytes, before: Authority, after: Authority) -> bytes:
     if not replacing.pending or replacing.old_and_new[0] not in subjects(bundle):
         return bundle
     old, new = replacing.old_and_new
+    if before.pending:  # `trust` may have exchanged the new CA
+        bundle = _without(bundle, before.old_and_new[1])
     both = _without(bundle, new) + split_bundle(replacing.pending)[1]
     return both if after.pending else _without(both, old)
 
@@ -107,9 +122,13 @@ def reason_behind(authority: Authority, certificates: Sequence[CertificateInfo])
 
 
 def _is_predecessor(subject: str, authority: Authority) -> bool:
-    """All CAs that FlyQ creates for one cluster have the same common name, which ends their subjects."""
     current = subjects(authority.trusted)
-    return subject not in current and subject.rpartition("CN=")[2] == current[0].rpartition("CN=")[2]
+    return subject not in current and _common_name(subject) == _common_name(current[0])
+
+
+def _common_name(subject: str) -> str:
+    """All CAs that FlyQ creates for one cluster have the same common name, which ends their subjects."""
+    return subject.rpartition("CN=")[2]
 
 
 def _without(bundle: bytes, subject: str) -> bytes:

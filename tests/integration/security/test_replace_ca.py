@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 import ssl
 from pathlib import Path
 
 import pytest
+from confluent_kafka import Producer
 
 import flyq
+from flyq.cli.common.runtime import Target
 from flyq.cli.root import run
 from flyq.model.errors import BrokerUnreachable
 from flyq.security.tls.port_tls import client_tls
@@ -79,3 +82,61 @@ async def test_the_ca_is_replaced_under_a_connected_client(tmp_path: Path, capsy
             with pytest.raises(ssl.SSLError, match="UNKNOWN_CA"):
                 await reader.read()
             writer.transport.abort()
+
+
+@pytest.mark.slow
+async def test_kafka_clients_client_certificates_and_running_commands(tmp_path: Path) -> None:
+    authority = str(tmp_path / "authority.pem")
+    settings = {"FLYQ_LISTEN__CLIENT_AUTHORITY": str(tmp_path / "1/authority.pem")}
+    cluster = ProcessCluster(tmp_path, 1, settings, security=True, shim=False, kafka=True)
+
+    async def certificates(*arguments: str) -> None:
+        assert await asyncio.to_thread(run, ["admin", "certificates", *arguments, f"--dir={tmp_path}"]) == 0
+
+    async def step(name: str) -> None:
+        for argument in (name, "status"):  # `status` makes the broker load its files
+            await certificates("replace-ca", argument, "--yes", f"--config={tmp_path}/client.toml")
+
+    async def issue(name: str) -> tuple[Producer, ssl.SSLContext]:
+        await certificates("issue-client", "admin", f"--out={tmp_path / name}")
+        files = {"ca": authority, "certificate": f"{tmp_path}/{name}/admin.pem", "key": f"{tmp_path}/{name}/admin.key"}
+        config = {"bootstrap.servers": cluster.kafka_bootstrap, "security.protocol": "SSL"}
+        config |= {f"ssl.{kind}.location": path for kind, path in files.items()}
+        return Producer(config), client_tls(*files.values())
+
+    async def write(producer: Producer, context: ssl.SSLContext) -> None:
+        errors = []
+        producer.produce("t", b"value", on_delivery=lambda error, _: errors.append(error))
+        await asyncio.to_thread(producer.flush, 60)
+        assert errors == [None]
+        async with flyq.connect(cluster.bootstrap, ssl=context) as client:
+            assert "admin" in await client.admin.describe_users()
+
+    async with cluster, Target(cluster.access).connect() as command:
+        await command.admin.create_topics({"t": flyq.NewTopic(num_partitions=1)})
+        await step("trust")
+        cluster.tls.load_verify_locations(authority)
+        old = await issue("old")
+        await write(*old)
+        await step("switch")
+        new = await issue("new")
+        await cluster.nodes[1].restart()
+        await write(*old)
+        await write(*new)
+        assert "admin" in await command.admin.describe_users()
+        await step("finish")
+        await write(*new)
+        api_versions = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
+        for port, request in ((cluster.ports[0], b"GET / HTTP/1.0\r\n\r\n"), (cluster.ports[3], api_versions)):
+            assert [await responds(port, context, request) for _, context in (old, new)] == [False, True]
+
+
+async def responds(port: int, context: ssl.SSLContext, request: bytes) -> bool:
+    with contextlib.suppress(OSError):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+        try:
+            writer.write(request)
+            return bool(await reader.read(1))
+        finally:
+            writer.transport.abort()
+    return False

@@ -25,6 +25,12 @@ OLD, OTHER = create_authority("c", NOW), create_authority("company", NOW)
 PAIR = issue_node(OLD, NODE, NOW, ["one.test"])
 
 
+def take(directory: Path, step: Step, now: datetime.datetime = NOW) -> Authority:
+    before, brokers = read_authority_files(FS, str(directory)), {NODE: [describe_certificate("peer", PAIR[0])]}
+    write_step(FS, str(directory), before, take_step(before, step, "c", now), brokers, now)
+    return read_authority_files(FS, str(directory))
+
+
 @pytest.mark.parametrize("writes", range(8))
 def test_an_interrupted_step_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int) -> None:
     (tmp_path / "1").mkdir()
@@ -38,16 +44,12 @@ def test_an_interrupted_step_can_be_repeated(tmp_path: Path, monkeypatch: pytest
             raise KeyboardInterrupt
         write(*arguments)
 
-    def take(step: Step) -> None:
-        before, brokers = read_authority_files(FS, str(tmp_path)), {NODE: [describe_certificate("peer", PAIR[0])]}
-        write_step(FS, str(tmp_path), before, take_step(before, step, "c", NOW), brokers, NOW)
-
     for step in ("trust", "switch", "finish"):
         count = itertools.count()
         with monkeypatch.context() as patch, contextlib.suppress(KeyboardInterrupt):
             patch.setattr(authority_files, "_write", interrupted)
-            take(step)
-        take(step)
+            take(tmp_path, step)
+        take(tmp_path, step)
         paths = (f"{tmp_path}/1/{name}" for name in ("authority.pem", "node.pem", "node.key"))
         verify_handshake(load_peer_tls(PeerTlsFiles(*paths)))
     new = read_authority_files(FS, str(tmp_path))
@@ -73,3 +75,31 @@ def test_only_listeners_that_use_the_old_ca_delay_a_step() -> None:
     assert "client_authority" in reason_behind(switched, [describe_certificate("client", public, OLD.certificate)])
     assert "client-outside" in reason_behind(switched, [describe_certificate("client-outside", PAIR.certificate)])
     assert "upgraded" in reason_behind(Authority(*OLD), [CertificateInfo("peer", "CN=node-1", 0)])
+
+
+def test_only_the_new_ca_remains_if_the_record_of_the_replacement_is_removed(tmp_path: Path) -> None:
+    (tmp_path / "1").mkdir()
+    bundles = [tmp_path / name for name in ("authority.pem", "1/authority.pem", "1/client-authority.pem")]
+    for path in bundles:
+        path.write_bytes(OLD.certificate)
+    for now in (NOW, NOW + datetime.timedelta(minutes=1)):
+        take(tmp_path, "trust", now)
+        (tmp_path / "replacement.key").unlink()
+        with pytest.raises(UsageError, match="run `trust` again"):
+            take(tmp_path, "switch")
+        _, new = take(tmp_path, "trust", now).old_and_new
+        take(tmp_path, "switch")
+        (tmp_path / "replacement.key").unlink()
+        assert is_key_of(take(tmp_path, "finish").issuer)
+        assert [subjects(path.read_bytes()) for path in bundles] == [[new]] * 3
+
+
+def test_the_key_of_a_ca_with_other_uses_is_not_overwritten(tmp_path: Path) -> None:
+    (tmp_path / "authority.pem").write_bytes(OTHER.certificate)
+    (tmp_path / "company.key").write_bytes(OTHER.key)
+    (tmp_path / "authority.key").symlink_to("company.key")
+    take(tmp_path, "trust")
+    with pytest.raises(UsageError, match="move that file"):
+        take(tmp_path, "switch")
+    (tmp_path / "authority.key").unlink()
+    assert is_key_of(take(tmp_path, "switch").issuer) and (tmp_path / "company.key").read_bytes() == OTHER.key
