@@ -23,7 +23,7 @@ class PipeGuard:
     def __init__(self, *, commits: bool) -> None:
         self._active = commits and pipes.is_pipe(sys.stdout)
         self._has_written = False
-        if self._active and sys.stderr.isatty():
+        if self._active:
             note(_WARNING)
 
     async def write(self, data: bytes) -> None:
@@ -51,6 +51,5 @@ async def _wait_for_reader(written: int) -> None:
             note("flyq: warning: the pipe was closed before it was read, so its records were not committed")
             raise BrokenPipeError
         if loop.time() > deadline:
-            note(_WARNING)
             return
         await asyncio.sleep(_POLL_SECONDS)

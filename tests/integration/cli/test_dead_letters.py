@@ -198,4 +198,5 @@ def test_a_pipe_into_a_mistyped_topic_commits_nothing(flyq, spawn, address, topi
         with consumer.stdout:
             assert subprocess.run(produce, stdin=consumer.stdout, env=environment(), check=False).returncode == code
         consumer.wait(START_SECONDS)
+        assert b"even if its reader then fails" in consumer.stderr.read()
     assert sorted(map(int, written(flyq, topic))) == list(range(12))

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from flyq.cli.common.exit_codes import UNHEALTHY
+from flyq.cli.consume.pipe_guard import _WARNING
 from tests.support.commands import environment
 
 ROOT = Path(__file__).parents[3]
@@ -59,7 +60,8 @@ def test_the_commands(shell: dict[str, str], tmp_path: Path) -> None:
         done = subprocess.run(
             ["bash", "-c", command], capture_output=True, text=True, env=shell, cwd=tmp_path, timeout=60, check=False
         )
-        assert (done.returncode, done.stdout, done.stderr) == (0, output, ""), command
+        warning = f"{_WARNING}\n" if re.match(r"flyq consume .* -g ", command) else ""  # the output is a pipe here
+        assert (done.returncode, done.stdout, done.stderr) == (0, output, warning), command
     program = PROGRAMS[2].replace("localhost:7171", shell["FLYQ_BOOTSTRAP_SERVERS"])
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "b'customer-7' b'third'\n", "")
