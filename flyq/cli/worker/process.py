@@ -13,6 +13,7 @@ from typing import Any
 
 from flyq.cli.common.exit_codes import FAILED, UNREACHABLE, exit_code_of
 from flyq.cli.worker.application import load_application
+from flyq.cli.worker.deliveries import call_and_confirm
 from flyq.cli.worker.options import WorkerOptions, log
 from flyq.cli.worker.status import CallMeter, Status
 from flyq.client.api import Client
@@ -104,6 +105,8 @@ class WorkerProcess:
         handler, producer = application.handler, None
         if application.takes_producer:
             producer = await stack.enter_async_context(client.producer(transactional_id=options.transactional_id))
+            if options.transactional_id is None:
+                handler = partial(call_and_confirm, handler)
             handler = partial(handler, producer=producer)
         if self._measured:
             handler = self._meter.wrap(handler, is_async=application.is_async)

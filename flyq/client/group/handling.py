@@ -172,16 +172,6 @@ class HandlerRun(ABC):
         await self._end_run()
         self._ended.set()
 
-    def _report_abandoned(self, records: list[ConsumerRecord]) -> None:
-        names = ", ".join(map(name_of, records[:_MAX_NAMED_RECORDS]))
-        if len(records) > _MAX_NAMED_RECORDS:
-            names += f" and {len(records) - _MAX_NAMED_RECORDS} more"
-        self._cluster.events.emit(
-            "handlers_abandoned",
-            f"the run stopped before the handlers of these records finished, so they will be delivered again: {names}",
-            records=list(map(position_of, records)),
-        )
-
     # -- handlers --------------------------------------------------------------------------------------------
 
     def _call_in_executor(self, executor: Executor, handler: Handler[Any, Any], record: ConsumerRecord) -> Any:

@@ -39,6 +39,16 @@ def slow(record):
 async def forward(record, producer):
     await producer.send(record.topic + ".out", record.value.upper())
 
+async def misroute(record, producer):
+    if record.value == b"send":
+        await producer.send("mistyped", b"v")
+    elif record.value == b"send_nowait":
+        producer.send_nowait("mistyped", b"v")
+    elif record.value == b"send_many":
+        await producer.send_many(record.topic, [42])
+    else:
+        await producer.send(record.topic + ".out", b"done")
+
 def fail(record):
     raise KeyError("currency")
 
@@ -88,6 +98,16 @@ def wait_for_page(port: int, path: str, text: str, status: int = 200) -> None:
                 return
         assert time.monotonic() < deadline, body
         time.sleep(0.05)
+
+
+def test_a_failed_delivery_fails_the_handler_call(flyq, worker, topic):
+    out = f"{topic}.out"
+    flyq("admin", "topics", "create", out, "-p", 1)
+    flyq("produce", topic, "-k", "k", "send", "send_nowait", "send_many", "good")
+    process = worker("jobs:misroute", "--attempts=1", f"--dead-letter-topic={out}")
+    assert flyq("consume", out, "-o", "start", "-n", 1).out == b"send\n"
+    assert flyq("consume", out, "-o", "start", "-n", 4).out.split() == [b"send", b"send_nowait", b"send_many", b"done"]
+    assert stop(process)[0] == 0
 
 
 def test_it_waits_for_the_broker_and_handles_earlier_records(flyq, spawn, worker, topic):
