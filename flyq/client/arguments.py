@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache, wraps
 from numbers import Real
+from ssl import SSLContext
 from types import UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -31,6 +32,7 @@ _SUBSTITUTES: dict[Any, Any] = {
     int: (int, Real),
     float: (int, Real),
     bytes: (bytes, bytearray, memoryview),
+    SSLContext: SSLContext.__mro__[-2],  # the C base class, because gevent replaces `SSLContext` with a subclass
 }
 _GROUP_INTERVALS = ("max_poll_interval_ms", "auto_commit_interval_ms")
 """Consumer arguments for which None and any string are also accepted, because a consumer without a group ignores them.

@@ -93,10 +93,13 @@ def publish_pending(client: Client, store: Store) -> None:
 def _prepare(client: Client, store: Store) -> str:
     """Create the checkpoint topic, and return its name. The group and the transactional id have the same one."""
     name = f"flyq-outbox-{store.identity().hex[:16]}"
-    with contextlib.suppress(TopicExists):
-        client.admin.create_topics(
-            {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}}
-        )
+    try:
+        client.admin.describe_topics([name])  # an exhausted partition quota refuses even to create an existing topic
+    except UnknownTopic:
+        with contextlib.suppress(TopicExists):
+            client.admin.create_topics(
+                {name: {"num_partitions": 1, "configs": {"cleanup.policy": "compact", "segment.bytes": "16MiB"}}}
+            )
     return name
 
 

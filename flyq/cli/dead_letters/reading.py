@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING
 
+from flyq.cli.common.output import note
 from flyq.cli.common.topic_names import find_partitions
 from flyq.cli.dead_letters.letter import Letter
 from flyq.cli.dead_letters.plan import PartitionPlan
@@ -48,7 +49,7 @@ async def scan(client: Client, topic: str, select: Callable[[Letter], bool]) -> 
 async def read_range(
     client: Client, consumer: Consumer, tp: TopicPartition, start: int, end: int
 ) -> AsyncIterator[ConsumerRecord]:
-    """Yield the committed records from `start` to `end` (exclusive). Raises `FlyqError` if reading stalls."""
+    """Yield the committed records from `start` to `end` (exclusive). Raises `FlyqError` if `tp` is unavailable."""
     if start >= end:
         return
     await consumer.assign([tp])
@@ -65,7 +66,11 @@ async def read_range(
         before, position = position, await consumer.position(tp)
         idle_ms = idle_ms + _POLL_MS if position == before else 0
         if idle_ms > client.settings.request_timeout_ms:
-            raise RequestTimedOut(f"{tp} could not be read at offset {position} within --timeout")
+            # A quota can delay a fetch for longer than any timeout. This request fails if the leader is unavailable.
+            if (await consumer.end_offsets([tp]))[tp] < end:
+                raise RequestTimedOut(f"{tp} could not be read at offset {position} within --timeout")
+            note(f"flyq: warning: still reading {tp} at offset {position}; a quota or a slow link may be the cause")
+            idle_ms = 0
 
 
 async def read_one(client: Client, tp: TopicPartition, offset: int) -> ConsumerRecord | None:

@@ -135,7 +135,7 @@ class Settler:
         if topic is None:
             return "it does not name its source topic; use --to"
         if topic not in destination.partition_counts:
-            return f"there is no topic {topic!r}; create it, or use --to"
+            return f"there is no topic {topic!r} that this user may write; create it, allow `write`, or use --to"
         if (record := await content_of(self._client, letter)) is None:
             return f"it has no copy of the record, which is no longer in {letter.source_topic}"
         # The first producer may have had another partitioner, so the key alone does not give the partition.
