@@ -10,8 +10,9 @@ import pytest
 
 from flyq.raft.core.leader import Leader
 from flyq.raft.core.library import Library
+from flyq.raft.journal_format import KIND_NOOP
 from flyq.raft.store.member_store import MemberStore
-from tests.sim.raft.checks import Violation
+from tests.sim.raft.checks import Checker, Disk, Violation
 from tests.sim.raft.config import quiet
 from tests.sim.raft.faults import FaultyCluster
 from tests.sim.raft.mutants import EDITS, MUTANTS, OLD_REPLIES_COUNT, STORES, hunt
@@ -31,7 +32,6 @@ QUICK = (
     "CommitBeyondMatched",
     "ConflictsKept",
     "InstallCommitsAtOnce",
-    "MarkerWithoutTarget",
     "RejoiningCounts",
     "ObserverCommits",
     "ObserverCampaigns",
@@ -50,14 +50,12 @@ def test_the_same_seed_gives_the_same_trace(seed: int) -> None:
     assert first.digest != run_seed(seed + 1, 1500).digest
 
 
-@pytest.mark.parametrize(
-    ("seed", "description"),
-    [
-        (1797976593106, "checker bug: an old leader's entry is acknowledged after a new leader replaced it"),
-    ],
-)
-def test_regression_seeds(seed: int, description: str) -> None:
-    assert run_seed(seed).checker.acknowledged, description
+def test_the_checker_allows_acknowledging_a_replaced_entry_only_to_its_old_leader() -> None:
+    checker, disk = Checker(3), Disk(terms=[1])
+    checker.committed.append((2, KIND_NOOP, b""))
+    assert checker._agrees(disk, index=1, term=1)
+    assert not checker._agrees(disk, index=1, term=2)
+    assert not checker._agrees(Disk(), index=1, term=1)
 
 
 ALL_EDITS = {**EDITS, "OldRepliesCount": OLD_REPLIES_COUNT}
