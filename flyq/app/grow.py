@@ -120,6 +120,8 @@ class Growth:
             self._brokers = [self._open(path, locks) for path in dict.fromkeys(map(os.path.abspath, paths))]
             if len({existing.cluster_id for existing in self._brokers}) > 1:
                 raise UsageError("the brokers belong to different clusters")
+            if len({frozenset(existing.after.config().cluster.members()) for existing in self._brokers}) > 1:
+                raise UsageError("an older release has converted only some brokers; run its `cluster grow` again")
             registered = self._registered_broker_ids()
             new = self._plan_new_brokers(registered)
             peer_files = self._plan_peer_files()

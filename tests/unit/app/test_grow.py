@@ -12,6 +12,7 @@ import pytest
 
 from flyq.app.config import load_config
 from flyq.app.grow import Growth
+from flyq.app.new_broker import ConfigFile
 from flyq.app.new_cluster import make_plan, parse_broker, write_cluster
 from flyq.app.peers import PeerCertificateCheck
 from flyq.broker.cluster.voter_check import VoterCheck, stored_image
@@ -189,8 +190,23 @@ def test_a_finished_run_does_not_create_a_voter_twice(tmp_path: Path) -> None:
 def test_an_older_release_must_finish_its_own_conversion(tmp_path: Path) -> None:
     stopped_cluster(tmp_path, 1)
     write_voters(FS, f"{tmp_path}/1/data", VoterSet((1, 2, 3), growing_from=(1,)))
+    before = contents(tmp_path)
     with pytest.raises(UsageError, match="an older release has partly converted"):
         grow(tmp_path, [2, 3])
+    assert contents(tmp_path) == before and not voting(tmp_path)
+
+
+def test_an_older_release_must_convert_the_remaining_brokers(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 3)
+    write_voters(FS, f"{tmp_path}/1/data", VoterSet((1, 2, 3, 4, 5)))
+    file = ConfigFile.read(f"{tmp_path}/1/flyq.toml")
+    members = [str(parse_broker(address(broker)).member) for broker in range(1, 6)]
+    grown = ConfigFile(file.path, file.values | {"cluster.brokers": members, "cluster.grown": True})
+    Path(file.path).write_bytes(grown.encode())
+    before = contents(tmp_path)
+    with pytest.raises(UsageError, match="converted only some brokers"):
+        grow(tmp_path, [4, 5])
+    assert contents(tmp_path) == before
 
 
 def test_a_data_directory_without_a_configuration(tmp_path: Path) -> None:
