@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import itertools
 from collections.abc import Collection, Iterator
 from typing import Literal, NamedTuple
 
@@ -14,17 +16,21 @@ from flyq.metadata.commands.commands import (
     AbandonBrokers,
     AllocateProducerIds,
     Command,
+    FenceBroker,
     encode_command,
 )
-from flyq.metadata.image.image import MetadataImage
+from flyq.metadata.image.image import Endpoint, MetadataImage
 from flyq.model.errors import UsageError
 from flyq.raft.store import offline
 from flyq.raft.store.store import STANDALONE_FILE
 from flyq.storage.datadir.directory import raise_directory_format, read_directory_meta, translate_os_errors
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, read_metadata_index
 from flyq.storage.datadir.voters import check_not_growing
 
 _SKIPPED_BLOCKS = 10
 """The lost brokers may have given out further producer ids. Records with a reused id would look like duplicates."""
+_SKIPPED_EPOCHS = 10_000
+_CONNECT_SECONDS = 2.0
 
 Outlook = Literal["complete", "behind", "undecided", "lost"]
 
@@ -83,10 +89,16 @@ def recover_cluster(
         log = offline.describe(fs, raft_dir, meta.cluster_id)
         if log.superseded:
             raise UsageError(f"the cluster has continued without the metadata in {data_dir}; use another survivor")
+        check_metadata_current(fs, data_dir, log.last_index)
         end = log.last_term, log.last_index
         if not dry_run:
-            commands: list[Command] = [AbandonBrokers(sorted(lost))]
-            commands += [AllocateProducerIds(survivor, MAX_PRODUCER_IDS_PER_BLOCK)] * _SKIPPED_BLOCKS
+            # Two survivors that are both recovered by mistake must not continue with the same epochs and ids.
+            rank = sorted(image.brokers).index(survivor) + 1
+            commands: list[Command] = [AbandonBrokers(sorted(lost), rank * _SKIPPED_EPOCHS)]
+            # Otherwise the survivor's registration would leave each ISR to brokers that may be down or empty (M1).
+            stopped = sorted(image.brokers.keys() - lost - {survivor})
+            commands += [FenceBroker(broker, image.brokers[broker].incarnation) for broker in stopped]
+            commands += [AllocateProducerIds(survivor, MAX_PRODUCER_IDS_PER_BLOCK)] * (rank * _SKIPPED_BLOCKS)
             offline.force_sole_voter(
                 fs,
                 raft_dir,
@@ -96,7 +108,38 @@ def recover_cluster(
                 raise_format=lambda: raise_directory_format(fs, data_dir),
                 commands=[encode_command(command) for command in commands],
             )
-    return Recovery(survivor, *end, list(voters), sorted(lost), sorted(others - lost), list(_affected(image, lost)))
+    kept = others - lost - (image.fenced & image.roster.draining)  # an earlier run has abandoned those
+    return Recovery(survivor, *end, list(voters), sorted(lost), sorted(kept), list(_affected(image, lost)))
+
+
+def check_metadata_current(fs: FileSystem, data_dir: str, last_index: int) -> None:
+    """Raise `UsageError` if the Raft log is older than the partitions. The recovery's entries could hide that (B1)."""
+    if last_index < read_metadata_index(fs, data_dir) and not fs.exists(path := f"{data_dir}/{ACCEPT_OLDER_FILE}"):
+        raise UsageError(
+            f"the metadata in {data_dir} is older than its partitions, so it could delete records; use another "
+            f"survivor or, if there is none, copy the directory and then create the empty file {path}"
+        )
+
+
+async def running_brokers(fs: FileSystem, data_dir: str) -> list[int]:
+    """Return the other brokers whose Raft port accepts a connection. `recover_cluster` must accept the directory."""
+    with translate_os_errors("reading the metadata", data_dir):
+        meta = read_directory_meta(fs, data_dir)
+        assert meta is not None
+        brokers = stored_image(fs, f"{data_dir}/raft", meta.cluster_id).brokers
+    others = [key for key in sorted(brokers) if key != meta.broker_id and "raft" in brokers[key].endpoints]
+    listening = await asyncio.gather(*(_is_listening(brokers[key].endpoints["raft"]) for key in others))
+    return list(itertools.compress(others, listening))
+
+
+async def _is_listening(endpoint: Endpoint) -> bool:
+    try:
+        async with asyncio.timeout(_CONNECT_SECONDS):
+            _, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
+    except OSError:
+        return False
+    writer.transport.abort()
+    return True
 
 
 def _affected(image: MetadataImage, lost: set[int]) -> Iterator[AffectedPartition]:

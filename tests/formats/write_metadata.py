@@ -377,7 +377,7 @@ def history_machine() -> MetadataMachine:
     return made
 
 
-ABANDON_BROKERS = AbandonBrokers([2, 3])
+ABANDON_BROKERS = AbandonBrokers([2, 3], 10_000)
 ALTER_MANAGED = AlterManaged(b"bbbbbbbbaaaaaaaa", b"cccccccc")
 
 

@@ -45,6 +45,7 @@ from flyq.replica.liveness.connectivity import Connectivity
 from flyq.replica.peers.calls import Method
 from flyq.storage.datadir.directory import have_voters_changed, raise_directory_format
 from flyq.storage.datadir.incarnation import IncarnationTracker
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE
 from flyq.storage.manager import OpenReport
 
 _log = logging.getLogger("flyq.broker")
@@ -196,8 +197,12 @@ class ClusterControlPlane(ControlPlane):
         """A broker that has partitions, and has always been the only voter, must have a Raft journal. Blocks."""
         context, journal = self._context, f"{self._raft_dir}/journal"
         is_alone = self._parts.voters == (self._broker_id,) and not have_voters_changed(context.fs, context.data_dir)
-        if is_alone and context.logs.owned and not context.fs.exists(journal):
-            raise CorruptState(f"{journal} is missing and no other broker has the metadata; {RESTORE_ADVICE}")
+        accept_path = f"{context.data_dir}/{ACCEPT_OLDER_FILE}"
+        if is_alone and context.logs.owned and not context.fs.exists(journal) and not context.fs.exists(accept_path):
+            raise CorruptState(
+                f"{journal} is missing and no other voter has the metadata; {RESTORE_ADVICE}. If the cluster has an "
+                f"observer, use `flyq admin raft recover` there instead, and then create the empty file {accept_path}"
+            )
 
     async def _request_rejoin_entries(self) -> None:
         """A rejoin ends with a new entry (V7), which a leader of a release up to 0.3.0 does not append by itself."""

@@ -10,7 +10,9 @@ import click
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import change_options, confirm, parse_numbers
 from flyq.cli.common.output import JSON, PARTITION_ID_COLUMNS, Column, emit_json, emit_table, note, number_list
+from flyq.cli.common.runtime import run_async
 from flyq.model import reasons
+from flyq.model.errors import UsageError
 
 if TYPE_CHECKING:
     from flyq.app.recovery import Recovery
@@ -30,8 +32,9 @@ _COLUMNS = (
 @click.command(epilog=EXIT_CODES)
 @click.argument("path", metavar="CONFIG")
 @click.option("--lost", metavar="ID,...", help="The brokers that will not return.  [default: the other voters]")
+@click.option("--ignore-running", is_flag=True, help="Continue if something listens at another broker's Raft address.")
 @change_options
-def recover(path: str, lost: str | None, dry_run: bool, yes: bool, form: str) -> None:
+def recover(path: str, lost: str | None, ignore_running: bool, dry_run: bool, yes: bool, form: str) -> None:
     """Recover from the permanent loss of a majority of the voters.
 
     Makes one stopped broker the only voter, and lets its partitions continue without the lost brokers. CONFIG is its
@@ -42,7 +45,7 @@ def recover(path: str, lost: str | None, dry_run: bool, yes: bool, form: str) ->
     has the highest term and then index.
     """
     from flyq.app.new_broker import ConfigFile
-    from flyq.app.recovery import recover_cluster
+    from flyq.app.recovery import recover_cluster, running_brokers
     from flyq.host.os_filesystem import OsFileSystem
 
     fs, data_dir = OsFileSystem(), os.path.abspath(path)
@@ -55,6 +58,12 @@ def recover(path: str, lost: str | None, dry_run: bool, yes: bool, form: str) ->
     if form != JSON and (at_risk := [row for row in rows if row["state"] in _RISKS]):
         emit_table(at_risk, _COLUMNS)
     if not dry_run:
+        if not ignore_running and (running := run_async(running_brokers(fs, data_dir))):
+            raise UsageError(
+                f"brokers {number_list(running)} are running, and a recovery would discard their metadata. If the "
+                "cluster still has a quorum, start this broker instead; otherwise stop them first. If other programs "
+                "use their addresses, pass --ignore-running"
+            )
         confirm(f"Accept this loss and make broker {plan.broker} the only voter? This cannot be undone.", yes=yes)
         recover_cluster(fs, data_dir, plan.lost)
     if form == JSON:

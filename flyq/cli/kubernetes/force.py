@@ -11,6 +11,7 @@ import click
 from flyq.app.kubernetes import forced, probes
 from flyq.app.kubernetes.pod import Release, ordinal_of, read_pod
 from flyq.app.kubernetes.volume import read_volume
+from flyq.app.recovery import check_metadata_current
 from flyq.broker.cluster.voter_check import stored_image, stored_voters
 from flyq.cli.common.exit_codes import EXIT_CODES
 from flyq.cli.common.options import confirm, dry_run_option, yes_option
@@ -42,6 +43,7 @@ def recover(dry_run: bool, yes: bool) -> None:
         if volume is None or volume.broker_id not in image.brokers:
             raise UsageError(f"{pod.name} has no metadata; run this command in a pod that has kept its volume")
         voters, log = stored_voters(fs, pod.data_dir, image), offline.describe(fs, raft_dir, image.cluster_id)
+        check_metadata_current(fs, pod.data_dir, log.last_index)
     members, absent = run_async(_ask(pod.release, {*image.brokers, *voters, *volume.cluster.voter_ids}))
     # The recorded voters count, because this pod's own log may be too old to name them.
     if len(intact := members & {*volume.cluster.voter_ids}) > len(volume.cluster.voter_ids) / 2:

@@ -173,6 +173,7 @@ class AbandonBrokers(msgspec.Struct, frozen=True, tag="abandon-brokers", forbid_
     """M17: continue without these brokers, at feature level 9 or higher. Written only by a forced recovery."""
 
     lost: Annotated[list[BrokerId], Meta(max_length=MAX_BROKERS)]
+    skipped_epochs: Epoch
 
 
 class IsrProposal(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

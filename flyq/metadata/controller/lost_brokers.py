@@ -10,10 +10,14 @@ from flyq.metadata.commands.commands import AbandonBrokers, FenceBroker
 from flyq.metadata.commands.reply import Reply
 from flyq.metadata.controller.brokers import elect_unclean, feature_level_records, fence_broker
 from flyq.metadata.controller.decision import Decision, change_isr, changed_partitions
+from flyq.metadata.image.group_image import PartitionKey
 from flyq.metadata.image.image import MetadataImage, PartitionState
 from flyq.metadata.image.records import Record, RosterChanged
 from flyq.metadata.image.replay import replay_all
 from flyq.model.feature_levels import VOTERS_LEVEL
+
+_MAX_SKIPPED_EPOCH = 2**30
+"""Leaves room for later elections in a 32-bit epoch."""
 
 
 def abandon_brokers(image: MetadataImage, index: int, command: AbandonBrokers) -> Decision:
@@ -33,9 +37,33 @@ def abandon_brokers(image: MetadataImage, index: int, command: AbandonBrokers) -
         add(fence_broker(image, index, FenceBroker(broker, image.brokers[broker].incarnation))[0])
     if not lost <= image.roster.draining:
         records.append(RosterChanged(replace(image.roster, draining=image.roster.draining | lost)))
+    committing = _unrecorded_commits(image)
     for topic in image.topics_by_id.values():
-        records += changed_partitions(topic, [_without(image, state, lost) for state in topic.partitions])
+        states = [_skip_epochs(state, command.skipped_epochs, state.id not in committing) for state in topic.partitions]
+        records += changed_partitions(topic, [_without(image, state, lost) for state in states])
     return tuple(records), Reply({})
+
+
+def _skip_epochs(state: PartitionState, count: int, start_recovery_epoch: bool) -> PartitionState:
+    """Pass the leader epochs of the lost metadata. Records with the same offset and epoch count as identical (F4).
+
+    Even an in-sync replica may have left the ISR in that metadata. The recovery epoch lets replicas and consumers that
+    are ahead of it go back (F5, C3), and aborts open transactions, which may have ended since (T11).
+    """
+    epoch = max(min(state.leader_epoch + count, _MAX_SKIPPED_EPOCH), state.leader_epoch + 1)
+    recovery_epoch = epoch if start_recovery_epoch else state.recovery_epoch
+    return replace(state, leader_epoch=epoch, partition_epoch=state.partition_epoch + 1, recovery_epoch=recovery_epoch)
+
+
+def _unrecorded_commits(image: MetadataImage) -> set[PartitionKey]:
+    """Return the partitions that await a commit marker and have no marker history. T11 could abort there instead."""
+    transactions = image.transactions
+    return {
+        key
+        for name in transactions.active
+        for key, decision in transactions.active[name].unmarked.items()
+        if decision.commit and transactions.history.markers_in(key) is None
+    }
 
 
 def _without(image: MetadataImage, state: PartitionState, lost: Set[int]) -> PartitionState:

@@ -194,6 +194,8 @@ class MemberStore(RaftStore):
                 case MarkSuperseded():
                     with contextlib.suppress(StorageFull):  # the node must stop even so
                         replace(self._fs, self._superseded_path, step.reason.encode())
+                        # Older releases ignore the file, and a sole founder may now start without its journal.
+                        self._raise_format()
                     raise self._superseded(step.reason)
 
     def _prepare_for_voters(self) -> None:

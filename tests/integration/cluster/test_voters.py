@@ -9,10 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from flyq.host.os_filesystem import OsFileSystem
 from flyq.model.errors import InvalidRequest, NotAvailable, RequestTimedOut, UnknownBroker
 from flyq.model.ids import TopicPartition
+from flyq.storage.datadir.directory import have_voters_changed
 from tests.integration.cluster.test_scaling import round_trip
+from tests.integration.kafka.test_tool_apis import QUORUM
 from tests.support.cluster import TIMEOUT, Node, ProcessCluster
+from tests.support.kafka import KafkaCluster, raw_client
 from tests.support.scaling import adopt, expect_voters, procedure, refusal, shell, with_free_ports
 from tests.support.traffic import Traffic
 
@@ -173,3 +177,79 @@ async def test_a_survivor_that_was_behind_serves_its_records_and_reports_the_los
         async with asyncio.timeout(TIMEOUT), client.consumer("orders", auto_offset_reset="earliest") as consumer:
             assert sorted([(await consumer.getone()).value for _ in range(80)]) == [b"after"] * 40 + [b"before"] * 40
         assert "broker 2 removed" in await shell(cluster, "flyq admin brokers decommission 2 --yes")
+
+
+async def test_a_recovery_from_the_older_of_two_survivors(tmp_path: Path) -> None:
+    """Broker 2 has records of leader epochs that broker 1 never heard of, at offsets that broker 1 uses again."""
+    async with ProcessCluster(tmp_path / "new") as cluster:
+        one, two, three = cluster.nodes.values()
+        async with cluster.connect("", "") as client:
+            await client.admin.create_topics({"orders": {"num_partitions": 4, "configs": {"min.insync.replicas": 1}}})
+            await round_trip(client, b"before")
+            await cluster.in_sync()
+            await kill(cluster, 1)
+            await round_trip(client, b"lost")
+        command = "flyq admin raft recover new/1/data --lost 3 --yes"
+        assert "brokers 2,3 are running" in await shell(cluster, command, code=2)
+        assert not (one.data / "raft/history").exists()
+        await two.stop()
+        await three.kill()
+        await shell(cluster, command)
+        await one.start()
+        client = await cluster.client()
+        await round_trip(client, b"after")
+
+        (two.data / "raft").rename(tmp_path / "raft")
+        (two.data / "metadata.accept-older").touch()
+        await two.start()
+        await client.admin.remove_broker(3)
+        await cluster.in_sync()
+        assert sum(b"lost" in path.read_bytes() for path in two.data.glob("set-aside/**/*.log")) == 4
+        await client.admin.set_voters([2])
+        await one.stop()
+        async with asyncio.timeout(TIMEOUT), client.consumer("orders", auto_offset_reset="earliest") as consumer:
+            assert sorted([(await consumer.getone()).value for _ in range(80)]) == [b"after"] * 40 + [b"before"] * 40
+
+
+async def test_a_sole_founder_returns_after_a_recovery_from_its_observer(tmp_path: Path) -> None:
+    async with ProcessCluster(tmp_path / "new", 1) as cluster:
+        client = await cluster.client()
+        await client.admin.create_topics({"orders": {"num_partitions": 4}})
+        await round_trip(client, b"before")
+        await cluster.start(await write_brokers(cluster, "add", 2))
+        one, two = cluster.nodes.values()
+        await asyncio.gather(one.kill(), two.kill())
+        await shell(cluster, "flyq admin raft recover new/2/data --yes")
+        await two.start()
+        assert "Move this directory away" in await refusal(one)
+        assert have_voters_changed(OsFileSystem(), str(one.data))  # so older releases refuse the directory
+        (one.data / "raft").rename(tmp_path / "raft")
+        (one.data / "metadata.accept-older").touch()
+        await one.start()
+        await round_trip(client, b"after")
+
+
+async def test_a_decommissioned_voter_passes_its_vote_to_an_observer(tmp_path: Path) -> None:
+    async with KafkaCluster(tmp_path / "new") as cluster:
+        client = await cluster.client()
+        await client.admin.create_topics({"orders": {"num_partitions": 4}})
+        await round_trip(client, b"before")
+        command = "flyq admin brokers decommission 1 --yes"
+        assert "orders" in await shell(cluster, f"! {command}")  # two brokers cannot hold its three replicas
+        await expect_voters(cluster, 1, 2, 3)
+        await cluster.start(await write_brokers(cluster, "add", 4))
+        await cluster.make_raft_leader(cluster.nodes[1])
+        one = cluster.nodes.pop(1)
+        try:
+            assert "the voters are 2,3,4" in await shell(cluster, command)
+            await one.wait_for_exit()
+        finally:
+            await one.kill()
+        await expect_voters(cluster, 2, 3, 4)
+        async with raw_client(cluster.kafka_address(cluster.nodes[3])) as raw:
+            response = await raw.call(QUORUM)
+        [quorum] = response.topics[0].partitions
+        assert [voter.replica_id for voter in quorum.current_voters] == [2, 3, 4] and not quorum.observers
+        assert [node.node_id for node in response.nodes] == [2, 3, 4]
+        assert "all 3 voters respond" in await shell(cluster, "flyq doctor || true")  # it also judges this machine
+        await round_trip(client, b"after")

@@ -7,6 +7,7 @@ import pytest
 from flyq.app.recovery import recover_cluster
 from flyq.broker.cluster.voter_check import stored_image, stored_voters
 from flyq.model.errors import UsageError
+from flyq.storage.datadir.metadata_index import ACCEPT_OLDER_FILE, write_metadata_index
 from tests.unit.app.test_grow import FS, contents, stopped_cluster
 
 
@@ -33,8 +34,27 @@ def test_a_voter_or_an_observer_recovers_and_can_repeat_that(tmp_path: Path, sur
     stopped_cluster(tmp_path, 3, observer=True)
     data = f"{tmp_path}/{survivor}/data"
     for _ in range(2):
-        recover_cluster(FS, data)
+        assert recover_cluster(FS, data).kept == ([4] if survivor == 1 else [])
         image = stored_image(FS, f"{data}/raft", "c")
         assert stored_voters(FS, data, image) == (survivor,)
-        assert image.fenced == {1, 2, 3} - {survivor} and image.topics == ("orders",)
+        assert image.fenced == {1, 2, 3, 4} - {survivor} and image.topics == ("orders",)
         assert image.producers.next_id >= 1_000_000
+
+
+def test_two_recovered_survivors_use_different_epochs_and_producer_ids(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 3)
+    for survivor in (1, 2):
+        recover_cluster(FS, f"{tmp_path}/{survivor}/data", [3])
+    one, two = (stored_image(FS, f"{tmp_path}/{survivor}/data/raft", "c") for survivor in (1, 2))
+    first, second = (image.topics_by_name["orders"].partitions[0].leader_epoch for image in (one, two))
+    assert second - first >= 10_000 and two.producers.next_id - one.producers.next_id >= 1_000_000
+
+
+def test_metadata_that_is_older_than_the_partitions_must_be_accepted(tmp_path: Path) -> None:
+    stopped_cluster(tmp_path, 3)
+    data = f"{tmp_path}/1/data"
+    write_metadata_index(FS, data, recover_cluster(FS, data, dry_run=True).last_index + 1)
+    with pytest.raises(UsageError, match="older than its partitions"):
+        recover_cluster(FS, data)
+    Path(data, ACCEPT_OLDER_FILE).touch()
+    assert recover_cluster(FS, data).voters == [1, 2, 3]

@@ -6,14 +6,15 @@ from flyq.metadata.commands.commands import AbandonBrokers, DrainBroker, RemoveB
 from flyq.metadata.machine import MetadataMachine
 from flyq.model.errors import UnknownBroker
 from tests.support.metadata_cluster import MetadataCluster
+from tests.support.transaction_metadata import TransactionCluster
 
 
 def abandon(cluster, *lost):
-    cluster.do(AbandonBrokers(list(lost)))
+    cluster.do(command := AbandonBrokers(list(lost), 10_000))
     restored = MetadataMachine("c")
     restored.restore(cluster.machine.snapshot(), cluster.index)
-    cluster.do(AbandonBrokers(list(lost)))
     assert restored.image == cluster.image
+    cluster.do(command)
 
 
 @pytest.mark.parametrize("unfenced_again", [False, True])
@@ -55,3 +56,22 @@ def test_a_founder_can_be_drained_only_from_level_nine():
     with pytest.raises(UnknownBroker):
         MetadataCluster.at_level(8).do(DrainBroker(1, True))
     assert MetadataCluster.at_level(9).do(DrainBroker(1, True))["changed"]
+
+
+@pytest.mark.parametrize("lost", [[], [3], [2, 3], [1, 2, 3]])
+def test_every_partition_passes_the_lost_epochs_and_aborts_open_transactions(lost):
+    cluster = TransactionCluster(level=9)
+    cluster.begin()
+    cluster.do(AbandonBrokers(lost, 10_000))
+    assert cluster.state().leader_epoch >= cluster.state().recovery_epoch > 10_000
+    assert cluster.transaction().state == "aborting"
+    cluster.do(AbandonBrokers(lost, 2**31 - 1))
+    assert cluster.state().leader_epoch == 2**30
+
+
+def test_a_pending_commit_in_a_topic_without_marker_history_is_kept():
+    cluster = TransactionCluster(level=8)
+    cluster.end(cluster.begin(b"t", cluster.keys[0]), True)
+    abandon(cluster, 2, 3)
+    states = cluster.image.topics_by_id[cluster.topic_id].partitions
+    assert [state.recovery_epoch > 0 for state in states] == [False, True, True]
