@@ -117,8 +117,7 @@ async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
             faults = await _inject_faults(context, workload, plan)
         offered = workload.rate * (time.monotonic() - begin)
         context.log("no faults from now on")
-        if workload.transactions is not None:
-            workload.transactions.stop_faults()
+        workload.stop_worker_faults()
         try:
             await _recover(context, {*damage.TOPICS, MIXED.topic})
         except (TimeoutError, NodeExited, FlyqError) as error:

@@ -53,8 +53,7 @@ async def _check_recovery(context: FaultContext, workload: Workload, step: Step)
     if seconds - waited > READY_SECONDS:
         context.violation(f"{step}: {text}, the limit is {READY_SECONDS:.0f} s")
     await workload.traffics[0][1].acknowledged(_ACKS_BETWEEN_CUTS, RECOVERY_SECONDS)
-    if workload.transactions is not None:
-        await workload.transactions.progress(RECOVERY_SECONDS)
+    await workload.worker_progress()
 
 
 def _run_queue_seconds(node: Node) -> float:

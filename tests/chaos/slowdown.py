@@ -10,11 +10,12 @@ from collections.abc import AsyncIterator, Iterable
 from flyq.model.limits import KIB
 from tests.chaos import shaping
 from tests.chaos.context import FaultContext
+from tests.chaos.queues.worker import GROUPS
 from tests.chaos.scaling import retried
 from tests.chaos.transactions.worker import KINDS
 from tests.chaos.tuning import Tuning
 
-_LIMITED_CLIENTS = ("traffic", "work", "rdkafka", *KINDS)
+_LIMITED_CLIENTS = ("traffic", "work", "rdkafka", *KINDS, *GROUPS)
 """The client ids of the workloads. The clients that check the cluster have no quota."""
 _QUOTAS = {"produce-quota": {"bytes_in_per_second": 8 * KIB}, "fetch-quota": {"bytes_out_per_second": 8 * KIB}}
 """Less than the workloads use with small batches, and more than they need with large ones."""

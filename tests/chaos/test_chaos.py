@@ -8,13 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.chaos import voters
 from tests.chaos.campaign import ALL, LONG_OUTAGES, QUIET, UNPRIVILEGED, Plan, campaign
 from tests.chaos.context import FaultContext, Limits
 from tests.chaos.environment import why_unprivileged
+from tests.chaos.queues.worker import GROUPS
 from tests.chaos.rounds import plan_rounds
 from tests.chaos.schedule import Step
 from tests.chaos.tuning import Tuning
-from tests.chaos.workload import Workload
+from tests.chaos.workload import WORKLOADS, Workload
 from tests.support.seed import SEED
 
 STEPS = int(os.environ.get("FLYQ_CHAOS_STEPS", "36"))
@@ -31,8 +33,11 @@ async def wait_for_progress(context: FaultContext, workload: Workload, step: Ste
 @pytest.mark.skipif(not STEPS, reason="FLYQ_CHAOS_STEPS=0")
 async def test_acknowledged_records_survive_chaos(tmp_path: Path) -> None:
     privileged = not why_unprivileged()
-    kinds = sorted({*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail"})
-    plan = Plan(SEED, kinds, steps=STEPS, after=wait_for_progress)
+    # Voter changes and queues are left to the campaigns: their extra processes would slow every step.
+    kinds = sorted(
+        {*(ALL if privileged else UNPRIVILEGED)} - LONG_OUTAGES - QUIET - {"damaged-sole-tail", *voters.FAULTS}
+    )
+    plan = Plan(SEED, kinds, steps=STEPS, workloads={*WORKLOADS} - {*GROUPS}, after=wait_for_progress)
     outcome = await campaign(tmp_path / "cluster", plan, privileged=privileged)
     assert not outcome.violations, f"make chaos SEED={SEED}: {outcome.violations}"
     effective = STEPS * 2 // 3  # Some faults find nothing to act on.

@@ -1,4 +1,4 @@
-"""Changes of the Raft voters, interrupted by kills and pauses.
+"""Changes of the Raft voters, interrupted by kills, pauses and network partitions.
 
 Each fault ends with the founders as the voters, because the other faults expect that.
 """
@@ -16,6 +16,8 @@ from tests.support.cluster import Node
 from tests.support.scaling import expect_voters
 
 _INTERRUPTIONS = ("none", "kill-controller", "kill-voter", "kill-all", "pause-controller", "pause-voter")
+_PARTITIONS = ("cut-controller", "cut-voter", "deafen-controller", "mute-controller")
+"""Each begins with a method of `Network`, and affects all brokers on the victim's host."""
 
 
 async def _set_voters(context: FaultContext, target: Collection[int]) -> None:
@@ -40,7 +42,8 @@ def _steps_made(controller: Node, log_position: int) -> int:
 
 
 async def _change(context: FaultContext, rng: random.Random, target: list[int], hold: float) -> None:
-    brokers, interruption = context.cluster.brokers, rng.choice(_INTERRUPTIONS)
+    brokers, network = context.cluster.brokers, context.env.network
+    interruption = rng.choice(_INTERRUPTIONS + (_PARTITIONS if network else ()))
     action, _, whom = interruption.partition("-")
     described = await retried(context, lambda admin: admin.describe_cluster())
     controller, voter = brokers[described.controller or target[0]], brokers[rng.choice(target)]
@@ -53,10 +56,16 @@ async def _change(context: FaultContext, rng: random.Random, target: list[int], 
             await asyncio.wait([change], timeout=0.002)
         if action == "pause":
             victims[0].pause()
+        elif interruption in _PARTITIONS:
+            host = next(number for number, address in network.hosts.items() if address == victims[0].host)
+            getattr(network, action)(host, clients=False)
         else:
             await asyncio.gather(*(node.kill() for node in victims))
         context.log(f"voters {target}: {interruption} after {_steps_made(controller, position)} step(s)")
         await asyncio.sleep(hold)
+        if interruption in _PARTITIONS:
+            await asyncio.sleep(hold)  # as long as the other partitions
+            network.heal()
         await context.restart_stopped_brokers()
         await change
     finally:

@@ -1,4 +1,4 @@
-"""The chaos workload (producers, readers, a group, transactional workers and an admin client) and its final checks."""
+"""The chaos workload (producers, readers, a group, workers and an admin client) and its final checks."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ import flyq
 from flyq.model.errors import FlyqError
 from tests.chaos.context import RECOVERY_SECONDS
 from tests.chaos.kafka_traffic import MixedTraffic
+from tests.chaos.queues.worker import GROUPS
+from tests.chaos.queues.workload import QueueWorkload, open_queues
 from tests.chaos.topic_changes import TopicChanges
 from tests.chaos.transactions.journal import COMPACTED
 from tests.chaos.transactions.takeover import TakeoverWorkload, open_takeovers
@@ -52,7 +54,7 @@ PROFILES = (
     ProducerProfile("quick", 1, 20.0, {"acks": 1}, frozenset({"duplicate"}), keeps_acknowledged=False),
     MIXED,
 )
-WORKLOADS = (*(profile.topic for profile in PROFILES), "group", "admin", "topic-changes", *KINDS, "takeover")
+WORKLOADS = (*(profile.topic for profile in PROFILES), "group", "admin", "topic-changes", *KINDS, "takeover", *GROUPS)
 """`exact` is part of every run, because faults choose brokers and files by its partitions."""
 _GROUP_RATE = 40.0
 
@@ -125,6 +127,7 @@ class Workload:
         self.topic_changes: TopicChanges | None = None
         self.transactions: TransactionWorkload | None = None
         self.takeovers: TakeoverWorkload | None = None
+        self.queues: QueueWorkload | None = None
         self._admin_task: asyncio.Task[None] | None = None
 
     @property
@@ -148,17 +151,26 @@ class Workload:
         if self._admin_task is not None:
             self._admin_task.cancel()
 
+    def stop_worker_faults(self) -> None:
+        """Stop the workers' input, and stop killing and pausing them."""
+        for each in filter(None, (self.transactions, self.queues)):
+            each.stop_faults()
+
+    async def worker_progress(self) -> None:
+        """Wait until the transactional and the queue workers have made progress. Raises `TimeoutError`."""
+        for each in filter(None, (self.transactions, self.queues)):
+            await each.progress(RECOVERY_SECONDS)
+
     async def final_check(self, timeout: float) -> list[str]:
         """Stop all clients and return one line per violation. `timeout` applies to each wait separately."""
         found: list[str] = []
         self.stop_administrator()
-        if self.transactions is not None:
-            self.transactions.stop_faults()
+        self.stop_worker_faults()
         await asyncio.gather(*(traffic.stop() for _, traffic in self.traffics))
         steps = [self._check_traffic(profile, traffic, timeout) for profile, traffic in self.traffics]
         steps.append(self._check_topic_changes(timeout))
         steps.append(self._check_group(timeout))
-        steps += [each.final_check(timeout) for each in (self.takeovers, self.transactions) if each is not None]
+        steps += [each.final_check(timeout) for each in filter(None, (self.takeovers, self.transactions, self.queues))]
         for step in (*steps, self._check_topics(), self._check_replicas(timeout)):
             try:
                 found += await step
@@ -203,7 +215,7 @@ class Workload:
 async def open_workload(
     cluster: ProcessCluster, names: Collection[str], tuning: Tuning = DEFAULT, *, seed: int = 0, members: int = 3
 ) -> AsyncIterator[Workload]:
-    """Yield the named `WORKLOADS`, running. `seed` determines the faults of the transactional workers."""
+    """Yield the named `WORKLOADS`, running. `seed` determines the faults of the workers."""
     async with contextlib.AsyncExitStack() as stack:
         enter, traffics, group = stack.enter_async_context, [], None
         limits = {"client": tuning.client, "consumer": tuning.consumer, **tuning.producer}
@@ -219,6 +231,8 @@ async def open_workload(
         workload = Workload(cluster, traffics, group)
         if kinds := [kind for kind in KINDS if kind in names]:
             workload.transactions = await enter(open_transactions(cluster, kinds, seed, tuning))
+        if queues := [name for name in GROUPS if name in names]:
+            workload.queues = await enter(open_queues(cluster, queues, seed, tuning))
         if group is not None:
             await group.fill(tuning.backlog)
             await group.start(members)
@@ -230,6 +244,5 @@ async def open_workload(
             stack.callback(workload.stop_administrator)
         if "topic-changes" in names:
             workload.topic_changes = await enter(TopicChanges(cluster.bootstrap))
-        if workload.transactions is not None:
-            await workload.transactions.progress(RECOVERY_SECONDS)
+        await workload.worker_progress()
         yield workload

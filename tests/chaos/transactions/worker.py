@@ -89,7 +89,7 @@ async def _run(consumer: flyq.Consumer, producer: flyq.Producer, journal: Journa
     await consumer.run(handle, ordering="partition", retry=retry, exactly_once=producer)
 
 
-async def _connect(bootstrap: str, client_id: str, tuning: Tuning) -> flyq.Client:
+async def connect(bootstrap: str, client_id: str, tuning: Tuning) -> flyq.Client:
     """Wait for the brokers. Restarting the process instead would take CPU time from their recovery."""
     while True:
         client = flyq.connect(bootstrap, client_id=client_id, **tuning.client)
@@ -106,7 +106,7 @@ async def _native(kind: str, bootstrap: str, transactional_id: str, journal: Jou
     producing = {"transaction_timeout_ms": tuning.transaction_timeout_ms, **tuning.producer}
     consuming = {"auto_offset_reset": "earliest", "enable_auto_commit": False, **tuning.consumer}
     async with (
-        contextlib.aclosing(await _connect(bootstrap, kind, tuning)) as client,
+        contextlib.aclosing(await connect(bootstrap, kind, tuning)) as client,
         client.producer(transactional_id=transactional_id, **producing) as producer,
         client.consumer(INPUT, group_id=kind, **consuming) as consumer,
     ):

@@ -42,7 +42,7 @@ async def _poll(consumer: flyq.Consumer) -> list[Read]:
     return [_as_read(r.topic, r.partition, r.offset, r.key, r.value) for records in polled.values() for r in records]
 
 
-async def _wait(done: Callable[[], Awaitable[bool]], timeout: float) -> bool:
+async def wait_until(done: Callable[[], Awaitable[bool]], timeout: float) -> bool:
     """Return whether `done()` became true in time. The checker reports what is left undone."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout):
@@ -128,13 +128,13 @@ class TransactionWorkload:
             task.cancel()
 
     async def _stop_workers(self) -> None:
-        await _cancel([*self._faults, *self._supervisors])
+        await cancel_all([*self._faults, *self._supervisors])
         for group in self._groups:
             await group.kill_all()
 
     async def aclose(self) -> None:
         await self._stop_workers()
-        await _cancel([self._feeder, *self._reading])
+        await cancel_all([self._feeder, *self._reading])
 
     async def final_check(self, timeout: float) -> list[str]:
         """Let everything finish, and return one line per kind of anomaly. `timeout` applies to each wait."""
@@ -172,21 +172,21 @@ class TransactionWorkload:
         before = None
         while before != self._committed:  # A group that still commits is slow, not stuck.
             before = dict(self._committed)
-            if await _wait(all_processed, timeout):
+            if await wait_until(all_processed, timeout):
                 break
         else:
-            await _cancel(self._supervisors)
+            await cancel_all(self._supervisors)
             for group in self._groups:
                 await group.dump_stacks()
         await self._stop_workers()
-        await _wait(lambda: self._all_ended(client), timeout)
-        await _wait(all_processed, timeout)  # A stuck group may have committed just before the kill.
+        await wait_until(lambda: self._all_ended(client), timeout)
+        await wait_until(all_processed, timeout)  # A stuck group may have committed just before the kill.
         final = await _read_all(client, timeout)
 
         async def all_read() -> bool:
             return all(last_offsets(reads) == last_offsets(final) for reads in self._readers.values())
 
-        await _wait(all_read, timeout)
+        await wait_until(all_read, timeout)
         attempts = [attempt for group in self._groups for attempt in group.attempts()]
         return History(attempts, self._readers, final, input_ends, self._committed, self._active, self._unstable)
 
@@ -214,7 +214,7 @@ async def _read_all(client: Client, timeout: float) -> list[Read]:
     return [_as_read(r.topic, r.partition, r.offset, r.key, r.value) for r in records]
 
 
-async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+async def cancel_all(tasks: list[asyncio.Task[None]]) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
