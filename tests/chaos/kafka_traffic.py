@@ -30,7 +30,7 @@ _log = logging.getLogger("librdkafka")
 _CLOSE_SECONDS = 120
 _DEADLOCK_SECONDS = 10
 """A consumer's main thread reports statistics every second, and never waits for a broker. If it is silent for this
-long, librdkafka has deadlocked, as it also can with Apache Kafka (docs/guides/kafka.md#consumer-groups)."""
+long, librdkafka has deadlocked, as it also can with Apache Kafka (docs/reference/kafka.md#consumer-notes)."""
 
 
 class Member:
