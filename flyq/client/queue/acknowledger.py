@@ -213,9 +213,9 @@ class Acknowledger:
                 outcomes = [outcome for outcome in outcomes if outcome.job in shared.jobs.running]
             else:
                 shared.jobs.settled(outcomes)
-        if error is None:
-            shared.confirmed.update([outcome.action for outcome in outcomes])
-        else:
+            if error is None:
+                shared.confirmed.update([outcome.action for outcome in outcomes])
+        if error is not None:
             self._report_lost([outcome.job for outcome in outcomes if not outcome.job.is_lost], error.message)
         for outcome in outcomes:
             if outcome.on_settled is not None:

@@ -145,6 +145,7 @@ class JobFetcher:
                 self._regroup_at = min(self._regroup_at, failure.retry_at)
             elif broker is not None:
                 grouped[broker].append(PartitionRef(*key))
+        self._shared.jobs.suspect_sources.intersection_update(self._leaders.values())  # a former leader may be frozen
         for broker in {*grouped, *self._brokers}:
             if self._brokers[broker].partitions != grouped[broker]:
                 self._brokers[broker].partitions = grouped[broker]
@@ -156,6 +157,8 @@ class JobFetcher:
             await wait_for_quota(connection, apis.SHARE_FETCH, inf)
             if (request := self._next_request(leader, boot_time())) is not None:
                 fetch = leader.open = _Open(connection, request, leader.partitions, boot_time())
+                if not request.has_suspect:
+                    self._shared.jobs.suspect_sources.add(broker)
                 # No timeout: giving up on a slow response would lose its locks. The connection detects a dead broker.
                 response, payload = await connection.start_call(apis.SHARE_FETCH, request)
                 assert isinstance(response, ShareFetchResponse)
@@ -177,6 +180,7 @@ class JobFetcher:
             self._back_off(broker, [(each.topic_id, each.partition) for each in leader.partitions], error)
         finally:
             leader.task = leader.open = None
+            self._shared.jobs.suspect_sources.discard(broker)
             self._shared.wake_driver()
 
     def _next_request(self, leader: _Leader, now: float) -> ShareFetchRequest | None:

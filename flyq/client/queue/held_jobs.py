@@ -23,6 +23,8 @@ START_SECONDS = 0.2
 """A job that has not started after this long is returned, because another worker may be idle."""
 MIN_DELIVERIES = 3
 """Whatever `Retry.attempts` is, a job whose process died gets its two deliveries as a suspect (Q6)."""
+SUSPECT_WAIT_SECONDS = 2.0
+"""The longest that a suspect's handler waits for `may_hold_other_suspects` to clear, because a broker may be frozen."""
 _RENEWAL_SECONDS = 2.0
 
 
@@ -63,6 +65,7 @@ class HeldJobs:
         free: The number of idle handlers. `take` lowers it, and the caller raises it.
         max_deliveries: A job with a higher count is not handled again. 0 leaves the limit to the application.
         suspect: The one suspect that the worker holds.
+        suspect_sources: The brokers whose open fetch can bring a suspect. The caller maintains this.
         unsettled: The number of outcomes that await confirmation.
     """
 
@@ -74,6 +77,8 @@ class HeldJobs:
         self.waiting: deque[HeldJob] = deque()
         self.running: dict[HeldJob, None] = {}
         self.suspect: HeldJob | None = None
+        self.suspect_sources: set[int] = set()
+        self._returned_suspects: set[HeldJob] = set()
         self.unsettled = 0
         self._job_seconds = job_seconds
         self._outcomes: list[Outcome] = []
@@ -140,6 +145,10 @@ class HeldJobs:
         """Whether the job goes to the dead letters without another call of the handler (Q7)."""
         return 0 < self.max_deliveries < job.count
 
+    def may_hold_other_suspects(self) -> bool:
+        """Whether a suspect that killed the process now could cost another suspect an attempt (Q6)."""
+        return bool(self.suspect_sources or self._returned_suspects)
+
     def _is_exclusive(self) -> bool:
         """Whether a suspect's last attempt is running or unconfirmed. No other job may kill the process meanwhile."""
         job = self.suspect
@@ -174,6 +183,8 @@ class HeldJobs:
 
     def give_back(self, job: HeldJob) -> None:
         """Return a job that is neither waiting nor running."""
+        if job.suspect:
+            self._returned_suspects.add(job)
         self._outcomes.append(Outcome(job, RETURN))
         self.unsettled += 1
 
@@ -213,5 +224,7 @@ class HeldJobs:
     def settled(self, outcomes: list[Outcome]) -> None:
         """Record that outcomes were stored or refused. Until then, a second suspect could kill the first's outcome."""
         self.unsettled -= len(outcomes)
+        if self._returned_suspects:
+            self._returned_suspects.difference_update(outcome.job for outcome in outcomes)
         if self.suspect is not None and any(outcome.job is self.suspect for outcome in outcomes):
             self.suspect = None

@@ -19,6 +19,7 @@ import flyq
 from flyq import Client, ConsumerRecord
 from flyq.client import api
 from flyq.client.cluster.bootstrap import parse_bootstrap
+from flyq.client.queue import runner
 from flyq.testing import FlyqBroker
 from tests.support.client_transactions import until
 from tests.support.cluster import ProcessCluster
@@ -88,6 +89,32 @@ async def test_a_fatal_job_takes_no_other_to_the_dead_letters(
     letter, last = await flyq_broker.aio.read_records("dead", 2)
     assert (letter.value, last.value) == (b"fatal", b"last")
     assert b"may kill or block its process" in dict(letter.headers)["flyq-error"]
+
+
+async def test_a_suspect_starts_once_those_of_other_brokers_are_returned(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "SUSPECT_WAIT_SECONDS", HANG_SECONDS)
+    returned_meanwhile: list[int] = []
+
+    async def handle(record: ConsumerRecord) -> None:
+        before = worker.stats()["returned"]
+        await asyncio.sleep(0.3)
+        returned_meanwhile.append(worker.stats()["returned"] - before)
+
+    async with ProcessCluster(tmp_path) as cluster, flyq.connect(cluster.bootstrap) as client:
+        await client.admin.create_topics({name: {"num_partitions": 3} for name in ("jobs", "dead")})
+        await client.admin.alter_group("g", SHORT_LOCKS)
+        async with client.worker("jobs", group_id="g") as silent, client.producer() as producer:
+            for partition in range(3):
+                await producer.send_and_wait("jobs", b"v", partition=partition)
+            for job in [await anext(aiter(silent)) for _ in range(3)]:
+                with silent._shared.lock:
+                    silent._jobs.forget(job._held)
+        await asyncio.sleep(LOCK_SECONDS + 0.5)  # the locks expire
+        async with working(client, handle, retry=flyq.Retry(3)) as worker:
+            await until(lambda: len(returned_meanwhile) >= 3)
+    assert not any(returned_meanwhile)
 
 
 async def test_a_resumed_worker_starts_no_job_that_another_has_finished(

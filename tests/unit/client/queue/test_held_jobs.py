@@ -70,6 +70,18 @@ def test_the_next_suspect_waits_until_the_outcome_of_the_first_is_stored() -> No
     assert (returned(jobs), jobs.take(0).record.offset) == ([1, 2], 3)
 
 
+def test_a_second_suspect_is_at_risk_from_its_fetch_until_its_return_is_stored() -> None:
+    jobs = holding(8, job(0, 4, suspect=True))
+    jobs.suspect_sources.add(2)
+    assert jobs.may_hold_other_suspects()
+    jobs.received([job(1, 4, suspect=True)], 0)
+    jobs.suspect_sources.remove(2)
+    outcomes = jobs.take_outcomes()
+    assert jobs.may_hold_other_suspects()
+    jobs.settled(outcomes)
+    assert not jobs.may_hold_other_suspects()
+
+
 def test_nothing_starts_during_the_last_attempt_of_a_suspect() -> None:
     jobs = holding(8, job(0, 3, suspect=True), job(1), attempts=1)
     suspect = jobs.take(0)
