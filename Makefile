@@ -83,6 +83,7 @@ sim: $(VENV)/.installed-test
 	$(PY) -m tests.sim.replication.link_faults --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 	$(PY) -m tests.sim.groups.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
 	$(PY) -m tests.sim.transactions.run --first $(FIRST) --seeds $(SEEDS) --steps $(STEPS) $(ARGS)
+	$(PY) -m tests.sim.queues.run --first $(FIRST) --seeds $(SEEDS) $(ARGS)
 
 sim-mutants: $(VENV)/.installed-test
 	@echo "SEED=$(FIRST)"
@@ -91,6 +92,7 @@ sim-mutants: $(VENV)/.installed-test
 	$(PY) -m tests.sim.replication.link_mutants
 	$(PY) -m tests.sim.groups.mutants --first $(FIRST) $(ARGS)
 	$(PY) -m tests.sim.transactions.mutants --first $(FIRST) $(ARGS)
+	$(PY) -m tests.sim.queues.mutants --first $(FIRST) $(ARGS)
 
 planted: $(VENV)/.installed-test
 	$(PY) -m tests.planted --minutes $(MINUTES) $(if $(SEED),--first $(SEED)) $(ARGS)

@@ -1,0 +1,192 @@
+"""Break each share group rule in memory, and require a violation:
+
+    python -m tests.sim.queues.mutants [--only q4]
+
+The simulation must detect `MUTANTS`. It only models the drivers, so each of `DRIVER_MUTANTS` names a test instead.
+"""
+
+from __future__ import annotations
+
+import argparse
+import io
+import sys
+from contextlib import redirect_stdout
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flyq.broker.services.queues.fetch_pass import FetchPass
+from flyq.broker.services.queues.fetches import GroupFetches
+from flyq.broker.services.queues.log_view import CachedLogView
+from flyq.broker.services.queues.upkeep import Upkeep
+from flyq.client.queue import ranges
+from flyq.client.queue.held_jobs import HeldJobs
+from flyq.groups.share.leader import ShareLeader as Leader
+from flyq.groups.share.lease import DeliveryLease as Lease
+from flyq.groups.share.partition import SharePartition as Share
+from flyq.metadata.controller import group_membership, group_offsets, share_groups
+from flyq.model.share_runs import Run, encode_runs
+from tests.sim.queues.oracle import Violation
+from tests.sim.queues.run import STEPS, run_seed
+from tests.support.mutation import FunctionEdit, check_detection
+
+_STALLS = ("stall_leader",)
+_RESETS = ("reset", "delete_group")
+_RECOVERIES = ("recover",)
+_KILLS = ("kill_client",)
+
+
+class Mutant:
+    """An edit, and the faults that expose it soonest. Without any, each seed draws its own."""
+
+    def __init__(self, function: Any, old: str, new: str, faults: tuple[str, ...] = (), planned: bool = False) -> None:
+        self.edit = FunctionEdit(function, old, new)
+        self.run = partial(run_seed, planned=planned, faults=faults)
+
+
+MUTANTS = {
+    "q1_locked_records_are_not_stored": Mutant(Share.checkpoint, "self.runs", "[r for r in self.runs if not r.token]"),
+    "q1_a_start_replaces_an_entry": Mutant(share_groups._start, "group.entry(key) is not None", "False"),
+    "q1_a_former_member_starts": Mutant(share_groups._start, "group.member(item.member) is None", "False", _RESETS),
+    "q1_ranges_span_gaps": Mutant(ranges.merge, "offset <= runs[-1][1] + 1", "True"),
+    "q2_the_epoch_is_ignored": Mutant(share_groups.checkpoint_shares, "not _is_current_leader(image, item)", "False"),
+    "q2_the_origin_is_ignored": Mutant(share_groups._checkpoint, "_was_reset(current, item)", "False", _RESETS),
+    "q2_seq_is_ignored": Mutant(share_groups._checkpoint, "_is_superseded(current, item)", "False"),
+    "q2_unknown_counts_as_stored": Mutant(Leader.command_done, "codes is None or", "codes is not None and"),
+    "q2_refused_counts_as_stored": Mutant(Leader.command_done, "codes[position] != OK_CODE", "False", _STALLS),
+    "q2_nothing_is_resent": Mutant(Leader.command_done, "share.changed()", "pass"),
+    "q2_state_survives_a_reset": Mutant(Leader._is_stale, "share.origin != entry.index", "False", _RESETS),
+    "q2_state_survives_an_epoch": Mutant(Leader._is_stale, "share.leader_epoch != state.leader_epoch", "False"),
+    "q3_responses_do_not_wait": Mutant(Leader.acknowledge, "self._must_wait(share, acknowledgements)", "False"),
+    "q3_repeats_do_not_wait": Mutant(Leader._must_wait, "share.needed_seq > share.stored_seq", "share.dirty"),
+    "q3_any_checkpoint_confirms": Mutant(Leader.command_done, "seq <= share.stored_seq", "True"),
+    "q3_workers_ignore_refusals": Mutant(ranges.split_refused, "if not refused", "if True"),
+    "q3_a_stopping_broker_delivers": Mutant(Leader.may_deliver, "self.is_delivering", "True", planned=True),
+    "q4_the_lease_never_ends": Mutant(Lease.is_fresh, "self._standalone", "True", _STALLS),
+    "q4_the_lease_starts_late": Mutant(Leader.command_done, "confirm(self._proposed_at)", "confirm(now)", _STALLS),
+    "q4_a_successor_does_not_wait": Mutant(Lease.has_taken_over, "self._standalone", "True", _STALLS),
+    "q4_a_successor_trims_at_once": Mutant(
+        Leader._log_start, "self.lease.has_taken_over(state, now)", "True", (*_STALLS, "retention")
+    ),
+    "q5_tokens_are_ignored": Mutant(Share._holds, "run.token == token", "True"),
+    "q5_sessions_are_ignored": Mutant(Share._holds, "run.holder is holder", "bool(run.flags & SESSION)"),
+    "q5_a_leader_change_ends_locks": Mutant(Share._inherit, "run.flags & SESSION", "run.flags & LOCKED"),
+    "q5_inherited_locks_get_no_time": Mutant(Share._inherit, "run.expires_at = expires_at", "pass"),
+    "q5_locks_never_expire": Mutant(Share.expire, "run.expires_at <= now", "False"),
+    "q5_a_disconnect_ends_locks_at_once": Mutant(Share.expire, "now + DISCONNECT_SECONDS", "now"),
+    "q5_renewals_do_nothing": Mutant(Share.acknowledge, "moment.now + self.settings.lock_ms / 1000", "run.expires_at"),
+    "q5_retries_precede_the_checkpoint": Mutant(Share._due_retries, "self._is_settled(run)", "True"),
+    "q5_retry_delays_are_ignored": Mutant(Share._due_retries, "run.due_ms <= wall_ms", "True"),
+    "q6_counts_are_not_stored": Mutant(encode_runs, "run.count", "min(run.count, 1)"),
+    "q6_a_return_uses_an_attempt": Mutant(Run.give_back, "self.count - 1", "self.count"),
+    "q6_a_leader_change_uses_an_attempt": Mutant(Share._inherit, "run.flags & SESSION", "False"),
+    "q6_a_return_clears_suspicion": Mutant(Run.give_back, "self.flags & UNANSWERED", "0"),
+    "q6_only_last_attempts_are_suspects": Mutant(Share._is_suspect, "- 2", "- 1"),
+    "q6_suspects_share_a_response": Mutant(Share.acquire, "not self._is_suspect(run, demand.attempts)", "True"),
+    "q6_a_session_gets_two_suspects": Mutant(Share.holds_suspect, "run.holder is holder", "False"),
+    "q6_a_worker_keeps_two_suspects": Mutant(HeldJobs.received, "self.suspect is not None", "False", _KILLS),
+    "q6_a_suspect_runs_during_a_fetch": Mutant(
+        HeldJobs.may_hold_other_suspects, "self.suspect_sources", "False", ("stop_client",), planned=True
+    ),
+    "q6_jobs_join_a_last_attempt": Mutant(HeldJobs._is_exclusive, "job is not None", "False", _KILLS),
+    "q7_kafka_attempts_are_unlimited": Mutant(Share._unlock, "run.count >= self.settings.attempts", "False"),
+    "q7_kafka_attempts_end_early": Mutant(Share._unlock, "run.count >=", "run.count + 1 >="),
+    "q7_worker_attempts_are_unlimited": Mutant(HeldJobs.is_exhausted, "0 < self.max_deliveries < job.count", "False"),
+    "q7_the_verdict_is_not_stored": Mutant(encode_runs, "run.count, run.flags", "run.count, run.flags & ~DEAD"),
+    "q7_copies_precede_the_checkpoint": Mutant(Share.dead_records, "self._is_settled(run)", "True", _STALLS),
+    "q7_a_copy_finishes_other_records": Mutant(Share.finish_dead, "records.first", "0"),
+    "q8_only_locks_count": Mutant(Share._room, "- self.unfinished", "- self.locked"),
+    "q8_locks_are_unlimited": Mutant(Share.acquire, "max_locks - self.locked", "max_locks"),
+    "q8_the_limit_stops_retries": Mutant(Share._due_retries, "self._retry_ms > wall_ms", "self._room() <= 0"),
+    "q9_removed_records_stay": Mutant(Share.trim, "self.runs[0].first < log_start", "False", ("retention",)),
+    "q9_holes_are_retried": Mutant(Share._take_retries, "span.first > offset", "False", ("compaction",)),
+    "q9_unread_records_are_finished": Mutant(
+        Share._take_retries, "min(span.first, end)", "end", ("compaction", *_KILLS)
+    ),
+    "q9_the_watermark_truncates": Mutant(
+        Share.acquire, "self.trim(log.start)", "self.trim(log.start); self._finish(log.end, 2**62, '')", _STALLS
+    ),
+    "q10_recoveries_are_ignored": Mutant(Leader._load, "predates_recovery(entry, state)", "False", _RECOVERIES),
+    "q10_only_the_offset_is_compared": Mutant(Leader._load, "entry.share is None", "True", _RECOVERIES),
+    "q10_a_reset_stores_no_epoch": Mutant(group_offsets._reset, "if group.share", "if False", ("reset", "recover")),
+    "q10_sessions_survive_a_recovery": Mutant(
+        Leader._check_session, "self._state(share).recovery_epoch", "0", _RECOVERIES
+    ),
+    "q10_sessions_survive_a_reset": Mutant(Leader._check_session, "share.origin", "0", _RESETS),
+    "q11_new_records_precede_retries": Mutant(
+        Share.acquire, "], wanted, log)", "], wanted - log.end + self.next, log)"
+    ),
+    "q11_retries_exceed_the_demand": Mutant(Share.acquire, "sum(run.end - run.first for run in runs)", "0"),
+    "q12_consumers_can_join": Mutant(group_membership.join_group, "elif group.share", "elif False", _RESETS),
+    "q13_unstarted_jobs_are_kept": Mutant(HeldJobs.return_unstarted, "if not waiting", "if True"),
+    "q13_running_jobs_are_not_renewed": Mutant(HeldJobs.renewable, "not job.is_lost", "False", planned=True),
+    "q14_the_delay_is_ignored": Mutant(Share._take_new, "span.due_ms > wall_ms", "False"),
+}
+
+DRIVER_TESTS = Path(__file__).parents[2] / "integration" / "broker" / "test_share_groups.py"
+DRIVER_MUTANTS = {
+    "q7_a_failed_copy_finishes_its_records": (
+        FunctionEdit(Upkeep._finish_dead, "continue", "pass"),
+        "test_a_kafka_session_starts_by_time_and_its_dead_letters_are_retried",
+    ),
+    "q9_aborted_records_are_delivered": (
+        FunctionEdit(FetchPass.__init__, "isolation == READ_COMMITTED", "False"),
+        "test_isolation_levels",
+    ),
+    "q11_the_newest_fetch_is_served_first": (
+        FunctionEdit(GroupFetches.serve, "self.waiting.values()", "reversed(self.waiting.values())"),
+        "test_the_oldest_live_fetch_gets_the_next_record",
+    ),
+    "q14_reads_report_no_delay": (
+        FunctionEdit(CachedLogView.find, "header.max_timestamp + delay_ms", "0"),
+        "test_a_delayed_topic",
+    ),
+}
+
+
+def hunt(name: str, first: int, seeds: int, steps: int = STEPS) -> str | None:
+    """Return the oracle's first violation, if any. Raises `AssertionError` if its seed fails without the mutant too."""
+    mutant = MUTANTS[name]
+    for seed in range(first, first + seeds):
+        try:
+            with mutant.edit.applied():
+                mutant.run(seed, steps)
+        except AssertionError as error:
+            check_detection(error)
+            if isinstance(error.__cause__, Violation):
+                mutant.run(seed, steps)
+                return f"after {seed - first + 1} seeds: {error.__cause__}"
+    return None
+
+
+def run_driver_test(name: str) -> str | None:
+    """Return the test's name, if it fails only with the mutant."""
+    edit, test = DRIVER_MUTANTS[name]
+    run = partial(pytest.main, [f"{DRIVER_TESTS}::{test}", "-W", "ignore::pytest.PytestAssertRewriteWarning"])
+    with redirect_stdout(io.StringIO()) as output:
+        assert run() == pytest.ExitCode.OK, output.getvalue()
+        with edit.applied():
+            return f"fails {test}" if run() == pytest.ExitCode.TESTS_FAILED else None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Mutation tests of the share group rules")
+    parser.add_argument("--seeds", type=int, default=2000, help="maximum number of seeds per mutant")
+    parser.add_argument("--first", type=int, default=100_000, help="first seed")
+    parser.add_argument("--steps", type=int, default=STEPS, help="steps per seed")
+    parser.add_argument("--only", default="", help="run only mutants whose names contain this text")
+    options = parser.parse_args()
+    names, missed = [name for name in (*MUTANTS, *DRIVER_MUTANTS) if options.only in name], []
+    for name in names:
+        found = hunt(name, options.first, options.seeds, options.steps) if name in MUTANTS else run_driver_test(name)
+        if found is None:
+            missed.append(name)
+        print(f"{name}: {found or 'NOT CAUGHT':.120}", flush=True)
+    print(f"{len(names) - len(missed)} of {len(names)} caught; missed: {', '.join(missed) or 'none'}")
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,355 @@
+"""Checks Q1 to Q14 against requests, responses, handlers and committed metadata. It never reads a leader's state.
+
+Each reset of a partition starts a *generation*, in which its records are new jobs. A leader must *know* the events of
+its own epoch, and those that an earlier leader saw before it proposed a checkpoint that was stored.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+from flyq.groups.share.inputs import Demand
+from flyq.metadata.commands.group_commands import CheckpointShares
+from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RENEW, RETURN, Acquired
+from flyq.model.share_runs import decode_runs
+from tests.sim.queues.events import Connection, Process
+from tests.sim.queues.logs import Log, Record, View
+
+if TYPE_CHECKING:
+    from tests.sim.queues.world import World
+
+CLOCK_DRIFT = 0.02
+_SHORTEST_SECOND = 1 - CLOCK_DRIFT
+
+
+class Violation(AssertionError):
+    """A rule was broken."""
+
+
+def require(condition: object, rule: str, subject: object) -> None:
+    if not condition:
+        raise Violation(f"{rule}: {subject}")
+
+
+class Term(NamedTuple):
+    """The time in which one leader serves one generation."""
+
+    partition: int
+    generation: int
+    epoch: int
+
+
+class Verdict(NamedTuple):
+    """An acknowledgement that ended a lock. `number` orders it among all events."""
+
+    term: Term
+    number: int
+    action: int
+    due_ms: int
+
+
+@dataclass(eq=False, slots=True)
+class Job:
+    """One record in one generation.
+
+    Attributes:
+        may_finish: It was handled, dead-lettered, or skipped by a start offset or reset.
+        is_final: Its acceptance or rejection was confirmed, or a broker has written its dead letter.
+    """
+
+    deliveries: list[Delivery] = field(default_factory=list)
+    may_finish: bool = False
+    is_final: bool = False
+
+
+@dataclass(eq=False, slots=True)
+class Delivery:
+    """One lock, which `connection` took or last renewed at `renewed_at`."""
+
+    term: Term
+    number: int
+    job: Job
+    record: Record
+    offset: int
+    lock: Acquired
+    connection: Connection
+    renewed_at: float
+    received_at: float = 0.0
+    follows_silence: bool = False
+    """The last attempt ended without a native worker's release."""
+    accept_applied: bool = False
+    verdicts: list[Verdict] = field(default_factory=list)
+
+    def __repr__(self) -> str:
+        return f"{self.record} (attempt {self.lock.count}, token {self.lock.token}, leader epoch {self.term.epoch})"
+
+
+class Intent(NamedTuple):
+    """What a client meant by an acknowledgement."""
+
+    delivery: Delivery
+    action: int
+    delay_ms: int
+
+
+class Oracle:
+    def __init__(self, world: World) -> None:
+        self._world, self._draw = world, world.draw
+        self._jobs: dict[tuple[int, Record], Job] = defaultdict(Job)
+        self._resets: dict[int, list[int]] = defaultdict(list)
+        self._stored: dict[Term, int] = defaultdict(int)
+        self._checked_below: dict[Term, int] = defaultdict(int)
+        self._unfinished: dict[int, tuple[int, set[int]]] = {}
+        self._delivering_epoch: dict[int, int] = defaultdict(int)
+        self._tokens: set[tuple[int, int, int]] = set()
+        self._retries: dict[Job, tuple[Record, Verdict]] = {}
+        self._running: dict[Delivery, Process] = {}
+        self._session_suspects: dict[Connection, Delivery] = {}
+
+    def _term(self, partition: int, index: int) -> Term:
+        generation = bisect_right(self._resets[partition], index)
+        return Term(partition, generation, self._world.state(partition, index).leader_epoch)
+
+    def _last_known(self, events: list, term: Term) -> Delivery | Verdict | None:
+        for event in reversed(events):
+            if event.term == term or (event.term.epoch < term.epoch and event.number < self._stored[event.term]):
+                return event
+        return None
+
+    def _may_have_lease(self, log: Log | None) -> bool:
+        return log is not None and self._draw.brokers > 1 and self._world.now < log.replaced_at + 1 / _SHORTEST_SECOND
+
+    def _earliest_expiry(self, delivery: Delivery) -> float:
+        connection = delivery.connection
+        disconnected = connection.closed_at + (0 if connection.is_kafka else 5 * _SHORTEST_SECOND)
+        return min(delivery.renewed_at + self._draw.lock_seconds * _SHORTEST_SECOND, disconnected)
+
+    def _is_returned(self, delivery: Delivery, term: Term) -> bool:
+        """Whether a leader change or the broker has ended a Kafka lock, unless it had ended before."""
+        return delivery.connection.is_kafka and (delivery.term != term or delivery.connection.holder.clean)
+
+    def _is_valid(self, delivery: Delivery, term: Term) -> bool:
+        """Whether the leader of `term` must still honour the lock."""
+        return (
+            self._last_known(delivery.job.deliveries, term) is delivery
+            and self._last_known(delivery.verdicts, term) is None
+            and self._world.now < self._earliest_expiry(delivery)
+            and not (self._is_returned(delivery, term) or delivery.record.is_removed)
+        )
+
+    # -- the metadata -----------------------------------------------------------------------------------------
+
+    def horizon(self, index: int) -> tuple[int, int]:
+        """Identify the metadata and the events that a broker has seen when it proposes a command."""
+        return index, next(self._world.ids)
+
+    def was_reset(self, partition: int, offset: int | None) -> None:
+        self._resets[partition].append(self._world.index)
+        self._begin(partition, offset or 0)
+
+    def _begin(self, partition: int, offset: int) -> None:
+        self._unfinished[partition] = offset, set()
+        for record in self._world.log(partition).records[:offset]:
+            self._jobs[len(self._resets[partition]), record].may_finish = True
+
+    def committed(self, command: CheckpointShares, horizon: tuple[int, int]) -> None:
+        world = self._world
+        for partition in sorted({item.partition for item in (*command.starts, *command.checkpoints)}):
+            before, entry = world.entry(partition, -2), world.entry(partition)
+            if entry == before:
+                continue
+            if entry.share is None:
+                start = next(start for start in command.starts if start.partition == partition)
+                require(before is None, "Q1: a start offset replaced an entry", start)
+                require(start.member in world.members(), "Q1: a former member stored a start offset", start)
+                self._begin(partition, start.offset)
+                continue
+            term = self._term(partition, world.index)
+            require(term == self._term(partition, horizon[0]), "Q2: a stale leader stored a checkpoint", term)
+            require(horizon[1] >= self._stored[term], "Q2: a checkpoint replaced a later one", term)
+            self._stored[term] = horizon[1]
+            self.check_entry(partition)
+
+    def check_entry(self, partition: int) -> None:
+        world = self._world
+        term, entry, records = self._term(partition, world.index), world.entry(partition), world.log(partition).records
+        end, runs = (entry.share.next, decode_runs(entry.offset, entry.share)) if entry.share else (entry.offset, [])
+        unfinished = {offset for run in runs for offset in range(run.first, run.end)}
+        if self._may_have_lease(world.logs.get((partition, term.epoch - 1))):
+            for offset in sorted(self._unfinished[partition][1] - unfinished):
+                if offset < end and records[offset].epoch < term.epoch:
+                    job = self._jobs[term.generation, records[offset]]
+                    require(job.may_finish, "Q4: finished a job that the last leader can deliver", records[offset])
+        self._unfinished[partition] = end, unfinished
+        require(end <= len(records), "Q10: the entry is past the end of the log", entry)
+        require(len(unfinished) <= self._draw.max_unfinished, "Q8: too many unfinished records", entry)
+        require(not runs or entry.share.running <= self._draw.max_locks, "Q8: too many locks", entry)
+        for record in records[self._checked_below[term] : end]:
+            if record.offset not in unfinished and record.kind != "hole" and not record.is_removed:
+                require(self._jobs[term.generation, record].may_finish, "Q1: a job was lost", record)
+        self._checked_below[term] = entry.offset
+
+    # -- deliveries -------------------------------------------------------------------------------------------
+
+    def delivered(
+        self, connection: Connection, partition: int, demand: Demand, view: View, acquired: list[Acquired]
+    ) -> list[Delivery]:
+        world, term, deliveries = self._world, self._term(partition, connection.broker.applied), []
+        log = world.logs[partition, term.epoch]
+        require(term.epoch >= self._delivering_epoch[partition], "Q4: a leader delivered after its successor", term)
+        self._delivering_epoch[partition] = term.epoch
+        require(self._draw.brokers == 1 or self._may_have_lease(log), "Q4: a delivery without a lease", term)
+        world.counts["fetch from a former leader"] += log is not world.log(partition)
+        locks = [(offset, lock) for lock in acquired for offset in range(lock.first, lock.last + 1)]
+        require([offset for offset, _ in locks] == view.taken, "Q11: the locks differ from the records", acquired)
+        require(len(locks) <= demand.records, "Q11: a fetch got too many records", acquired)
+        has_new = False
+        for offset, lock in locks:
+            record = log.records[offset]
+            job = self._jobs[term.generation, record]
+            delivery = Delivery(term, next(world.ids), job, record, offset, lock, connection, world.now)
+            world.step("delivery", connection.client.member, delivery)
+            require(not job.is_final, "Q3: a job was delivered after its confirmation", delivery)
+            require(view.start <= offset < view.end and not log.is_hole(offset), "Q9: no such record", delivery)
+            require(world.wall_ms >= record.time_ms + self._draw.delay_ms, "Q14: delivered early", delivery)
+            require((partition, offset, lock.token) not in self._tokens, "Q5: a token was repeated", delivery)
+            self._tokens.add((partition, offset, lock.token))
+            if (previous := self._last_known(job.deliveries, term)) is None:
+                require(lock.count == 1, "Q6: a first delivery has used attempts", delivery)
+                has_new = True
+            else:
+                self._check_retry(delivery, previous)
+            job.deliveries.append(delivery)
+            self._check_suspect(delivery, demand.attempts or self._draw.attempts, len(locks))
+            self._retries.pop(job, None)
+            deliveries.append(delivery)
+        for record, verdict in self._retries.values() if has_new and view.is_complete else ():
+            is_due = verdict.term == term and verdict.due_ms <= world.wall_ms and not record.is_removed
+            require(not is_due, "Q11: a new record was delivered before a retry", record)
+        return deliveries
+
+    def _check_retry(self, delivery: Delivery, previous: Delivery) -> None:
+        world, term, was_kafka = self._world, delivery.term, previous.connection.is_kafka
+        used = delivery.lock.count - previous.lock.count
+        require(not self._is_valid(previous, term), "Q5: a job has two valid locks", delivery)
+        if (verdict := self._last_known(previous.verdicts, term)) is not None:
+            require(verdict.action in (RELEASE, RETURN), "Q3: a finished job was delivered", delivery)
+            require(world.wall_ms >= verdict.due_ms, "Q5: a retry was delivered before its delay", delivery)
+            allowed = [int(verdict.action == RELEASE)]
+        elif self._is_returned(previous, term):
+            returned_by = min(world.now, world.logs[term.partition, previous.term.epoch].replaced_at)
+            allowed = [0, 1] if self._earliest_expiry(previous) <= returned_by else [0]
+        else:
+            allowed = [1]
+        require(used in allowed, "Q6: wrong number of attempts", (previous, delivery))
+        is_protected = self._draw.planned and previous.lock.suspect and previous.record.kind != "fatal"
+        require(not (used and is_protected), "Q6: a healthy suspect lost an attempt", delivery)
+        is_dead = used and was_kafka and previous.lock.count >= self._draw.attempts
+        require(not is_dead, "Q7: a job was delivered after its last attempt", delivery)
+        delivery.follows_silence = (was_kafka or verdict is None) if used else previous.follows_silence
+
+    def _check_suspect(self, delivery: Delivery, attempts: int, records: int) -> None:
+        is_suspect, connection = delivery.follows_silence and delivery.lock.count >= attempts - 1, delivery.connection
+        require(delivery.lock.suspect == is_suspect, "Q6: wrong suspect flag", delivery)
+        if not is_suspect:
+            return
+        self._world.counts["suspect"] += 1
+        require(records == 1, "Q6: a suspect is not alone in its response", delivery)
+        if connection.is_kafka and (other := self._session_suspects.get(connection)) is not None:
+            term = self._term(other.term.partition, connection.broker.applied)
+            require(not self._is_valid(other, term), "Q6: a session holds two suspects", (other, delivery))
+        self._session_suspects[connection] = delivery
+
+    # -- acknowledgements -------------------------------------------------------------------------------------
+
+    def acknowledged(
+        self, connection: Connection, intents: list[Intent], refused: list[tuple[int, int, int]] | None
+    ) -> list[tuple[Delivery, Verdict]]:
+        """Check a leader's decision, and return the argument for `confirmed`. None means that it refused all."""
+        world, partition, applied = self._world, intents[0].delivery.term.partition, []
+        term = self._term(partition, connection.broker.applied)
+        log, is_current = world.logs[partition, term.epoch], term == self._term(partition, world.index)
+        world.step("acknowledgement", connection.client.member, term, intents, refused)
+        for delivery, action, delay_ms in intents:
+            is_refused = refused is None or any(
+                first <= delivery.offset <= last and token == delivery.lock.token for first, last, token in refused
+            )
+            delivery.accept_applied |= action == ACCEPT and not is_refused
+            needs_lock = (action != ACCEPT or connection.is_kafka) and delivery.offset >= log.start
+            if delivery.term.generation != term.generation or not log.has(delivery.record):
+                require(is_refused or not needs_lock, "Q10: a lock survived a reset or its record", delivery)
+                continue
+            if is_refused:
+                require(not (is_current and self._is_valid(delivery, term)), "Q5: a valid lock was refused", delivery)
+                continue
+            latest = self._last_known(delivery.job.deliveries, term)
+            if connection.is_kafka and latest is not None and latest.connection is connection:
+                delivery = latest  # Kafka's acknowledgements name only the session
+            require(delivery is latest or not needs_lock, "Q5: an old lock was used", delivery)
+            if action != RENEW:
+                delivery.verdicts.append(Verdict(term, next(world.ids), action, world.wall_ms + delay_ms))
+                applied.append((delivery, delivery.verdicts[-1]))
+            elif is_current:
+                delivery.connection, delivery.renewed_at = connection, world.now
+        return applied
+
+    def confirmed(self, applied: list[tuple[Delivery, Verdict]]) -> None:
+        """A leader responds that acknowledgements are stored."""
+        for delivery, verdict in applied:
+            job, record = delivery.job, delivery.record
+            job.is_final |= verdict.action in (ACCEPT, REJECT)
+            if verdict.action == RELEASE and not delivery.connection.is_kafka and job.deliveries[-1] is delivery:
+                self._retries[job] = record, verdict
+            is_current = verdict.term.generation == len(self._resets[record.partition])
+            if verdict.action == ACCEPT and is_current and self._world.log(record.partition).has(record):
+                end, unfinished = self._unfinished[record.partition]
+                require(
+                    record.offset < end and record.offset not in unfinished, "Q3: confirmed, but not stored", record
+                )
+
+    def reported(self, deliveries: list[Delivery]) -> None:
+        """A worker reports to its application that jobs were accepted."""
+        for delivery in deliveries:
+            require(delivery.accept_applied, "Q3: a worker took a refusal for a confirmation", delivery)
+
+    def copied(self, record: Record, index: int) -> None:
+        """A broker writes a dead letter."""
+        term = self._term(record.partition, index)
+        job = self._jobs[term.generation, record]
+        self._world.step("broker's dead letter", record)
+        last = self._last_known(job.deliveries, term)
+        require(last, "Q7: a dead letter of a job that was never delivered", record)
+        verdict = self._last_known(last.verdicts, term)
+        is_exhausted = last.connection.is_kafka and last.lock.count >= self._draw.attempts
+        require(is_exhausted or (verdict and verdict.action == REJECT), "Q7: a dead letter without a cause", last)
+        job.may_finish = job.is_final = True
+
+    # -- handlers ---------------------------------------------------------------------------------------------
+
+    def started(self, worker: Process, delivery: Delivery) -> None:
+        waited = self._world.now - delivery.received_at
+        require(waited <= self._draw.lock_seconds / 3, "Q13: a job waited in a busy or paused worker", delivery)
+        for other, process in self._running.items():
+            if process is worker and other.lock.suspect:
+                require(not delivery.lock.suspect, "Q6: a worker runs two suspects", (other, delivery))
+                is_last = other.lock.count == max(3, self._draw.attempts)
+                require(not is_last, "Q6: a job started during a suspect's last attempt", (other, delivery))
+            if self._draw.planned and process.is_alive:
+                require(other.job is not delivery.job, "Q13: a healthy worker lost a running job", delivery)
+        self._running[delivery] = worker
+
+    def ended(self, delivery: Delivery) -> None:
+        del self._running[delivery]
+
+    def handled(self, delivery: Delivery) -> None:
+        delivery.job.may_finish = True
+
+    def dead_lettered(self, delivery: Delivery) -> None:
+        """A worker writes a dead letter."""
+        self._world.step("worker's dead letter", delivery)
+        require(delivery.lock.count >= self._draw.attempts, "Q7: a dead letter before the last attempt", delivery)
+        require(not self._draw.planned or delivery.record.kind == "fatal", "Q6: a healthy job is dead", delivery)
+        delivery.job.may_finish = True
