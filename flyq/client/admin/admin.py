@@ -395,8 +395,8 @@ class Admin:
 
         Args:
             group: The group ID.
-            set: Values for `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms` or
-                `max.members`.
+            set: Values for `assignor`, `session.timeout.ms`, `heartbeat.interval.ms`, `offsets.retention.ms`,
+                `max.members`, or a queue's `share.*` and `errors.deadletterqueue.*` keys.
             remove: Keys to reset to their defaults.
             timeout_ms: How long the broker may take, in milliseconds.
 

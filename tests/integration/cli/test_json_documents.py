@@ -83,6 +83,7 @@ def check(command: str, document: dict[str, Any]) -> None:
         "admin partitions recover {topic} --broker 1 --reason x -y", "admin raft transfer 1 -y",
         "admin raft voters set 1 -y",
         "admin groups list", "admin groups describe {topic}", "admin groups delete {topic} -y",
+        "admin groups alter {topic} -c max.members=9",
         "admin groups reset-offsets {topic} --to-earliest -y", "admin groups export-offsets {topic}",
         "admin acls create User:ann -o read --topic {topic}", "admin acls list",
         "admin quotas alter User:ann -l groups=1", "admin acls check User:ann -o read --topic {topic}",

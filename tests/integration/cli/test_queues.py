@@ -9,7 +9,7 @@ import urllib.request
 from contextlib import asynccontextmanager
 from functools import partial
 
-from flyq import Retry, TopicPartition, connect
+from flyq import Retry, TopicPartition, connect, sync
 from flyq.cli.exporter.metrics import snapshots
 from flyq.cli.exporter.snapshot import ClusterPoller, compile_name_filter
 from flyq.model.messages.history import JobCounts
@@ -109,3 +109,17 @@ async def test_a_queue_at_its_limit_is_a_warning(flyq, address, topic, caplog):
             result = await run("admin", *command)
             assert result.code == 0
             assert "delivers no new ones" in result.err
+
+
+def test_settings_are_changed_and_shown(flyq, address, topic):
+    groups, key = partial(flyq, "admin", "groups"), "share.record.lock.duration.ms"
+    assert groups("alter", topic).code == 2
+    assert groups("alter", topic, "--remove", key).code == groups("alter", "-r", "no-such.*", "--remove", key).code == 4
+    assert b"created" in groups("alter", topic, "-c", f"{key}=2m").out
+    for mistake in (("-c", f"{key}=1ms"), ("-c", "share.record.lock.duration=1m"), ("--remove", key[:-3])):
+        result = groups("alter", topic, *mistake)
+        assert result.code and key in result.err
+    with sync.connect(address) as client, client.worker(topic, group_id=topic):
+        assert f"{key}  120000".encode() in groups("describe", topic).out
+        assert b"changed" in groups("alter", topic, "--remove", key).out
+        assert key.encode() not in groups("describe", topic).out

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -42,6 +42,7 @@ from flyq.cli.common.options import (
     change_options,
     confirm,
     format_option,
+    parse_configs,
     partitions_option,
     regex_option,
     target_options,
@@ -53,15 +54,18 @@ from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
+from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
-from flyq.model.errors import UnknownGroup, UsageError
+from flyq.model.errors import FlyqError, UnknownGroup, UsageError
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT
 from flyq.model.ids import TopicPartition
+from flyq.model.nearest import did_you_mean
 from flyq.model.times import parse_time_ms
 from flyq.model.units import parse_duration_ms
 
 if TYPE_CHECKING:
     from flyq.client.api import Client
+    from flyq.client.options import GroupConfigs
     from flyq.model.messages.offset import GroupInfo, GroupListing
 
 
@@ -153,6 +157,11 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
         return results.report_errors()
     consumers = [document for document in documents if "queue" not in document]
     queues = [document for document in documents if "queue" in document]
+    settings = [
+        {"group": document["group"], "key": key, "value": value}
+        for document in queues
+        for key, value in document["configs"].items()
+    ]
     # Each entry is (whether to show the table, rows, columns). The group summary is omitted if only one of --members
     # and --offsets is given.
     tables = [
@@ -161,6 +170,7 @@ async def describe(client: Client, names: tuple[str, ...], members: bool, offset
         (members or not offsets, list(_flatten(documents, "members")), MEMBER_COLUMNS),
         (offsets or not members, list(_flatten(consumers, "offsets")), OFFSET_COLUMNS),
         (offsets or not members, with_job_cells(_flatten(queues, "offsets")), QUEUE_OFFSET_COLUMNS),
+        (members == offsets, settings, SETTING_COLUMNS),
     ]
     for index, (rows, columns) in enumerate([(rows, columns) for wanted, rows, columns in tables if wanted and rows]):
         if index:
@@ -229,6 +239,47 @@ OFFSET_COLUMNS = (
 _OLDEST = Column("OLDEST", "lag_seconds", short_seconds, number=True)
 QUEUE_COLUMNS = (*GROUP_COLUMNS[:5], *JOB_COLUMNS, _OLDEST)
 QUEUE_OFFSET_COLUMNS = (*OFFSET_COLUMNS[:5], *JOB_COLUMNS, _OLDEST)
+SETTING_COLUMNS = (Column("GROUP", "group"), Column("SETTING", "key"), Column("VALUE", "value"))
+
+
+# -- alter ------------------------------------------------------------------------------------------------
+
+
+@groups.command(epilog=EXIT_CODES)
+@groups_argument
+@click.option("-c", "--config-value", "configs", multiple=True, metavar="KEY=VALUE", help="Set a configuration value.")
+@click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
+@regex_option
+@format_option
+@with_client
+async def alter(
+    client: Client, names: tuple[str, ...], configs: tuple[str, ...], removed: tuple[str, ...], regex: bool, form: str
+) -> int:
+    """Change the configuration of groups and queues.
+
+    For example, -c share.record.lock.duration.ms=2m. A missing group is created.
+    """
+    values = parse_configs(configs)
+    if not values and not removed:
+        raise UsageError("no changes specified; pass -c KEY=VALUE or --remove KEY")
+    for key in removed:
+        if key not in GROUP_CONFIG_KEYS:  # the broker ignores it
+            raise UsageError(f"unknown group configuration {key!r}{did_you_mean(key, GROUP_CONFIG_KEYS)}")
+    existing = [listing.group for listing in await client.admin.list_groups()]
+    wanted, results = select_groups(names, existing, regex=regex), Results()
+    if not wanted:
+        raise UnknownGroup(_NO_MATCH)
+    for group in wanted:
+        error: FlyqError | None = None
+        try:
+            if not values and group not in existing:
+                raise unknown_group(group)
+            timeout_ms = client.settings.request_timeout_ms
+            await client.admin.alter_group(group, cast("GroupConfigs", values), removed, timeout_ms=timeout_ms)
+        except FlyqError as failure:
+            error = failure
+        results.add(id_text(group), "changed" if group in existing else "created", error)
+    return results.finish(form)
 
 
 # -- delete -----------------------------------------------------------------------------------------------
