@@ -12,6 +12,7 @@ from typing import Generic
 
 from flyq.client.arguments import checked, to_ms
 from flyq.client.cluster.cluster import Cluster
+from flyq.client.events import log
 from flyq.client.group.handling import RunSettings, name_of, position_of, report_abandoned
 from flyq.client.group.heartbeats import Heartbeats
 from flyq.client.queue.held_jobs import HeldJob, Outcome
@@ -30,6 +31,12 @@ from flyq.model.messages.share import ACCEPT, REJECT, RELEASE, RETURN
 from flyq.records.type_variables import K, V
 
 _OVERDUE = "the job was not acknowledged within job_timeout_ms, so it will be delivered again"
+_UNACKNOWLEDGED_JOBS = 1_500
+"""A loop that takes this many jobs before its first acknowledgement is about to reach the default lock limit."""
+_UNACKNOWLEDGED = (
+    "the loop has taken %d jobs and acknowledged none; call accept(), release() or reject() for each, or deliveries "
+    "stop at share.partition.max.record.locks and the jobs run again"
+)
 
 
 class Worker(Generic[K, V]):
@@ -63,6 +70,7 @@ class Worker(Generic[K, V]):
         self._closing: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._readers = 0
+        self._warn_if_unacknowledged = True
         self._confirmations: set[asyncio.Future[FlyqError | None]] = set()
 
     # -- lifecycle -------------------------------------------------------------------------------------------
@@ -201,8 +209,7 @@ class Worker(Generic[K, V]):
             raise UsageError(
                 f"dead_letter_topic {dead_letter_topic!r} is read by this worker, so a failing job would never end"
             )
-        if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-            raise UsageError("the handler must not be a generator function, because a call would not run its body")
+        _check_handler(handler)
         seconds = to_ms(shutdown_timeout_ms) / 1000
         settings = RunSettings(
             concurrency, "", retry or Retry(), dead_letter_topic, seconds, handle_sigterm, executor, self._deserializer
@@ -234,6 +241,9 @@ class Worker(Generic[K, V]):
                     jobs.resume(self._readers, None)
                     held = jobs.take(boot_time())
                 if held is not None:
+                    if self._warn_if_unacknowledged and len(jobs.running) >= _UNACKNOWLEDGED_JOBS:
+                        self._warn_if_unacknowledged = False
+                        log.warning(_UNACKNOWLEDGED, len(jobs.running))
                     return Job(held, self._deserializer, self._acknowledge)
                 shared.wake_driver()
                 self._changed.clear()
@@ -268,6 +278,7 @@ class Worker(Generic[K, V]):
                 raise InvalidRecordState(f"{name_of(job.record)}: {_OVERDUE}", position_of(job.record))
             raise UsageError(f"{name_of(job.record)} was already acknowledged")
         confirmation: asyncio.Future[FlyqError | None] = asyncio.get_running_loop().create_future()
+        self._warn_if_unacknowledged = False
         self._confirmations.add(confirmation)
         with self._shared.lock:
             self._jobs.finish(Outcome(job, action, delay_ms, lambda error: _resolve(confirmation, error)), boot_time())
@@ -293,6 +304,21 @@ class _Jobs(AsyncIterator[Job[K, V]], Generic[K, V]):
         if (job := await self._worker._next_job()) is None:
             raise StopAsyncIteration
         return job
+
+
+def _check_handler(handler: Handler[K, V]) -> None:
+    """Refuse a handler that would finish or fail every job without running."""
+    for function in (handler, type(handler).__call__):
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise UsageError("the handler must not be a generator function, because a call would not run its body")
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)  # a decorator may supply arguments
+    except (TypeError, ValueError):  # some built-in functions have no signature
+        return
+    try:
+        signature.bind(None)
+    except TypeError as error:
+        raise UsageError(f"the handler must take one record as its argument: {error}") from None
 
 
 def _resolve(confirmation: asyncio.Future[FlyqError | None], error: FlyqError | None) -> None:

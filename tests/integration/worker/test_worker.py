@@ -193,6 +193,9 @@ async def test_misuse(client: Client) -> None:
             (print, {"retry": 3}, "retry"),
             (None, {}, "handler"),
             (generator, {}, "generator"),
+            (type("Callable", (), {"__call__": generator})(), {}, "generator"),
+            (lambda: None, {}, "one record"),
+            (lambda record, producer: None, {}, "one record"),
         ]:
             with pytest.raises(e.FlyqError, match=cause):
                 await worker.run(handler, **{"dead_letter_topic": None} | options)
@@ -212,3 +215,14 @@ async def test_a_deleted_topic_ends_the_run(client: Client, flyq_broker: FlyqBro
     async with client.worker("jobs", group_id="g") as worker, asyncio.timeout(HANG_SECONDS):
         with pytest.raises(e.UnknownTopic, match="jobs"):
             await worker.run(lambda _: client.admin.delete_topics(["jobs"]), dead_letter_topic="dead")
+
+
+async def test_a_loop_that_acknowledges_nothing_is_reported(
+    client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flyq.client.queue.worker._UNACKNOWLEDGED_JOBS", 3)
+    await client.producer().send_many("jobs", [b"v"] * 4)
+    async with client.worker("jobs", group_id="g") as worker:
+        for warnings in (0, 0, 1, 1):
+            await next_job(worker)
+            assert caplog.text.count("acknowledged none") == warnings
