@@ -87,6 +87,10 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     share_delay_ms: int = 0
     errors_deadletterqueue_group_enable: str = "false"
 
+    def retention_cutoff(self, now_ms: int) -> int:
+        """Return the oldest timestamp that a finite `retention.ms` keeps. It counts from when a job is due (Q14)."""
+        return now_ms - self.retention_ms - self.share_delay_ms
+
     def index_strategy_of(self, partition: int) -> str:
         """Return the name of a partition's index strategy, which is the topic's unless it is overridden."""
         return strategies_of_partitions(self.index_strategy_partitions).get(partition, self.index_strategy)
@@ -100,7 +104,7 @@ class TopicConfig(msgspec.Struct, frozen=True, dict=True):
     def expiry_ms(self) -> int | None:
         """The age at which retention deletes records, or None if they never expire."""
         expires = self.deletes and self.retention_ms != FOREVER and self.retention_strategy != "none"
-        return self.retention_ms if expires else None
+        return self.retention_ms + self.share_delay_ms if expires else None
 
     @cached_property
     def compacts(self) -> bool:
@@ -288,7 +292,9 @@ TOPIC_CONFIG_KEYS: dict[str, ConfigKey] = {
         _duration(0, NO_TIMESTAMP_LIMIT), "how far a CreateTime timestamp may be ahead of the leader's clock"
     ),
     SHARE_DELAY_MS: ConfigKey(
-        _duration(0), "age at which share groups first get a record; needs message.timestamp.type=LogAppendTime"
+        _duration(0),
+        "age at which share groups first get a record, and from which retention.ms counts; "
+        "needs message.timestamp.type=LogAppendTime",
     ),
     "errors.deadletterqueue.group.enable": ConfigKey(
         _choice("true", "false"), "whether brokers may write the dead letters of share groups to this topic"

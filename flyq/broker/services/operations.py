@@ -428,7 +428,7 @@ _DECLARED = (
     ServiceOperation(
         "alter_group", o.AlterGroupRequest, o.GroupResult,
         lambda d: group_admin.GroupAdminHandlers(d.cluster, d.groups).alter,
-        acl.on_group(Operation.ALTER), quotas.RATES, audit.GROUP,
+        acl.ALTER_GROUP, quotas.RATES, audit.GROUP,
     ),
     # Share groups. The fetch handler authorizes topics itself, because its response omits most partitions.
     ServiceOperation(

@@ -188,7 +188,7 @@ class RestorePlan:
                 f"with an effective min.insync.replicas of {min_insync}"
             )
         expires = config.deletes and config.retention_ms != FOREVER and config.retention_strategy != "none"
-        if expires and any(p.files[0].timestamp < self._now_ms - config.retention_ms for p in partitions if p.files):
+        if expires and any(p.files[0].timestamp < config.retention_cutoff(self._now_ms) for p in partitions if p.files):
             self.warnings.append(
                 f"topic {name} has records older than retention.ms, which can be deleted right after the "
                 "restore; to keep them, restore with -c retention.ms=-1"

@@ -164,6 +164,14 @@ def _reset_offsets_needs(message: o.ResetOffsetsRequest) -> Iterable[Need]:
     return [(Operation.ALTER, ResourceKind.GROUP, resource_name(message.group)), *topics]
 
 
+def _alter_group_needs(message: o.AlterGroupRequest) -> Iterable[Need]:
+    """Brokers write dead letters regardless of topic ACLs, so redirecting them needs Kafka's permission."""
+    name = resource_name(message.group)
+    yield Operation.ALTER, ResourceKind.GROUP, name
+    if any(key.startswith("errors.deadletterqueue.") for key in (*message.set_configs, *message.remove_configs)):
+        yield Operation.ALTER_CONFIGS, ResourceKind.GROUP, name
+
+
 def transactional(permission: Permission) -> Permission:
     """Return `permission`, extended to require WRITE on the request's transactional id."""
     return permission._replace(on_transactional_id=Operation.WRITE)
@@ -210,6 +218,7 @@ ALTER_TOPICS = per_topic(_alter_topic_needs, lambda topic: topic.name)
 GROUP_MEMBER = Permission(_group_member_needs)
 COMMIT_OFFSETS = per_partition(Operation.READ, o.OffsetCommitResult)._replace(whole=on_group(Operation.READ).whole)
 SHARE_ACKNOWLEDGE = per_partition(Operation.READ, ShareAcknowledgeResult)._replace(whole=COMMIT_OFFSETS.whole)
+ALTER_GROUP = Permission(_alter_group_needs)
 RESET_OFFSETS = Permission(_reset_offsets_needs)
 DESCRIBE_RESOURCE_CONFIGS = Permission(
     each=PerItem("resources", "resources", _describe_configs_needs, lambda item, fields: ResourceConfigs(**fields))

@@ -54,7 +54,7 @@ class TimeAndSize:
         remaining = sum(segment.size for segment in segments)
         count = 0
         for segment in deletable(segments, high_watermark):
-            expired = config.retention_ms != FOREVER and segment.max_timestamp < now_ms - config.retention_ms
+            expired = config.retention_ms != FOREVER and segment.max_timestamp < config.retention_cutoff(now_ms)
             over_size_limit = config.retention_bytes != FOREVER and remaining - segment.size >= config.retention_bytes
             if not (expired or over_size_limit):
                 break
@@ -98,7 +98,7 @@ def roll_for_retention(active: SegmentInfo, first_append_ms: int, config: TopicC
     if not active.size or not config.deletes or config.retention_ms == FOREVER or config.retention_strategy == "none":
         return False
     open_ms = now_ms - first_append_ms
-    expired = active.max_timestamp < now_ms - config.retention_ms
+    expired = active.max_timestamp < config.retention_cutoff(now_ms)
     return open_ms > config.retention_ms or (expired and open_ms >= EXPIRED_ROLL_MS)
 
 
@@ -163,7 +163,7 @@ def limits_within_segment(log: RetainedLog, now_ms: int, *, disk_low: bool) -> R
     if config.retention_bytes != FOREVER and size > 2 * segment_limit(config):
         position = max(0, sum(segment.size for segment in segments) - config.retention_bytes)
     if config.retention_ms != FOREVER and disk_low:
-        timestamp = now_ms - config.retention_ms
+        timestamp = config.retention_cutoff(now_ms)
     if size < MIN_RECLAIM_BYTES or (not position and timestamp is None):
         return None
     return RetentionLimits(oldest[0].base_offset, size, position, timestamp)

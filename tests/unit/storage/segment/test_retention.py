@@ -50,6 +50,12 @@ def test_segments_go_when_their_newest_record_is_too_old() -> None:
     assert chosen(segments, retention_ms=0) == 3  # the active one never goes
 
 
+def test_retention_counts_from_the_end_of_a_queues_delay() -> None:
+    segments = log_of(500, 400, 300, 200)
+    assert chosen(segments, retention_ms=100, share_delay_ms=600) == 0
+    assert chosen(segments, retention_ms=100, share_delay_ms=300) == 1
+
+
 def test_a_younger_segment_protects_later_segments() -> None:
     assert chosen(log_of(500, 10, 500, 0), retention_ms=100) == 1
     assert chosen(log_of(10, 500, 500, 0), retention_ms=100) == 0
