@@ -19,6 +19,7 @@ from flyq.model.request import Peer, ServiceRequest
 from flyq.net.client import ClientConnection
 from flyq.protocol import apis
 from tests.support import backups
+from tests.support.client_transactions import until
 from tests.support.cluster import TIMEOUT
 from tests.support.kafka import kafka_broker
 from tests.support.raw_transactions import COMMITTED, END, EVERYTHING, transaction_writer
@@ -106,6 +107,24 @@ async def test_a_lost_connection_ends_its_locks(broker, client, writer, join, mo
     assert attempts(await other.fetch(2)) == [(1, 2)]
 
 
+async def test_no_unstored_lock_is_delivered_before_a_planned_leader_change(broker, writer, join, monkeypatch):
+    monkeypatch.setattr("flyq.broker.services.queues.fetch_pass.expects_new_leader", lambda *_: True)
+    monkeypatch.setattr("flyq.broker.services.queues.fetches.STORE_SECONDS", TIMEOUT)
+    monkeypatch.setattr("flyq.groups.share.leader.CHECKPOINT_SECONDS", TIMEOUT)
+    await writer.write(None, b"a", b"b")
+    member, leader = await join(broker), broker.core._services.queues._driver.leader
+    await member.take(1)
+    assert (await member.stored()).share.running == 1
+
+    monkeypatch.setattr("flyq.broker.services.queues.fetches.STORE_SECONDS", 0.01)
+    monkeypatch.setattr("flyq.groups.share.leader.CHECKPOINT_SECONDS", 0)
+    with monkeypatch.context() as isolated:
+        isolated.setattr(leader, "next_due", lambda now: None)
+        isolated.setattr(leader.lease, "is_fresh", lambda now: leader.counts[b"g", "delivered"] < 2)
+        assert await member.fetch(1) == []
+    assert attempts(await member.take(1)) == [(1, 1)]
+
+
 async def test_isolation_levels(broker, client, writer, join):
     await writer.write_sample()
     await writer.write("open", b"open")
@@ -124,6 +143,25 @@ async def test_deleted_records_are_finished_and_reported(broker, client, writer,
     assert await member.acknowledge(jobs) == []
     assert attempts(await member.take(2)) == [(4, 1), (5, 1)]
     assert broker.core._services.queues.counts[b"g", "removed"] == 4
+
+
+async def test_deleted_retries_are_finished_without_workers(tmp_path, join):
+    async def delete_up_to(offset):
+        await client.admin.delete_records({TP: offset})
+        await until(lambda: broker.core.image.groups.group(b"g").offsets[jobs[0].topic_id, 0].offset == offset)
+        assert (await client.admin.group_lag("g"))[TP].jobs.retrying == 3 - offset
+
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await client.admin.create_topics(["t"])
+        await backups.produce(client, "abc", topic="t")
+        member = await join(broker)
+        await member.acknowledge(jobs := await member.take(3), sh.RELEASE)
+        await member.leave()
+        await until(lambda: not broker.core._services.queues._driver.leader.shares)
+        await delete_up_to(1)
+    async with kafka_broker(tmp_path) as broker, flyq.connect(broker.address) as client:
+        await delete_up_to(3)
+        assert not broker.core._services.queues.upkeep.dormant
 
 
 async def test_compacted_offsets_are_skipped(broker, client, join):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from flyq.broker.services.context import LogContext, ServedPartition
@@ -11,6 +12,7 @@ from flyq.broker.services.partition_errors import partition_error_fields
 from flyq.broker.services.queues.driver import ShareDriver
 from flyq.broker.services.queues.log_view import CachedLogView
 from flyq.broker.services.queues.record_cache import RecordCache
+from flyq.broker.services.queues.unstored_locks import UnstoredLocks, expects_new_leader
 from flyq.broker.services.reads.visible_reads import Reader
 from flyq.groups.share.inputs import Demand, Holder
 from flyq.groups.share.partition import SharePartition
@@ -21,7 +23,13 @@ from flyq.model.errors import FlyqError, InternalTopic, NotAvailable, NotReady, 
 from flyq.model.ids import PartitionId
 from flyq.model.limits import MAX_FETCH_BYTES, MAX_UNFINISHED_RECORDS
 from flyq.model.messages.core import READ_COMMITTED, READ_UNCOMMITTED
-from flyq.model.messages.share import KafkaShareFetchRequest, ShareFetchRequest, ShareFetchResult
+from flyq.model.messages.share import (
+    RETURN,
+    Acknowledgement,
+    KafkaShareFetchRequest,
+    ShareFetchRequest,
+    ShareFetchResult,
+)
 from flyq.replica.waiters import Watcher
 
 MAX_RECORDS = 2 * MAX_UNFINISHED_RECORDS
@@ -37,11 +45,12 @@ class Sources(NamedTuple):
 
 
 class FetchPass:
-    """The records in `results` are locked, so the caller must send them at once.
+    """The records in `results` are locked, so the caller must send them as soon as `unstored` allows.
 
     Attributes:
         is_preparing: Records may follow shortly, after a read, a barrier or the group's start.
         refused_suspect: Another member could take a record that this one could not.
+        unstored: The locks that must be stored before the response is sent (Q3).
     """
 
     def __init__(self, sources: Sources, message: ShareFetchRequest, holder: Holder, group: GroupState) -> None:
@@ -57,6 +66,7 @@ class FetchPass:
         self._bytes = min(message.max_bytes, MAX_FETCH_BYTES, memory)
         self.results: list[ShareFetchResult] = []
         self.payload: list[Buffer] = []
+        self.unstored: list[UnstoredLocks] = []
         self.is_preparing = self.refused_suspect = False
 
     def run(self, partitions: Sequence[PartitionId], watcher: Watcher) -> None:
@@ -76,6 +86,22 @@ class FetchPass:
                 raise
             except FlyqError as error:
                 self.results.append(error_result(self._context, partition_id, error))
+
+    def withdraw_unstored(self) -> None:
+        """Remove the records that another leader may deliver from a response that has waited (Q4)."""
+        leader, moment = self._driver.leader, self._driver.moment()
+        for locks in self.unstored:
+            stored, key = locks.outcome(leader.image), locks.share.key
+            if stored or (stored is None and leader.lease.is_fresh(moment.now)):
+                continue
+            served = [result for result in self.results if result.size]
+            position = [(result.topic_id, result.partition) for result in served].index(key[1:])
+            self.results.remove(served[position])
+            del self.payload[position]
+            if stored is None:  # this broker may remain the leader
+                returns = [Acknowledgement(run.first, run.last, RETURN, run.token) for run in served[position].acquired]
+                with suppress(FlyqError):
+                    leader.acknowledge(lambda error: None, key, self._holder, returns, moment)
 
     def _open(self, partition: ServedPartition) -> SharePartition | None:
         """Return the group's state in the partition, if it may have records to deliver now."""
@@ -110,6 +136,9 @@ class FetchPass:
             if log.error is not None:
                 raise log.error
             return
+        if not self._is_kafka and expects_new_leader(self._driver.leader.image, partition.id):
+            self.unstored.append(UnstoredLocks(share, share.needed_seq))
+            self._driver.leader.flush()
         self.payload.append(data := log.payload())
         self.results.append(ShareFetchResult(0, "", None, *partition.id, len(data), acquired))
         self._context.metrics.topic(partition.topic).sent_bytes.value += len(data)

@@ -20,6 +20,8 @@ PREPARATION_SECONDS = 1.0
 """How long a fetch with a shorter `max_wait_ms` waits for records that exist, but cannot be delivered yet."""
 BACKLOG_WAIT_SECONDS = 0.02
 """The wait of a client that fetches from one broker at a time, while another broker has records."""
+STORE_SECONDS = 1.0
+"""The longest wait of a response for its checkpoint. Its locks are not renewed meanwhile."""
 _BACKLOG_AGE_MS = 5_000
 
 
@@ -52,9 +54,14 @@ class GroupFetches:
         self._group_id = group_id
         self._loop = asyncio.get_running_loop()
         self.waiting: dict[bytes, ShareFetch] = {}
+        self._storing: dict[ShareFetch, FetchPass] = {}
         self._is_scheduled = self._is_watching = False
         self._rotation, self._rotated_at = 0, -inf
         self._lock_ms = lock_ms_of(None)
+
+    @property
+    def is_idle(self) -> bool:
+        return not self.waiting and not self._storing
 
     def add(self, fetch: ShareFetch) -> None:
         """Respond to a fetch now, or keep it."""
@@ -64,7 +71,7 @@ class GroupFetches:
             self.serve()  # older fetches come first
         self.waiting[fetch.message.member] = fetch
         self._serve(fetch, set())
-        if not fetch.future.done():
+        if fetch.message.member in self.waiting:
             fetch.timer = self._loop.call_later(self._wait_seconds(fetch), self._time_out, fetch)
         self._sources.driver.execute_outputs()
 
@@ -73,13 +80,16 @@ class GroupFetches:
 
     def changed(self) -> None:
         """Call `serve` soon."""
-        if self.waiting and not self._is_scheduled:
+        if not self.is_idle and not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self.serve)
 
     def serve(self) -> None:
         """Respond to the fetches that have records or an error."""
         self._is_scheduled = False
+        for fetch, found in list(self._storing.items()):
+            if all(locks.outcome(self._sources.context.image()) is not None for locks in found.unstored):
+                self._end_storing(fetch)
         exhausted: set[object] = set()
         for fetch in list(self.waiting.values()):
             if fetch.is_overdue or fetch.holder.closed or fetch.kind not in exhausted:
@@ -92,6 +102,8 @@ class GroupFetches:
             partition.watchers.pop(self, None)
         for fetch in list(self.waiting.values()):
             self._respond(fetch)
+        for fetch in list(self._storing):
+            self._end_storing(fetch)
 
     def _serve(self, fetch: ShareFetch, exhausted: set[object]) -> None:
         image, message = self._sources.context.image(), fetch.message
@@ -120,7 +132,11 @@ class GroupFetches:
             served = next(PartitionId(r.topic_id, r.partition) for r in found.results if r.size)
             self._rotation += (fetch.partitions.index(served) - first) % len(fetch.partitions) + 1
             self._rotated_at = now
-        if found.results or (fetch.is_overdue and not found.is_preparing):
+        if found.unstored:
+            self._remove(fetch)
+            self._storing[fetch] = found
+            fetch.timer = self._loop.call_later(min(STORE_SECONDS, self._lock_ms / 3000), self._end_storing, fetch)
+        elif found.results or (fetch.is_overdue and not found.is_preparing):
             self._respond(fetch, found)
         elif not found.refused_suspect:
             exhausted.add(fetch.kind)
@@ -142,8 +158,19 @@ class GroupFetches:
         self._serve(fetch, set())
         self._sources.driver.execute_outputs()
 
+    def _end_storing(self, fetch: ShareFetch) -> None:
+        found = self._storing.pop(fetch)
+        if fetch.timer is not None:
+            fetch.timer.cancel()
+        found.withdraw_unstored()
+        self._send(fetch, found)
+
     def _respond(self, fetch: ShareFetch, found: FetchPass | None = None) -> None:
-        if self._remove(fetch):
+        self._remove(fetch)
+        self._send(fetch, found)
+
+    def _send(self, fetch: ShareFetch, found: FetchPass | None) -> None:
+        if not fetch.future.done():
             results, payload = (found.results, found.payload) if found is not None else ([], [])
             fetch.future.set_result(Reply(ShareFetchResponse(results + fetch.denied, self._lock_ms), payload))
 

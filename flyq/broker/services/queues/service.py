@@ -103,12 +103,12 @@ class Queues:
 
     def _tick(self) -> None:
         self._timer, full = None, next(self._ticks) % _TICKS_PER_FULL_TICK == 0
-        is_busy = self._driver.leader.shares or self._fetches or self.upkeep.needs_scan
+        is_busy = self._driver.leader.shares or self._fetches or self.upkeep.needs_scan or self.upkeep.dormant
         if not full or self._sources.cache.expire() or is_busy:
             self._keep_ticking()
         self.upkeep.tick(self.write_dead_letters, full=full)
         for group, fetches in list(self._fetches.items()):
-            if fetches.waiting:
+            if not fetches.is_idle:
                 fetches.serve()
             elif full and not self.upkeep.has_members(group):
                 self._fetches.pop(group).close()

@@ -39,12 +39,14 @@ class Upkeep:
 
     Attributes:
         needs_scan: Leaders may have changed, so the metadata may have locks that this broker must time out.
+        dormant: The partitions that are not loaded, but have retries which retention may remove.
     """
 
     def __init__(self, context: LogContext, driver: ShareDriver) -> None:
         self._context, self._driver, self._leader = context, driver, driver.leader
         self._dropped: Counter[ShareKey] = Counter()
         self.needs_scan = False
+        self.dormant: set[ShareKey] = set()
         self.report: Callable[[str, str], None] = lambda text, topic: None
 
     def tick(self, writer: DeadLetterWriter | None, *, full: bool) -> None:
@@ -52,6 +54,8 @@ class Upkeep:
         leader, now = self._leader, self._driver.moment().now
         if full and self.needs_scan:
             self._load_inherited(now)
+        if full:
+            self._load_trimmed(now)
         for key in [key for key, share in leader.shares.items() if full or share.runs]:
             if (share := leader.tick(key, now)) is None:
                 continue
@@ -59,6 +63,8 @@ class Upkeep:
                 self._driver.spawn(share, partial(self._finish_dead, share, writer))
             elif full and not self.has_members(key[0]):
                 leader.unload(share)
+                if share.runs and key not in leader.shares:
+                    self.dormant.add(key)
         if full:
             self._report(leader.removed, "offsets left the log before they were finished", "share_records_removed")
             self._report(self._dropped, "failed records were dropped without a dead letter", "share_records_dropped")
@@ -86,6 +92,19 @@ class Upkeep:
                     continue
                 if predates_recovery(entry, state) or (entry.share and (entry.share.running or entry.share.dead)):
                     self.needs_scan |= self._leader.tick((group_id, *key), now) is None
+                elif entry.share and entry.share.retrying:
+                    self.dormant.add((group_id, *key))
+
+    def _load_trimmed(self, now: float) -> None:
+        """Load the dormant partitions whose oldest retry has left the log, so that their counts are corrected."""
+        for key in list(self.dormant):
+            group, state = self._group(key[0]), self._leader.image.partition(PartitionId(*key[1:]))
+            entry = None if group is None else group.offsets.get(key[1:])
+            if not entry or not entry.share or state is None or state.leader != self._context.broker_id:
+                self.dormant.remove(key)
+            elif self._driver.logs.start(state) > entry.offset:
+                self._leader.tick(key, now)
+        self.dormant.difference_update(self._leader.shares)
 
     async def _finish_dead(self, share: SharePartition, writer: DeadLetterWriter | None) -> None:
         failures = 0
