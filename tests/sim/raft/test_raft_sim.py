@@ -95,3 +95,7 @@ def test_the_service_check_finds_a_leader_that_waits_for_its_hung_disk() -> None
     waits_for_own_disk = Edit(Library, "advance_commit", "max([state.durable,", "min([state.durable,")
     with never_steps_down.applied(), waits_for_own_disk.applied(), pytest.raises(Violation, match="no commit for 10 s"):
         check()
+
+
+def test_a_sole_voter_may_reuse_a_term_that_was_never_stored() -> None:
+    assert run_seed(8390197564735, 1500).checker.acknowledged
