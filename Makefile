@@ -1,6 +1,6 @@
 # Every target sets up .venv itself and needs only Python 3.11 or newer.
 #   make demo             send the standard library through three brokers, kill leaders, compare every file
-#   make test             tests of every area, under five minutes                ARGS="-k words"
+#   make test             tests of every area                                    ARGS="-k words"
 #   make test-slow        all other tests
 #   make test-pure        client, record and protocol tests without the accelerator
 #   make lint             ruff, mypy and the import contracts

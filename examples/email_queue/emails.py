@@ -28,7 +28,8 @@ CODEC = codecs.json(Email)
 
 def create_topics(client: sync.Client, reminder_delay_ms: int = 86_400_000) -> None:
     delayed: flyq.TopicConfigs = {"share.delay.ms": reminder_delay_ms, "message.timestamp.type": "LogAppendTime"}
-    for name, configs in ((EMAILS, {}), (REMINDERS, delayed), (DEAD_LETTERS, {})):
+    topics: dict[str, flyq.TopicConfigs] = {EMAILS: {}, REMINDERS: delayed, DEAD_LETTERS: {}}
+    for name, configs in topics.items():
         with suppress(flyq.errors.TopicExists):
             client.admin.create_topics({name: {"configs": configs}})
 

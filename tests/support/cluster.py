@@ -403,8 +403,8 @@ class ProcessCluster:
 
         async def has_leader() -> bool:
             state = (await self.partitions()).get(TopicPartition(topic, partition))
-            if state is not None and state.leader is not None and self.nodes[state.leader] not in excluding:
-                found.append(self.nodes[state.leader])
+            if state is not None and state.leader is not None and self.brokers[state.leader] not in excluding:
+                found.append(self.brokers[state.leader])
             return bool(found)
 
         await self.until(has_leader, f"{topic}-{partition} has a leader")

@@ -201,11 +201,13 @@ async def test_misuse(client: Client) -> None:
                 await worker.run(handler, **{"dead_letter_topic": None} | options)
     with pytest.raises(e.ClientClosed):
         await worker.run(print, dead_letter_topic=None)
-    async with working(client, print) as worker, client.consumer("jobs", group_id="consumers"):
+    async with working(client, print) as worker, client.consumer("jobs", group_id="consumers") as consumer:
         with pytest.raises(e.UsageError, match="already active"):
             aiter(worker)
         with pytest.raises(e.InvalidRequest, match="is a share group"):
-            await client.consumer("jobs", group_id="g").start()
+            async with asyncio.timeout(60), client.consumer("jobs", group_id="g") as refused:
+                await refused.getone()  # starting does not wait for a slow coordinator
+        await until(lambda: consumer.assignment)
         with pytest.raises(e.WrongGroupType):
             await client.worker("jobs", group_id="consumers").start()
 
