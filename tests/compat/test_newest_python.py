@@ -19,6 +19,7 @@ TESTS = [
     "tests/integration/sync",
     "tests/integration/cluster/test_kills.py",
 ]
+PACKAGES = ["pytest", "pytest-asyncio", "hypothesis", "opentelemetry-sdk"]
 MAIN = """
 import sys, pytest
 from flyq.host import accelerator, ports
@@ -41,7 +42,7 @@ def test_newest_python(tmp_path):
         return result.stdout
 
     run(conda.program("python"), "-m", "venv", tmp_path / "venv")
-    run(python, "-m", "pip", "install", "--no-compile", "-e", ".[fast]", "pytest", "pytest-asyncio", "hypothesis")
+    run(python, "-m", "pip", "install", "--no-compile", "-e", ".[fast]", *PACKAGES)
     options = ["-m", "not slow", "--tb=short", f"--basetemp={tmp_path}/tests"]
     summary = run(python, "-c", MAIN, ports.LOWEST, ports.HIGHEST, *options, *TESTS).splitlines()[-1]
     assert "passed" in summary and "skipped" not in summary

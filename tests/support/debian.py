@@ -45,7 +45,8 @@ def install(package: str) -> None:
 
 def fetch(directory: Path, *arguments: str) -> None:
     """Run `apt-get` in `directory`. On failure, update the package lists and retry; skip the test if that fails too."""
-    command = ["apt-get", *arguments]
+    # A download into a private directory needs no lock, and would fail while another test holds dpkg's.
+    command = ["apt-get", "-o", "Debug::NoLocking=true", *arguments]
     if not _run(command, directory):
         return
     with _exclusive():
