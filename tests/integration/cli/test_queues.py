@@ -115,6 +115,8 @@ def test_settings_are_changed_and_shown(flyq, address, topic):
     groups, key = partial(flyq, "admin", "groups"), "share.record.lock.duration.ms"
     assert groups("alter", topic).code == 2
     assert groups("alter", topic, "--remove", key).code == groups("alter", "-r", "no-such.*", "--remove", key).code == 4
+    assert b"would be created" in groups("alter", topic, "-c", f"{key}=2m", "--dry-run").out
+    assert key in groups("alter", topic, "-c", f"{key}=1ms", "--dry-run").err
     assert b"created" in groups("alter", topic, "-c", f"{key}=2m").out
     for mistake in (("-c", f"{key}=1ms"), ("-c", "share.record.lock.duration=1m"), ("--remove", key[:-3])):
         result = groups("alter", topic, *mistake)

@@ -41,6 +41,7 @@ from flyq.cli.common.group_names import (
 from flyq.cli.common.options import (
     change_options,
     confirm,
+    dry_run_option,
     format_option,
     parse_configs,
     partitions_option,
@@ -54,7 +55,8 @@ from flyq.cli.common.results import Results
 from flyq.cli.common.runtime import Target
 from flyq.cli.common.topic_names import find_partitions
 from flyq.host.clock import SystemClock
-from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS
+from flyq.metadata.image.group_configs import GROUP_CONFIG_KEYS, checked_group_configs
+from flyq.model.config_input import normalize_group_config
 from flyq.model.dead_letters import DEAD_LETTER_GROUP
 from flyq.model.errors import FlyqError, UnknownGroup, UsageError
 from flyq.model.group_lag import QUEUE_LIMIT_TEXT
@@ -250,14 +252,22 @@ SETTING_COLUMNS = (Column("GROUP", "group"), Column("SETTING", "key"), Column("V
 @click.option("-c", "--config-value", "configs", multiple=True, metavar="KEY=VALUE", help="Set a configuration value.")
 @click.option("--remove", "removed", multiple=True, metavar="KEY", help="Reset a configuration value to its default.")
 @regex_option
+@dry_run_option
 @format_option
 @with_client
 async def alter(
-    client: Client, names: tuple[str, ...], configs: tuple[str, ...], removed: tuple[str, ...], regex: bool, form: str
+    client: Client,
+    names: tuple[str, ...],
+    configs: tuple[str, ...],
+    removed: tuple[str, ...],
+    regex: bool,
+    dry_run: bool,
+    form: str,
 ) -> int:
     """Change the configuration of groups and queues.
 
-    For example, -c share.record.lock.duration.ms=2m. A missing group is created.
+    For example, -c share.record.lock.duration.ms=2m. A missing group is created. A dry run does not check
+    permissions, or that an assignor exists.
     """
     values = parse_configs(configs)
     if not values and not removed:
@@ -274,11 +284,15 @@ async def alter(
         try:
             if not values and group not in existing:
                 raise unknown_group(group)
-            timeout_ms = client.settings.request_timeout_ms
-            await client.admin.alter_group(group, cast("GroupConfigs", values), removed, timeout_ms=timeout_ms)
+            if dry_run:
+                checked_group_configs(normalize_group_config(values))
+            else:
+                timeout_ms = client.settings.request_timeout_ms
+                await client.admin.alter_group(group, cast("GroupConfigs", values), removed, timeout_ms=timeout_ms)
         except FlyqError as failure:
             error = failure
-        results.add(id_text(group), "changed" if group in existing else "created", error)
+        result = "changed" if group in existing else "created"
+        results.add(id_text(group), f"would be {result}" if dry_run else result, error)
     return results.finish(form)
 
 
