@@ -77,7 +77,7 @@ def make_draw(args: argparse.Namespace, seed: int, *, privileged: bool) -> Draw:
 
 def make_plan(args: argparse.Namespace, seed: int, drawn: Draw) -> Plan:
     """Build the plan for the command line arguments."""
-    plan = Plan(seed, drawn.faults, workloads=drawn.workloads, tuning=Tuning(drawn.settings))
+    plan = Plan(seed, drawn.faults, workloads=drawn.workloads, tuning=Tuning(drawn.settings), first=args.forced)
     return (
         plan._replace(seconds=60 * args.minutes) if args.mode == "chaos" else plan_rounds(args.mode, plan, args.rounds)
     )

@@ -44,7 +44,7 @@ class Plan(NamedTuple):
     """Inject faults for `seconds`, with at most `steps` per phase. `after` is awaited after each fault under load.
 
     With `interludes`, one of those faults precedes each step. With `repeats_ineffective`, a step without an effect is
-    made up for, up to `steps` times.
+    made up for, up to `steps` times. The kinds in `first` precede the others, so that time cannot run out before them.
     """
 
     seed: int
@@ -57,6 +57,7 @@ class Plan(NamedTuple):
     limits: Limits = LIMITS
     interludes: Sequence[str] = ()
     repeats_ineffective: bool = False
+    first: Collection[str] = ()
 
 
 class Outcome(NamedTuple):
@@ -131,8 +132,8 @@ async def _under_load(context: FaultContext, plan: Plan) -> Outcome:
 async def _inject_faults(context: FaultContext, workload: Workload | None, plan: Plan) -> Counter[str]:
     counts: Counter[str] = Counter()
     end = time.monotonic() + plan.seconds
-    interludes = schedule(plan.seed + 1, plan.interludes)
-    for step in schedule(plan.seed, plan.kinds):
+    interludes = schedule(plan.seed + 1, plan.interludes, plan.first)
+    for step in schedule(plan.seed, plan.kinds, plan.first):
         if time.monotonic() > end or _has_enough_steps(plan, step.number - 1, counts):
             break
         if plan.interludes:

@@ -17,6 +17,8 @@ CLEAR_SECONDS = 90.0
 UNRELATED = frozenset({
     # The test's setup and load.
     reasons.PLAIN_TEXT, reasons.FILESYSTEM, reasons.RISKY_CONFIG, reasons.LOOP_LAG, reasons.CONSUMER_LAG,
+    # The queue workloads include jobs that always fail.
+    reasons.DEAD_LETTERS,
     # Earlier faults can leave these behind.
     reasons.SLOW_FSYNC, reasons.QUARANTINED, reasons.DAMAGED_DATA, reasons.COMPACTION, reasons.DATA_LOSS,
 })  # fmt: skip

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 HOLD_SECONDS = (0.3, 2.5)
@@ -31,8 +31,11 @@ class Step(NamedTuple):
         return f"{self.number} {self.kind}"
 
 
-def schedule(seed: int, kinds: Sequence[str]) -> Iterator[Step]:
-    """Yield each kind once before repeating any, so that short runs cover many. Raises `ValueError` without kinds."""
+def schedule(seed: int, kinds: Sequence[str], first: Collection[str] = ()) -> Iterator[Step]:
+    """Yield each kind once before repeating any, so that short runs cover many. Raises `ValueError` without kinds.
+
+    Each cycle starts with the kinds in `first`.
+    """
     if not kinds:
         raise ValueError("no kinds of fault were given")
     rng = random.Random(seed)
@@ -40,6 +43,6 @@ def schedule(seed: int, kinds: Sequence[str]) -> Iterator[Step]:
     while True:
         shuffled = sorted(kinds)
         rng.shuffle(shuffled)
-        for kind in shuffled:
+        for kind in sorted(shuffled, key=lambda kind: kind not in first):
             number += 1
             yield Step(number, kind, rng.uniform(*HOLD_SECONDS), rng.uniform(*REST_SECONDS), rng.getrandbits(32))

@@ -34,6 +34,14 @@ def test_every_fault_kind_occurs_before_any_repeats() -> None:
         assert Counter(step.kind for step in cycle) == Counter(list(ALL))
 
 
+def test_requested_faults_run_first() -> None:
+    args = make_parser().parse_args(["--with", "change-voters", "stall", "backlog"])
+    plan = command.make_plan(args, 1, command.make_draw(args, 1, privileged=False))
+    kinds = [step.kind for step in itertools.islice(schedule(1, plan.kinds, plan.first), len(plan.kinds))]
+    assert sorted(kinds[:2]) == ["change-voters", "stall"]
+    assert sorted(kinds) == plan.kinds
+
+
 def test_enough_fault_kinds_need_no_privileges() -> None:
     assert len(UNPRIVILEGED) >= 14
 
